@@ -20,9 +20,9 @@ from plait.client.producer import Producer
 from plait.wire.errors import PlaitError
 from tests.chaos.events import Events
 from tests.history.book import Book
-from tests.history.programs import Consumer, Program, Streamer, programs_of
+from tests.history.programs import Consumer, Program, Streamer, programs_of, share_of
 from tests.history.sharing import Sharing
-from tests.history.wishes import Wishes, wishers_of
+from tests.history.wishes import WISHERS, Wishes
 
 CLIENTS = 3
 """With a mix of programs each."""
@@ -187,7 +187,8 @@ class ClientMachine:
         workers = [Consumer(self, client) for _ in range(WORKERS)]
         for number, worker in enumerate(workers):
             worker.who += f".more.{number}"
-        return [*programs, *workers, *wishers_of(self, client), Plain(self, client)]
+        wishers = [kind(self, client) for kind in share_of(self, WISHERS)]
+        return [*programs, *workers, *wishers, Plain(self, client)]
 
     async def _probers(self, client: Client) -> list[Program]:
         program = Program(self, client)

@@ -541,16 +541,23 @@ class Clerk(Program):
             self.reached(error)
 
 
-def programs_of(machine: Machine, client: Client) -> list[Program]:
-    """What runs on a machine: the first has the subscription, of the others each has its own mix."""
-    kinds: list[type[Program]] = [Publisher, Consumer, Sharer]
-    if machine.number == 1:
-        kinds += [Subscriber, Looker]
-    elif machine.number == 2:
-        kinds += [Streamer, Tailer, Clerk]
-    else:
-        kinds += [Streamer, Consumer, Looker]
-    return [_numbered(kind, machine, client, number) for number, kind in enumerate(kinds)]
+Mix = tuple[tuple[type[Program], ...], ...]
+"""Programs of the first machine, of the second, ...; the last ones are those of all further machines, too."""
+EVERYDAY: Mix = (
+    (Publisher, Consumer, Sharer, Subscriber, Looker),
+    (Publisher, Consumer, Sharer, Streamer, Tailer, Clerk),
+    (Publisher, Consumer, Sharer, Streamer, Consumer, Looker),
+)
+
+
+def share_of(machine: Machine, mix: Mix) -> tuple[type[Program], ...]:
+    """What of a mix runs on a machine."""
+    return mix[min(machine.number, len(mix)) - 1] if mix else ()
+
+
+def programs_of(machine: Machine, client: Client, mix: Mix = EVERYDAY) -> list[Program]:
+    """What runs on a machine, each under a name of its own."""
+    return [_numbered(kind, machine, client, number) for number, kind in enumerate(share_of(machine, mix))]
 
 
 def _numbered(kind: type[Program], machine: Machine, client: Client, number: int) -> Program:

@@ -17,7 +17,7 @@ from plait.client.messages import Leased, Received
 from plait.wire.delivery import Delivery
 from plait.wire.errors import LeaseLost, PlaitError
 from tests.history.book import ACKNOWLEDGED, Book
-from tests.history.programs import LOOK_S, Machine, Program, as_it_is
+from tests.history.programs import LOOK_S, Mix, Program, as_it_is
 
 NAME = "wishes"
 DELIVERIES_MAX = 4
@@ -168,17 +168,26 @@ class Wisher(Program):
         assert book is not None, "whoever runs this has one"
         while not self.world.healed.is_set():
             await self.think()
-            value, delivery = self.new_value(), self._delivery()
-            book.asked[value] = delivery
-            book.begin(value, self.who, self._number)
-            try:
-                await queue.publish(value, headers=delivery.headers())
-            except PlaitError as error:
-                self.reached(error)
-                if not error.unknown:
-                    book.refused(value)
-                continue
-            book.stored(value)
+            await self.publish(queue, book)
+
+    async def publish(self, queue: Queue, book: Wishes) -> None:
+        """One, and wait for the answer."""
+        value = self.begin(book)
+        try:
+            await queue.publish(value, headers=book.asked[value].headers())
+        except PlaitError as error:
+            self.reached(error)
+            if not error.unknown:
+                book.refused(value)
+            return
+        book.stored(value)
+
+    def begin(self, book: Wishes) -> bytes:
+        """A new value; the book knows what it asks for."""
+        value = self.new_value()
+        book.asked[value] = self._delivery()
+        book.begin(value, self.who, self._number)
+        return value
 
     def _delivery(self) -> Delivery:
         random = self.random
@@ -189,6 +198,25 @@ class Wisher(Program):
             group=random.choice(("", "", "g", "h")),
             dedup=random.choice(("", f"{self.who} {self._number // 2}")),
         )
+
+
+class BatchWisher(Wisher):
+    """Publishes batches, in which each message asks for something else."""
+
+    async def publish(self, queue: Queue, book: Wishes) -> None:
+        """Several, and wait for the answer."""
+        values = [self.begin(book) for _ in range(self.random.randrange(2, 6))]
+        try:
+            async with queue.producer() as producer:
+                for value in values:
+                    await producer.send(value, headers=book.asked[value].headers())
+        except PlaitError as error:
+            self.reached(error)
+            return
+        for value in values:
+            book.stored(value)
+        self.world.events.reached("batch of wishes stored")
+        await self.think()
 
 
 class Taker(Program):
@@ -247,6 +275,9 @@ class Taker(Program):
         book.done(place, message.deliveries)
 
 
+WISHERS: Mix = ((Taker, Wisher), (Taker, Wisher), (Taker,))
+
+
 def _number(message: Received, name: str) -> int:
     return int(message.headers[f"plait.dead-letter.{name}"])
 
@@ -265,10 +296,3 @@ async def wishing(program: Program, client: Client) -> Queue:
     found = await program.insist(lambda: as_it_is(client.queue, book.name, settings))
     assert isinstance(found, Queue)
     return found
-
-
-def wishers_of(machine: Machine, client: Client) -> list[Program]:
-    """What runs on a machine besides, where there is such a queue."""
-    if machine.world.wishes is None:
-        return []
-    return [Taker(machine, client), *([Wisher(machine, client)] if machine.number <= 2 else [])]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from cluster.catalogue import COORDINATORS
 from tests.sim.cluster.brokers.fleet import FleetWorld
 from tests.sim.cluster.brokers.watching import watched
 from tests.sim.cluster.brokers.world import BrokerWorld
@@ -11,8 +12,8 @@ from tests.sim.cluster.runs import run_plan
 from tests.sim.cluster.settings import settings_of
 from tests.sim.cluster.world import World
 
-FLEET_COORDINATORS = 3
-"""Coordinator partitions of a fleet: fewer than usual, for each of them moves with the others."""
+COORDINATORS_OF = {"brokers": COORDINATORS, "fleets": 3, "queues": 1}
+"""Coordinator partitions by layer: in a fleet each of them moves with the others, and one workload needs one."""
 
 
 def run_layer(layer: str, seed: int, *, validate: bool = False) -> Report:
@@ -24,10 +25,8 @@ def run_any(plan: Plan, *, trace: bool = False, validate: bool = False) -> Repor
     """A plan of whatever layer. `validate`: the reference model judges what its cores do."""
     if plan.layer == "groups":
         return run_plan(World, plan, trace=trace, validate=validate)
-    if plan.layer == "brokers":
-        with watched(settings_of(plan.shape).transfers):
-            return run_plan(BrokerWorld, plan, trace=trace, validate=validate)
-    if plan.layer == "fleets":
-        with watched(settings_of(plan.shape).transfers, coordinators=FLEET_COORDINATORS):
-            return run_plan(FleetWorld, plan, trace=trace, validate=validate)
-    raise ValueError(f"there is no layer called {plan.layer!r}: {', '.join(LAYERS)}")
+    if plan.layer not in LAYERS:
+        raise ValueError(f"there is no layer called {plan.layer!r}: {', '.join(LAYERS)}")
+    world = FleetWorld if plan.layer == "fleets" else BrokerWorld
+    with watched(settings_of(plan.shape).transfers, COORDINATORS_OF[plan.layer]):
+        return run_plan(world, plan, trace=trace, validate=validate)

@@ -55,13 +55,13 @@ class Nemesis:
         }
 
     async def run(self) -> None:
-        """All faults of the plan, until its safety phase ends."""
-        world = self._world
+        """All faults of the plan, whose times count from now, until its safety phase ends."""
+        world, from_s = self._world, trio.current_time()
         for fault in world.plan.faults:
-            await trio.sleep_until(fault.at_ms / 1_000)
+            await trio.sleep_until(from_s + fault.at_ms / 1_000)
             if self._kinds[fault.kind](fault, Random(fault.draw)):
                 world.events.fault(fault.kind, fault)
-        await trio.sleep_until(world.plan.shape.safety_ms / 1_000)
+        await trio.sleep_until(from_s + world.plan.shape.safety_ms / 1_000)
 
     def _box(self, number: int) -> Box:
         return self._world.machines[number % len(self._world.machines)]

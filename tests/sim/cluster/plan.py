@@ -89,6 +89,8 @@ class Shape:
     serving: bool = False
     """There is a queue that is paused, with consumers of different priorities or a single active one, and a shared
     subscription that is sought."""
+    workload: str = ""
+    """Which of WORKLOADS clients do, and nothing else; "": many things at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +118,7 @@ class Plan:
         return cls(found["seed"], found["layer"], Shape(**shape), faults)
 
 
-LAYERS = ("groups", "brokers", "fleets")
+LAYERS = ("groups", "brokers", "fleets", "queues")
 """What can be simulated."""
 ALL = "all"
 """All of them, seed by seed."""
@@ -172,6 +174,7 @@ ABSENT: Mapping[str, tuple[str, ...]] = {
     "groups": (*CLIENT_KINDS, *FLEET_KINDS),
     "brokers": (*GROUP_KINDS, *FLEET_KINDS),
     "fleets": GROUP_KINDS,
+    "queues": (*GROUP_KINDS, *FLEET_KINDS),
 }
 """By layer, what cannot be done to it."""
 KINDS: Mapping[str, tuple[str, ...]] = {
@@ -186,15 +189,18 @@ DEPTH_SHARE = 0.25
 """Of brokers and fleets, those with transactions, and those with a compacted topic."""
 SERVING_SHARE = 0.2
 """Of brokers, those that are asked to serve by rules."""
+WORKLOADS = ("wishes", "leases", "transactions", "wishes", "serving", "compaction", "wishes")
+"""With which the seeds of the layer of queues take turns; messages that ask for something have the most rules."""
+OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
 _RARE = {"power cut everywhere": 0.4, "old disk": 0.4, "empty disk": 0.5, "rot": 0.7}
 """Weights of what should not be in every plan at full strength."""
 
 
 def layer_of(layers: str, seed: int) -> str:
-    """The layer of a seed; of ALL, one of ten has brokers and one a fleet of them, which take longer."""
+    """The layer of a seed; of ALL, each layer with brokers has one of ten, for they take longer."""
     if layers != ALL:
         return layers
-    return {0: "brokers", 5: "fleets"}.get((seed - seed // 10) % 10, "groups")
+    return {0: "brokers", 2: "queues", 5: "fleets"}.get((seed - seed // 10) % 10, "groups")
 
 
 def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = None) -> Plan:
@@ -218,6 +224,15 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
     """Drawn apart, so that a plan stays what it was."""
     if layer == "groups":
         return shape
+    if layer == "queues":
+        workload = WORKLOADS[seed % len(WORKLOADS)]
+        return replace(
+            shape,
+            workload=workload,
+            transactions=workload == "transactions",
+            compaction=workload == "compaction",
+            serving=workload == "serving",
+        )
     random = Random(f"depth {layer} {seed}")
     serving = layer == "brokers" and Random(f"serving {seed}").random() < SERVING_SHARE
     return replace(
@@ -334,8 +349,30 @@ def _fleet_shape(random: Random) -> Shape:
         replicas=random.choice((None, None, None, 3, 2)),
         racks=random.choice((0, 0, 2, 3)),
         dead_after_ms=random.choice((800, 1_500, 3_000)),
-        overflow=random.choice(("refuse", "block", "drop-oldest", "dead-letter")),
+        overflow=random.choice(OVERFLOWS),
         backlog_records=random.choice((None, 30, 30)),
+    )
+
+
+def _queue_shape(random: Random) -> Shape:
+    """Three brokers, and little of what costs steps below them: the other layers have that."""
+    election_ms = random.choice((300, 400))
+    return replace(
+        _broker_shape(random),
+        nodes=3,
+        voters=3,
+        clients=2,
+        safety_ms=random.choice((2_500, 3_000, 4_000)),
+        think_ms=random.choice((120, 250)),
+        payload_bytes=random.choice((50, 300)),
+        election_ms=election_ms,
+        beat_ms=election_ms // 3,
+        wal_file_bytes=random.choice((65_536, 131_072, 262_144)),
+        crumbs=False,
+        sleeps=True,
+        lease_ms=random.choice((500, 1_000)),
+        overflow=random.choice(OVERFLOWS),
+        backlog_records=random.choice((None, 15)),
     )
 
 
@@ -343,6 +380,7 @@ _SHAPES: Mapping[str, Callable[[Random], Shape]] = {
     "groups": _shape,
     "brokers": _broker_shape,
     "fleets": _fleet_shape,
+    "queues": _queue_shape,
 }
 
 

@@ -122,9 +122,22 @@ FLEET_STATES = (
     "dead letters",
 )
 """Of the layer of fleets."""
-STATES = {"groups": GROUP_STATES, "brokers": BROKER_STATES, "fleets": FLEET_STATES}
+ONLY_EVERYDAY = ("read answered", "position committed", "topic made and deleted")
+"""States of programs that no workload of the layer of queues has."""
+QUEUE_STATES = (
+    *(state for state in BROKER_STATES if state not in ONLY_EVERYDAY),
+    "batch of wishes stored",
+    "message claimed",
+    "messages purged",
+    "dead letters taken away",
+    "message of a topic acknowledged",
+    "oldest dropped",
+    "dead letters",
+)
+"""Of the layer of queues."""
+STATES = {"groups": GROUP_STATES, "brokers": BROKER_STATES, "fleets": FLEET_STATES, "queues": QUEUE_STATES}
 """By layer."""
-SEEN_WITH_RUNS = {"groups": 250, "brokers": 250, "fleets": 250}
+SEEN_WITH_RUNS = {"groups": 250, "brokers": 250, "fleets": 250, "queues": 250}
 """By layer, the runs from which on a batch must have reached everything."""
 RARE = (
     "damage without remedy",

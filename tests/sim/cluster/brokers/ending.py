@@ -19,7 +19,7 @@ from replication.raft.core import RaftCore
 from tests.history.auditing import AUDIT, see_subscription
 from tests.history.dealing import see_deals
 from tests.history.pricing import see_prices
-from tests.history.programs import DEAD_LETTERS, GROUP, SUBSCRIPTION, the_topic
+from tests.history.programs import DEAD_LETTERS, the_topic
 from tests.history.serving import see_served, see_sought
 from tests.sim.cluster.brokers.machines import ClientMachine
 
@@ -81,7 +81,7 @@ class Ending:
         while True:
             try:
                 async with self._auditor.connect() as client:
-                    await self._audit(client)
+                    await (self._audit(client) if world.workload.plain else self._see_depth(client))
                 break
             except PlaitError as error:
                 self._told = f"{error.code}: {error.message}"
@@ -114,6 +114,21 @@ class Ending:
         if world.queue.given_up:
             self._stage = "dead letters do not arrive"
             await self._read_dead(client)
+        await self._see_depth(client)
+        self._stage = "the subscription is not given everything"
+        values = [value for records in content.values() for _, value in records]
+        if world.sought is not None:
+            await see_sought(topic, world.sought, content, self._auditor.random, self._tell)
+        elif world.audit is not None:
+            await see_subscription(topic, AUDIT, world.audit, values, self._tell)
+        for subscription in world.workload.subscriptions:
+            given = world.topic.delivered.setdefault(subscription, {})
+            await self._until(lambda given=given: all(value in given for value in values))  # type: ignore[misc]  # bound now
+
+    async def _see_depth(self, client: Client) -> None:
+        """Whatever the run has besides the plain topic and queue."""
+        world = self._world
+        await self._until(lambda: not world.publishing)
         if world.wishes is not None:
             self._stage = "wishes are not granted"
             await world.wishes.see(client, self._tell)
@@ -126,15 +141,6 @@ class Ending:
         if world.served is not None:
             self._stage = "the queue that was paused is not emptied"
             await see_served(self._auditor, client, world.served, self._tell)
-        self._stage = "the subscription is not given everything"
-        values = [value for records in content.values() for _, value in records]
-        if world.sought is not None:
-            await see_sought(topic, world.sought, content, self._auditor.random, self._tell)
-        elif world.audit is not None:
-            await see_subscription(topic, AUDIT, world.audit, values, self._tell)
-        for subscription in (SUBSCRIPTION, GROUP):
-            given = world.topic.delivered.setdefault(subscription, {})
-            await self._until(lambda given=given: all(value in given for value in values))  # type: ignore[misc]  # bound now
 
     async def _read_dead(self, client: Client) -> None:
         """What the queue gave up is all there, once."""

@@ -21,10 +21,9 @@ from plait.wire.errors import PlaitError
 from tests.history.auditing import Auditor
 from tests.history.dealing import dealers_of
 from tests.history.pricing import merchants_of
-from tests.history.programs import Program, programs_of
+from tests.history.programs import Program, programs_of, share_of
 from tests.history.rescuing import rescuers_of
 from tests.history.serving import servants_of
-from tests.history.wishes import wishers_of
 from tests.sim.cluster.brokers.life import NATIVE_PORT
 from tests.sim.pauses import NODE
 
@@ -138,8 +137,8 @@ class ClientMachine:
     async def _work(self, client: Client) -> None:
         async with trio.open_nursery() as nursery:
             for program in (
-                *programs_of(self, client),
-                *wishers_of(self, client),
+                *programs_of(self, client, self.world.workload.plain),
+                *(kind(self, client) for kind in share_of(self, self.world.workload.wishes)),
                 *rescuers_of(self, client),
                 *dealers_of(self, client, self.world.deals),
                 *servants_of(self, client, self.world.served),

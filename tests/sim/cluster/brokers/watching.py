@@ -19,7 +19,6 @@ import node.node
 import node.partition
 import node.readers
 import node.state
-from cluster.catalogue import COORDINATORS
 from node.commanded import CommandedReplica
 from node.compacted import unpacked
 from node.condensing import condensed
@@ -378,7 +377,7 @@ class WatchedConsumers(Consumers):
 
 
 @contextmanager
-def watched(transfers: TransferSettings, coordinators: int = COORDINATORS) -> Iterator[None]:
+def watched(transfers: TransferSettings, coordinators: int) -> Iterator[None]:
     """Nodes that are made meanwhile are looked at, and so small that their limits are reached."""
     stand_ins = {
         (node.node, "Groups"): WatchedGroups,

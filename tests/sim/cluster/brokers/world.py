@@ -19,7 +19,7 @@ from tests.history.pricing import TOMBSTONES_MS
 from tests.history.serving import SERVED, Served, Sought
 from tests.history.sharing import Sharing
 from tests.history.wishes import NAME, Wishes
-from tests.sim.cluster.brokers.ending import Ending
+from tests.sim.cluster.brokers.ending import LOOK_S, Ending
 from tests.sim.cluster.brokers.leases import LeaseChecker
 from tests.sim.cluster.brokers.life import BrokerBox, BrokerLife
 from tests.sim.cluster.brokers.machines import ClientMachine
@@ -27,6 +27,7 @@ from tests.sim.cluster.brokers.nemesis import BrokerNemesis
 from tests.sim.cluster.brokers.turn_checker import TurnChecker
 from tests.sim.cluster.brokers.watching import ReplicaChecker
 from tests.sim.cluster.brokers.wish_checker import WishChecker
+from tests.sim.cluster.brokers.workloads import workload_of
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.plan import Plan
 from tests.sim.cluster.settings import PEER_PORT
@@ -34,12 +35,10 @@ from tests.sim.cluster.settings import PEER_PORT
 if TYPE_CHECKING:
     from tests.sim.cluster.box import Box
 
-WISHES_SHARE = 0.4
-"""Share of the runs that have a queue with messages that ask for something."""
-AUDIT_EVERY = 7
-"""Of so many runs one has a shared subscription of the topic: none whose seed is kept for something else."""
-SOFT_EVERY = 13
-"""Of so many runs one has a queue with soft leases: again none whose seed is kept."""
+WARM_UP_MESSAGES = 3
+"""Messages of a single workload that are stored before the first fault."""
+WARM_UP_S = 20
+"""Within which they must be."""
 LETTING_GO = ("drop-oldest", "dead-letter")
 """Ways in which a full queue takes more."""
 
@@ -49,16 +48,17 @@ class BrokerWorld(Cluster):
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan)
+        self.workload = workload_of(plan)
         self.topic = Book("events", self.events.break_promise)
-        self.queue = Book("jobs", self.events.break_promise, soft=plan.seed % SOFT_EVERY == SOFT_EVERY - 3)
+        self.queue = Book("jobs", self.events.break_promise, soft=self.workload.soft)
         self.leases = LeaseChecker(self.events.break_promise)
         self.wish_checker = WishChecker(self.events.break_promise, self.events.reached, self.leases)
-        self.wishes = Wishes(NAME, self.events.break_promise) if _wishes(plan.seed) else None
+        self.wishes = Wishes(NAME, self.events.break_promise) if self.workload.wishes else None
         """Of the queue with messages that ask for something; None: there is none in this run."""
         if self.wishes is not None:
             self.wishes.expired_dead_letters = Random(f"{plan.seed} letters").random() < 0.5
             self.wishes.expired = partial(self.wish_checker.expired, f"{NAME}/0")
-        self.audit = Book("events", self.events.break_promise) if plan.seed % AUDIT_EVERY == 1 else None
+        self.audit = Book("events", self.events.break_promise) if self.workload.audit else None
         """Of a shared subscription of the topic; None: there is none in this run."""
         self.sought: Sought | None = None
         """Of the topic's shared subscription, where it is set back."""
@@ -181,14 +181,27 @@ class BrokerWorld(Cluster):
     @property
     def acknowledged(self) -> int:
         """See Cluster."""
-        return self.topic.acknowledged + self.queue.acknowledged
+        books = [self.topic, self.queue, self.wishes, self.served, self.prices]
+        if self.deals is not None:
+            books += [self.deals.orders, self.deals.invoices, self.deals.mails]
+        return sum(book.acknowledged for book in books if book is not None)
 
     async def live(self) -> None:
         """See Cluster."""
         for client in self.clients:
             client.start()
+        if self.plan.shape.workload:
+            await self._warm_up()
         await self.nemesis().run()
         await self.ending().run()
+
+    async def _warm_up(self) -> None:
+        """Faults are to meet messages, not a cluster that is being founded: the other layers have that."""
+        with trio.move_on_after(WARM_UP_S):
+            while self.acknowledged < WARM_UP_MESSAGES:  # noqa: ASYNC110 - books tell nobody
+                await trio.sleep(LOOK_S)
+            return
+        self.events.break_promise(f"no work is done within {WARM_UP_S} s, and nothing has gone wrong")
 
     def nemesis(self) -> BrokerNemesis:
         """What goes wrong."""
@@ -197,8 +210,3 @@ class BrokerWorld(Cluster):
     def ending(self) -> Ending:
         """How it ends."""
         return Ending(self)
-
-
-def _wishes(seed: int) -> bool:
-    """Drawn apart, so that a plan stays what it was."""
-    return Random(f"{seed} wishes").random() < WISHES_SHARE

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.sim.cluster.plan import ALL, KINDS, LAYERS, Plan, draw, layer_of, shrink
+from tests.sim.cluster.plan import ALL, KINDS, LAYERS, WORKLOADS, Plan, draw, layer_of, shrink
 
 
 @pytest.mark.parametrize("layer", LAYERS)
@@ -16,13 +16,19 @@ def test_equal_seeds_give_equal_plans_and_few_of_them_have_all_kinds(layer: str)
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS[layer])
 
 
-@pytest.mark.parametrize("layer", ["brokers", "fleets"])
-def test_one_of_ten_seeds_has_brokers_and_one_a_fleet_and_those_have_all_kinds(layer: str) -> None:
+@pytest.mark.parametrize("layer", ["brokers", "fleets", "queues"])
+def test_each_layer_with_brokers_has_one_of_ten_seeds_and_those_have_all_kinds(layer: str) -> None:
     seeds = [seed for seed in range(300) if layer_of(ALL, seed) == layer]
     assert len(seeds) == 30
     drawn = {fault.kind for seed in seeds for fault in draw(seed, layer).faults}
     assert drawn == set(KINDS[layer])
     assert layer_of("groups", seeds[0]) == "groups"
+
+
+def test_each_workload_meets_each_kind_of_fault() -> None:
+    plans = [draw(seed, "queues") for seed in range(len(WORKLOADS) * len(KINDS["queues"]))]
+    met = {(plan.shape.workload, fault.kind) for plan in plans for fault in plan.faults}
+    assert met == {(workload, kind) for workload in WORKLOADS for kind in KINDS["queues"]}
 
 
 def test_a_plan_survives_json() -> None:

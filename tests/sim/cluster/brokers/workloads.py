@@ -1,0 +1,58 @@
+"""What the clients of a run do: many things at once, or, in the layer of queues, one thing thoroughly.
+
+It is drawn apart from the plan, so that plans that are kept stay what they were.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from tests.history.programs import EVERYDAY, GROUP, SUBSCRIPTION, Consumer, Mix, Publisher, Streamer
+from tests.history.wishes import WISHERS, BatchWisher, Taker, Wisher
+from tests.sim.cluster.plan import Plan
+
+WISHES_SHARE = 0.4
+"""Share of the runs that have a queue with messages that ask for something."""
+AUDIT_EVERY = 7
+"""Of so many runs one has a shared subscription of the topic: none whose seed is kept for something else."""
+SOFT_EVERY = 13
+"""Of so many runs one has a queue with soft leases: again none whose seed is kept."""
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """Of one run, besides what its shape says of transactions, compaction and serving."""
+
+    plain: Mix = ()
+    """Programs of the plain topic and queue; none: these are not there."""
+    subscriptions: tuple[str, ...] = ()
+    """Those that they read the topic by."""
+    wishes: Mix = ()
+    """Programs of the queue with messages that ask for something; none: it is not there."""
+    soft: bool = False
+    """The plain queue has soft leases."""
+    audit: bool = False
+    """The topic has a shared subscription."""
+
+
+def workload_of(plan: Plan) -> Workload:
+    """The same for the same plan."""
+    seed = plan.seed
+    match plan.shape.workload:
+        case "wishes":
+            return Workload(wishes=((Taker, Wisher), (Taker, BatchWisher)))
+        case "leases":
+            return Workload(((Publisher, Consumer), (Streamer, Consumer)), soft=seed % 3 == 0, audit=True)
+        case "serving":
+            return Workload(((Consumer,), (Publisher,)))
+        case "transactions" | "compaction":
+            return Workload()
+    has_wishes = Random(f"{seed} wishes").random() < WISHES_SHARE
+    return Workload(
+        EVERYDAY,
+        (SUBSCRIPTION, GROUP),
+        wishes=WISHERS if has_wishes else (),
+        soft=seed % SOFT_EVERY == SOFT_EVERY - 3,
+        audit=seed % AUDIT_EVERY == 1,
+    )
