@@ -16,21 +16,24 @@ MUTANTS = (
             edit(SharedSubscription._idle, ("state.leased_ms <= since_ms", "True")),
             edit(SharedSubscription._held_since, ("run[2].leased_ms > since_ms", "False")),
         ),
-        Layer.BROKERS,
+        Layer.QUEUES,
+        workload="wishes",
     ),
     Mutant(
         "dead letters that were taken back stay on their way",
         (),
         "The queue of the dead never hears that they have arrived.",
         (edit(redriven, ("state.shared[subscription].given_up(first, last)", "pass")),),
-        Layer.BROKERS,
+        Layer.QUEUES,
+        workload="wishes",
     ),
     Mutant(
         "whoever stops a redrive has all of it back",
         (),
         "What may have been sent already is given back, too, and is there twice.",
         (edit(Outbox.take_back, ("if not self._waiting and not head:", "if False:")),),
-        Layer.BROKERS,
+        Layer.QUEUES,
+        workload="wishes",
     ),
 )
 """Shown by what tests/history/rescuing.py does."""

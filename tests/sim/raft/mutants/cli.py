@@ -7,7 +7,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[4]
 FIRST_SEEDS_FILE = Path(__file__).with_name("first_seeds.py")
 SEEDS = 4_000
 """Worlds of cores in which a mutant has to be caught, if the command line says no other number."""
-SLOWER = {Layer.CORES: 1, Layer.NODES: 10, Layer.BROKERS: 100, Layer.FLEETS: 100}
+SLOWER = {Layer.CORES: 1, Layer.NODES: 10, Layer.QUEUES: 10, Layer.BROKERS: 50, Layer.FLEETS: 50}
 """So many times fewer seeds are run of the layers that take longer."""
 CHUNK = 250
 """Seeds that one process runs of the code as it is."""
@@ -41,9 +41,7 @@ def main() -> int:
             print(f"{mutant.name}: {mutant.does}")
         return 0
     jobs = [(mutant.name, 0, _seeds(mutant.layer, options.seeds) - 1) for mutant in mutants]
-    sound: list[_Job] = []
-    if not options.mutant:
-        sound = [job for layer in _layers(mutants) for job in _chunks(layer, _seeds(layer, options.seeds))]
+    sound = [] if options.mutant else _sound_cores(options.seeds)
     found = _run([*jobs, *sound], options.jobs)
     if options.remember:
         _remember({hunted.name: hunted.seed for job in jobs if (hunted := found[job]).check})
@@ -68,17 +66,13 @@ def _arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _layers(mutants: Iterable[Mutant]) -> list[Layer]:
-    return list(dict.fromkeys(mutant.layer for mutant in mutants if mutant.layer is not Layer.SCRIPTS))
-
-
 def _seeds(layer: Layer, seeds: int) -> int:
     return max(seeds // SLOWER[layer], 1) if layer is not Layer.SCRIPTS else 0
 
 
-def _chunks(layer: Layer, seeds: int) -> list[_Job]:
-    chunk = max(CHUNK // SLOWER[layer], 1)
-    return [(layer.value, first, min(first + chunk, seeds) - 1) for first in range(0, seeds, chunk)]
+def _sound_cores(seeds: int) -> list[_Job]:
+    """Whole nodes as they are have scripts/simulate."""
+    return [(Layer.CORES.value, first, min(first + CHUNK, seeds) - 1) for first in range(0, seeds, CHUNK)]
 
 
 def _run(jobs: Sequence[_Job], processes: int) -> dict[_Job, Hunt]:
@@ -124,13 +118,16 @@ def _report(mutants: Sequence[Mutant], found: Sequence[Hunt], sound: Sequence[Hu
     print(f"{len(found)} mutants, {caught} caught; the reference model, too, rejects what {rejected} of them did")
     for name in survivors:
         print(f"SURVIVES: {name}")
+    doubtful = [hunted for hunted in found if hunted.without]
+    for hunted in doubtful:
+        print(f"NOT SHOWN: {hunted.name}: seed {hunted.seed} fails without it, too: {hunted.without}")
     broken = [each for each in sound if each.check]
     for each in broken:
         print(f"BROKEN without a mutant: seed {each.seed}: {each.found}")
     if sound:
         runs, inputs = sum(each.seeds for each in sound), sum(each.inputs for each in sound)
-        print(f"without a mutant: {runs:,} seeds, {inputs:,} inputs, {len(broken)} violations")
-    return 1 if survivors or broken else 0
+        print(f"cores without a mutant: {runs:,} seeds, {inputs:,} inputs, {len(broken)} violations")
+    return 1 if survivors or doubtful or broken else 0
 
 
 def _row(mutant: Mutant, hunted: Hunt) -> tuple[str, ...]:

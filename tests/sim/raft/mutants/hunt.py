@@ -41,10 +41,14 @@ class Hunt:
     """The rule of the reference model that the same seed's trace breaks; "": none, or not asked."""
     scenarios: list[str] = field(default_factory=list)
     """Those that print something else with it."""
+    without: str = ""
+    """What the seed that caught it breaks without it, too: then it has shown nothing."""
 
 
 def hunt(mutant: Mutant, seeds: Iterable[int], *, reference: bool = False) -> Hunt:
     """Run it until it is caught; `reference`: have the reference model judge the trace of that seed."""
+    if mutant.workload:
+        seeds = (seed for seed in seeds if draw(seed, mutant.layer.value).shape.workload == mutant.workload)
     with on(mutant):
         return _run(mutant.name, mutant.layer, mutant.kinds, seeds, reference)
 
@@ -65,9 +69,9 @@ def shown_by(mutant: Mutant) -> list[str]:
     return [path.stem for path in paths if mutant.name in script.read(path).mutants and differs(mutant, path)]
 
 
-def hunt_nothing(layer: Layer, seeds: Iterable[int]) -> Hunt:
+def hunt_nothing(layer: Layer, seeds: Iterable[int], kinds: tuple[str, ...] = ()) -> Hunt:
     """The same without any bug."""
-    return _run("", layer, (), seeds, reference=False)
+    return _run("", layer, kinds, seeds, reference=False)
 
 
 def _run(name: str, layer: Layer, kinds: tuple[str, ...], seeds: Iterable[int], reference: bool) -> Hunt:
@@ -124,6 +128,8 @@ def main() -> None:
         mutant = next(mutant for mutant in MUTANTS if mutant.name == name)
         found = hunt(mutant, seeds, reference=True)
         found.scenarios = shown_by(mutant)
+        if found.check:
+            found.without = hunt_nothing(mutant.layer, [found.seed], mutant.kinds).found
     print(json.dumps(asdict(found)))
 
 

@@ -33,6 +33,8 @@ class Layer(Enum):
     """tests/sim/cluster: whole nodes, layer of brokers."""
     FLEETS = "fleets"
     """tests/sim/cluster: whole nodes that come and go, layer of fleets."""
+    QUEUES = "queues"
+    """tests/sim/cluster: whole nodes with one workload, layer of queues."""
 
 
 @dataclass(frozen=True)
@@ -70,6 +72,8 @@ class Mutant:
     layer: Layer = Layer.CORES
     kinds: tuple[str, ...] = ()
     """Of faults, in whole nodes; (): as the seed says."""
+    workload: str = ""
+    """In the layer of queues: seeds that have another one are passed over."""
 
 
 @contextmanager

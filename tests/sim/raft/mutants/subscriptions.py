@@ -15,7 +15,8 @@ MUTANTS = (
         (),
         "Which subscription it is gets lost with a snapshot: the next leader begins it anew.",
         (edit(Subscribed.restored, ("cls(subscription_id,", "cls(0,")),),
-        Layer.BROKERS,
+        Layer.QUEUES,
+        workload="leases",
     ),
     Mutant(
         "subscriptions go on one message too far",
@@ -44,7 +45,8 @@ MUTANTS = (
         (),
         "Whoever wants some of the messages is given all those of a batch that has one.",
         (edit(matching.places_in, ("if matcher.matches(record):", "if True:")),),
-        Layer.BROKERS,
+        Layer.QUEUES,
+        workload="transactions",
     ),
     Mutant(
         "what is behind an unwanted message counts as done",
@@ -56,6 +58,7 @@ MUTANTS = (
                 ("extend(unwanted, max(low, first), high)", "extend(unwanted, max(low, first), high + 1)"),
             ),
         ),
-        Layer.BROKERS,
+        Layer.QUEUES,
+        workload="transactions",
     ),
 )
