@@ -1,6 +1,6 @@
 """What goes by itself, since nobody uses it or its connection is over, stays until its dead letters are out.
 
-    it is to go ──> its partitions are asked: does a dead letter wait, or may what is on lease become one?
+    it is to go ──> its partitions are asked: does a dead letter wait, or may a consumer still make one?
                         ├─ no ──> it goes
                         └─ yes, or one of them does not say ──> it stays as it was, and is asked again later
 
@@ -32,26 +32,26 @@ class LastLetters:
         self._routes = routes
 
     async def of_queue(self, topic_id: int) -> bool:
-        """Whether a queue has some, or records on lease that may become some; also where nobody can say so."""
+        """Whether a queue has some, or leases or consumers that may make some; also where nobody can say so."""
         topic = self._catalogue.topic_by_id(topic_id)
         if topic is None or topic.settings.dead_letter is None:
             return False
-        return await self._wait(topic, QUEUE_SUBSCRIPTION, leased=True)
+        return await self._wait(topic, QUEUE_SUBSCRIPTION)
 
-    async def of_subscription(self, subscription_id: int, *, leased: bool = True) -> bool:
-        """The same of a topic's shared subscription. Without `leased` only dead letters count."""
+    async def of_subscription(self, subscription_id: int) -> bool:
+        """The same of a topic's shared subscription."""
         found = self._catalogue.subscriptions.by_id(subscription_id)
         topic = self._catalogue.topic_by_id(found.topic_id) if found is not None else None
         if found is None or topic is None or found.settings.dead_letter is None:
             return False
-        return await self._wait(topic, found.name, leased=leased)
+        return await self._wait(topic, found.name)
 
-    async def _wait(self, topic: Topic, subscription: str, *, leased: bool) -> bool:
+    async def _wait(self, topic: Topic, subscription: str) -> bool:
         try:
             for asked in [self._routes.ask(group, Describe()) for group in topic.groups]:
                 found = await asked.wait()
-                _, on_lease, _ = found.shared.get(subscription, (0, 0, 0))
-                if found.letters(subscription) or (leased and on_lease):
+                _, on_lease, attached = found.shared.get(subscription, (0, 0, 0))
+                if found.letters(subscription) or on_lease or attached:
                     return True
         except PlaitError:  # it is asked again
             return True

@@ -232,9 +232,9 @@ class TopicSubscriptions:
 
     async def _tell(self, command: Depart) -> None:
         """Say it until it is heard; if the node ends before, its next start says as much."""
-        if command.cancelled and await self._last_letters.of_subscription(command.subscription_id, leased=False):
-            command = replace(command, cancelled=False)
         while not self._routes.stopped:
+            if command.cancelled and await self._last_letters.of_subscription(command.subscription_id):
+                command = replace(command, cancelled=False)
             try:
                 await self._metadata.ask(command).wait()
                 return
