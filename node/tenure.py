@@ -95,6 +95,7 @@ class Tenure:
         self._stays_ms = stamp_ms + CUT_OFF_MS if self._state.log_time_ms else 0
         self._coming.clear()
         self._counting = False
+        self._letters_out_ms = -1
         was_led = self._state.log_time_ms > 0 and not alone
         self._returned_ns = self._clock.monotonic_ns() + RETURN_MS * 1_000_000 if was_led else 0
 
@@ -208,7 +209,7 @@ class Tenure:
         for name in here():
             return [Command.ATTEND, name, False]
         counted_ms = self._state.usage.counted_ms
-        if self._has_letters and self._letters_out_ms != counted_ms:
+        if self._has_letters and (self._letters_out_ms != counted_ms or self._state.outbox):
             name = f"{self._topic.name}/last-letters"
             self._context.tasks.spawn(name, self._let_letters_out, self._term, counted_ms)
             return None

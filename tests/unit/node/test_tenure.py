@@ -13,6 +13,7 @@ from cluster.settings import QueueSettings
 from cluster.topics import Topic
 from node.context import PartitionContext
 from node.entries import Command
+from node.recordstate import EXPIRED
 from node.state import PartitionState
 from node.tenure import CUT_OFF_MS, Tenure
 from replication.actor import Promise
@@ -186,3 +187,29 @@ async def test_who_comes_while_dead_letters_wait_keeps_the_queue() -> None:
     queue.go("1.1.2")
     assert not queue.is_over_after(CUT_OFF_MS)
     assert queue.tasks, "its dead letters are asked for anew"
+
+
+async def test_who_leads_again_asks_anew_whether_dead_letters_are_out() -> None:
+    queue = Queue(auto_delete=True, dead_letter="failed")
+    queue.apply(Command.ATTEND, "1.1.1", False)
+    queue.go("1.1.1", cancelled=True)
+    assert not queue.is_over_after(1)
+    await queue.let_letters_out()
+    queue.tenure.begin(0, 0, alone=True)  # messages may expire while another one leads
+    queue.tenure.begin(3, queue.now_ms, alone=True)
+    assert not queue.is_over_after(CUT_OFF_MS)
+    await queue.let_letters_out()
+    assert queue.is_over_after(0)
+
+
+async def test_a_dead_letter_that_comes_while_the_partitions_are_asked_keeps_the_queue() -> None:
+    queue = Queue(auto_delete=True, dead_letter="failed")
+    queue.apply(Command.ATTEND, "1.1.1", False)
+    queue.go("1.1.1", cancelled=True)
+    assert not queue.is_over_after(1)
+    await queue.let_letters_out()
+    queue.state.outbox.add([(0, 0, EXPIRED)], queue.now_ms)
+    assert not queue.is_over_after(0)
+    queue.state.outbox.done(0, 0)
+    await queue.let_letters_out()
+    assert queue.is_over_after(0)
