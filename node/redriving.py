@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Any
 
 import structlog
@@ -173,7 +173,8 @@ class Redriving:
                 raise NotFound(f"there is no {order.target} any more")
             return target, ""
         refused = ""
-        for origin in origins:
+        before = [former for later, former in pairwise(origins) if later == self._letter.queue]
+        for origin in (*origins[:1], *before):
             queue, why = self._home(order, origin)
             if queue is not None:
                 return queue, ""

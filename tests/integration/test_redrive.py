@@ -75,6 +75,17 @@ async def test_what_has_died_twice_goes_back_step_by_step(plait_broker: PlaitBro
             assert (await former.backlog()).records == 1
 
 
+async def test_what_has_lost_its_queue_does_not_go_to_one_where_it_was_before(plait_broker: PlaitBroker) -> None:
+    async with plait_broker.connect() as client:
+        dead, _, other = await two_with_dead_letters(client)
+        await dead.redrive(from_="one", to="other")
+        await kill(other, 2)
+        await arrived(dead, 5)
+        await other.delete()
+        done = await dead.redrive(from_="other")
+        assert (done.moved, done.stayed) == (0, {"its queue is gone": 4})
+
+
 async def test_dead_letters_go_back_to_where_they_came_from(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, one, other = await two_with_dead_letters(client)
