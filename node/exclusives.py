@@ -56,6 +56,8 @@ class Exclusives(Actor):
         self._over: dict[str, int] = {}
         """Connections that are over, and may have some still; and until when these wait for their dead letters."""
         self._under_way: dict[int, None] = {}
+        self._had_turn: dict[int, None] = {}
+        """Queues that are not asked for again before all others were: they may wait for their dead letters."""
 
     def name_of(self, client: str) -> str:
         """What a client's connection is called in the whole cluster."""
@@ -95,10 +97,13 @@ class Exclusives(Actor):
                 del self._over[name]
                 continue
             for topic in list(topics.values()):
-                if topic.topic_id not in self._under_way and len(self._under_way) < DELETES_MAX:
-                    self._under_way[topic.topic_id] = None
+                is_next = topic.topic_id not in self._under_way and topic.topic_id not in self._had_turn
+                if is_next and len(self._under_way) < DELETES_MAX:
+                    self._under_way[topic.topic_id] = self._had_turn[topic.topic_id] = None
                     asked = ask(DeleteTopic(topic.name, topic.topic_id, 0))
                     asked.then(partial(self._deleted, topic.topic_id))
+        if len(self._under_way) < DELETES_MAX:
+            self._had_turn.clear()
         if self._over and not self.stopped:
             self.host.alarm(now_ns + LOOK_AGAIN_MS * 1_000_000, self, None)
 

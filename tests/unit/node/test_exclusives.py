@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from cluster.commands import Command, CreateTopic, Declare, DeleteTopic
-from node.exclusives import LETTERS_OUT_MS, Exclusives
+from node.exclusives import DELETES_MAX, LETTERS_OUT_MS, Exclusives
 from node.whereabouts import Whereabouts
 from plait.wire.errors import Unavailable
 from replication.actor import Host, Promise, rejected
@@ -107,6 +107,38 @@ def test_a_queue_waits_for_its_dead_letters_but_not_for_ever() -> None:
     assert node.turn() == ["b"]
     node.clock.now_ns += 1
     assert node.turn() == []
+
+
+class SlowNode(Node):
+    """Dead letters wait in all queues but "free", and it takes until after the turn to find that out."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asked: list[Promise[Any]] = []
+
+    def part(self, command: DeleteTopic) -> Promise[Any]:
+        if command.name == "free":
+            return self.submit(command)
+        self.asked.append(Promise())
+        return self.asked[-1]
+
+    def turn(self) -> list[str]:
+        left = super().turn()
+        while self.asked:
+            self.asked.pop().reject(Unavailable("dead letters wait"))
+        return left
+
+
+def test_queues_that_wait_for_their_dead_letters_keep_no_others_waiting() -> None:
+    for client in ("native/1", "native/2"):
+        node = SlowNode()
+        for number in range(DELETES_MAX):
+            node.create(f"a{number}", node.exclusives.begin("native/1"))
+        node.create("free", node.exclusives.begin(client))
+        node.exclusives.end("native/1")
+        node.exclusives.end(client)
+        node.turn()
+        assert "free" not in node.turn()
 
 
 def test_whoever_leads_the_catalogue_deletes_those_of_dead_nodes() -> None:
