@@ -10,6 +10,7 @@ import os
 import time
 import warnings
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -18,7 +19,7 @@ from replication.raft.core import RaftCore
 from replication.raft.messages import VoteRequest
 from tests.sim.cluster.layers import run_any
 from tests.sim.cluster.plan import ALL, Plan, draw, shrink
-from tests.sim.cluster.runner import run_batch
+from tests.sim.cluster.runner import Journal, run_batch
 from tests.sim.disk import SimDisk
 from tests.sim.faults import OperationKind
 from tests.sim.pages import Inode
@@ -50,6 +51,18 @@ def test_every_promise_is_kept_and_equal_seeds_give_equal_runs() -> None:
         assert batch.broken == {}, "scripts/simulate --seed N --shrink tells more"
         assert batch.differing == [], "they ran differently under another hash seed"
         assert (batch.seeds, batch.runs) == (len(seeds), 2 * len(seeds))
+
+
+@pytest.mark.slow
+def test_a_campaign_goes_on_from_its_journal_and_runs_again_what_failed_or_was_torn(tmp_path: Path) -> None:
+    path, seeds = tmp_path / "journal", range(3)
+    journal = Journal(path)
+    whole = run_batch("groups", seeds, 1, False, lambda _: None, journal=journal)
+    path.write_text(path.read_text()[:-20] + "\n")
+    journal.note(replace(journal.passed("groups", seeds)[1], broken=["once"]))
+    again = run_batch("groups", seeds, 1, False, lambda _: None, journal=journal)
+    assert (again.resumed, again.runs, again.broken, again.digest()) == (1, 3, {}, whole.digest())
+    assert journal.passed("queues", seeds) == {}
 
 
 def sync_nothing(disk: SimDisk, name: str, inode: Inode) -> None:
@@ -97,7 +110,7 @@ def test_a_core_that_votes_for_anybody_is_noticed_and_the_plan_is_cut_down_to_wh
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layer", ["groups", "brokers"])
+@pytest.mark.parametrize("layer", ["groups", "brokers", "queues"])
 def test_a_seed_is_told_line_by_line_and_runs_the_same_again(layer: str) -> None:
     first, second = run_any(draw(4, layer), trace=True), run_any(draw(4, layer), trace=True)
     assert list(first.lines) == list(second.lines)

@@ -15,7 +15,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from tests.sim.cluster.layers import run_any
 from tests.sim.cluster.plan import ALL, LAYERS, Plan, draw, layer_of, shrink
-from tests.sim.cluster.runner import Batch, Tally, run_batch
+from tests.sim.cluster.runner import Batch, Journal, Tally, run_batch
 from tests.sim.cluster.sometimes import missed
 
 SHOWN_FAILURES = 10
@@ -46,7 +46,13 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one per core)")
     parser.add_argument("--twice", action="store_true", help="run each seed twice and compare the digests")
     parser.add_argument("--validate", action="store_true", help="hold every step of the cores against the papers")
-    return parser.parse_args()
+    parser.add_argument(
+        "--journal", type=Path, metavar="FILE", help="note each run there, and run no seed again that has passed"
+    )
+    options = parser.parse_args()
+    if options.journal and (options.twice or options.validate):
+        parser.error("a journal knows plain runs only; nothing was run: leave out --twice and --validate")
+    return options
 
 
 def _many(seeds: Sequence[int], options: argparse.Namespace, console: Console) -> int:
@@ -69,7 +75,10 @@ def _many(seeds: Sequence[int], options: argparse.Namespace, console: Console) -
                     console.print(f"seed {seed} broke a promise: {now.broken[seed][0]}")
             progress.update(task, completed=now.runs, broken=len(now.broken) + len(now.differing))
 
-        batch = run_batch(layer, seeds, options.jobs, options.twice, look, validate=options.validate)
+        journal = Journal(options.journal) if options.journal else None
+        batch = run_batch(
+            layer, seeds, options.jobs, options.twice, look, validate=options.validate, journal=journal
+        )
     absent = {name: missed(name, tally.runs, tally.faults, tally.states) for name, tally in batch.tallies.items()}
     _report(seeds, batch, absent, console)
     return 1 if batch.broken or batch.differing or any(absent.values()) else 0
@@ -85,6 +94,8 @@ def _report(seeds: Sequence[int], batch: Batch, absent: Mapping[str, Sequence[st
         console.print(f"BROKEN seed {seed}: {broken[0]}")
     for seed in sorted(batch.differing)[:SHOWN_FAILURES]:
         console.print(f"NOT REPRODUCIBLE: seed {seed} ran in two ways")
+    if batch.resumed:
+        console.print(f"{batch.resumed:,} of the runs are from the journal, with the code as it was then")
     console.print(
         f"seeds {seeds[0]}..{seeds[-1]}, {batch.runs} runs: violations {len(batch.broken)},"
         f" not reproducible {len(batch.differing)}, digest {batch.digest()}"

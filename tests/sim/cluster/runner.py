@@ -19,9 +19,9 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
 
 import structlog
 
@@ -87,6 +87,8 @@ class Batch:
     broken: dict[int, list[str]] = field(default_factory=dict)
     differing: list[int] = field(default_factory=list)
     """Seeds whose two runs were not the same."""
+    resumed: int = 0
+    """Runs that a journal knew."""
     _digests: dict[int, str] = field(default_factory=dict)
 
     @property
@@ -116,6 +118,28 @@ class Batch:
         return found.hexdigest()[:16]
 
 
+class Journal:
+    """A file with a line for each run of a campaign, which can so be broken off and go on."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def note(self, outcome: Outcome) -> None:
+        """Add a run."""
+        with self._path.open("a", encoding="utf-8") as file:
+            file.write(json.dumps(asdict(outcome)) + "\n")
+
+    def passed(self, layers: str, seeds: Sequence[int]) -> dict[int, Outcome]:
+        """Those of these seeds whose last run broke no promise."""
+        last: dict[int, Outcome] = {}
+        for line in self._path.read_text(encoding="utf-8").splitlines() if self._path.exists() else ():
+            with suppress(json.JSONDecodeError):  # torn when a machine went down: that seed runs again
+                outcome = Outcome(**json.loads(line))
+                if outcome.seed in seeds and outcome.layer == layer_of(layers, outcome.seed):
+                    last[outcome.seed] = outcome
+        return {seed: outcome for seed, outcome in last.items() if not outcome.broken}
+
+
 def run_batch(
     layers: str,
     seeds: Sequence[int],
@@ -124,12 +148,18 @@ def run_batch(
     progress: Callable[[Batch], None],
     *,
     validate: bool = False,
+    journal: Journal | None = None,
 ) -> Batch:
     """Run all seeds of a layer, or of ALL; `twice` with different hash seeds, in so many processes at a time.
 
-    `validate`: what the cores do is judged by the reference model.
+    `validate`: what the cores do is judged by the reference model. `journal`: is told of each run, and seeds that
+    it knows to have passed count without being run.
     """
-    batch = Batch()
+    passed = journal.passed(layers, seeds) if journal is not None else {}
+    batch = Batch(resumed=len(passed))
+    for outcome in passed.values():
+        batch.take(outcome)
+    seeds = [seed for seed in seeds if seed not in passed]
     shares = [(hash_seed, seeds[job::jobs]) for job in range(jobs) for hash_seed in HASH_SEEDS[: 1 + twice]]
     waiting = [share for share in shares if share[1]]
     with selectors.DefaultSelector() as selector:
@@ -137,7 +167,7 @@ def run_batch(
             while waiting and len(selector.get_map()) < jobs:
                 _start(selector, layers, *waiting.pop(0), validate)
             for key, _ in selector.select():
-                _hear(selector, key.data, batch)
+                _hear(selector, key.data, batch, journal)
                 progress(batch)
     return batch
 
@@ -170,7 +200,7 @@ def _start(
     selector.register(process.stdout, selectors.EVENT_READ, _Worker(process, dict.fromkeys(seeds)))
 
 
-def _hear(selector: selectors.BaseSelector, worker: _Worker, batch: Batch) -> None:
+def _hear(selector: selectors.BaseSelector, worker: _Worker, batch: Batch, journal: Journal | None) -> None:
     assert worker.process.stdout is not None, "it is a pipe"
     data = os.read(worker.process.stdout.fileno(), 1 << 16)
     *lines, worker.rest = (worker.rest + data).split(b"\n")
@@ -178,6 +208,8 @@ def _hear(selector: selectors.BaseSelector, worker: _Worker, batch: Batch) -> No
         outcome = Outcome(**json.loads(line))
         worker.left.pop(outcome.seed, None)
         batch.take(outcome)
+        if journal is not None:
+            journal.note(outcome)
     if not data:
         selector.unregister(worker.process.stdout)
         worker.process.stdout.close()
@@ -215,10 +247,7 @@ def _work(layers: str, seeds: Sequence[int], validate: bool) -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     gc.disable()
     for number, seed in enumerate(seeds):
-        outcome: dict[str, Any] = {
-            name: getattr(found, name) for found in [run_one(layers, seed, validate=validate)] for name in _FIELDS
-        }
-        sys.stdout.write(json.dumps(outcome) + "\n")
+        sys.stdout.write(json.dumps(asdict(run_one(layers, seed, validate=validate))) + "\n")
         sys.stdout.flush()
         if number == 0:
             gc.collect()
@@ -226,8 +255,6 @@ def _work(layers: str, seeds: Sequence[int], validate: bool) -> None:
         if number % COLLECT_EVERY == 0:
             gc.collect()
 
-
-_FIELDS = Outcome.__slots__
 
 if __name__ == "__main__":
     _work(sys.argv[1], [int(seed) for seed in sys.argv[2].split(",")], VALIDATE in sys.argv[3:])
