@@ -69,6 +69,21 @@ class Deals:
         self._all: list[Deal] = []
         self._newest: dict[str, Deal] = {}
         """By name."""
+        self._came: dict[tuple[str, int], int] = {}
+        """By partition and producer, the newest epoch that has come there."""
+        self._ended: dict[tuple[str, int], int] = {}
+        """And the newest one whose end has."""
+
+    def came(self, partition: str, producer: int, epoch: int) -> None:
+        """A partition's log has the beginning of a transaction: the end of the one before it stands there, too."""
+        former = self._came.get((partition, producer), -1)
+        if self._ended.get((partition, producer), -1) < former < epoch:
+            self._broken(f"{partition}: epoch {epoch} of producer {producer} begins, and {former} has not ended")
+        self._came[partition, producer] = max(former, epoch)
+
+    def ended(self, partition: str, producer: int, epoch: int) -> None:
+        """A partition's log has the end of a transaction."""
+        self._ended[partition, producer] = max(self._ended.get((partition, producer), -1), epoch)
 
     def begun(self, name: str, who: str) -> Deal:
         """Somebody was told that its transaction has begun. One name is used by one program at a time."""

@@ -13,10 +13,10 @@ from tests.history.wishes import Taker, wishing
 
 SHARE = 0.4
 """Of the runs that have wishes."""
-
-
 CLAIMS = 5
 """While a consumer is there."""
+STOP_AFTER_S = (0, 0, 0.01, 0.3)
+"""How long redrives go on."""
 
 
 class Rescuer(Taker):
@@ -55,6 +55,30 @@ class Rescuer(Taker):
                     with trio.move_on_after(LOOK_S):
                         self.world.events.reached("message claimed")
                         await self._take(await anext(consumer))
+
+
+class Reviver(Program):
+    """Has dead letters taken to another queue again and again, and stops that at any moment."""
+
+    name = "reviver"
+
+    async def run(self) -> None:
+        """Until the faults are over."""
+        book = self.world.wishes
+        assert book is not None, "whoever runs this has one"
+        dead = await self.insist(lambda: self.client.queue(book.dead_name))
+        await self.insist(lambda: self.client.queue(book.revived_name))
+        assert isinstance(dead, Queue)
+        while not self.world.healed.is_set():
+            await self.think()
+            try:
+                await dead.redrive(to=book.revived_name, limit=self.random.choice((None, 2)), wait=False)
+                await trio.sleep(self.random.choice(STOP_AFTER_S))
+                await dead.stop_redrive()
+                self.world.events.reached("redrive stopped")
+            except PlaitError as error:
+                self.reached(error)
+            await self.think()
 
 
 def rescuers_of(machine: Machine, client: Client) -> list[Program]:

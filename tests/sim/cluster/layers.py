@@ -9,7 +9,6 @@ from tests.sim.cluster.brokers.world import BrokerWorld
 from tests.sim.cluster.cluster import Report
 from tests.sim.cluster.plan import LAYERS, Plan, draw
 from tests.sim.cluster.runs import run_plan
-from tests.sim.cluster.settings import settings_of
 from tests.sim.cluster.world import World
 
 COORDINATORS_OF = {"brokers": COORDINATORS, "fleets": 3, "queues": 1}
@@ -28,5 +27,5 @@ def run_any(plan: Plan, *, trace: bool = False, validate: bool = False) -> Repor
     if plan.layer not in LAYERS:
         raise ValueError(f"there is no layer called {plan.layer!r}: {', '.join(LAYERS)}")
     world = FleetWorld if plan.layer == "fleets" else BrokerWorld
-    with watched(settings_of(plan.shape).transfers, COORDINATORS_OF[plan.layer]):
+    with watched(plan.shape, COORDINATORS_OF[plan.layer]):
         return run_plan(world, plan, trace=trace, validate=validate)

@@ -91,6 +91,8 @@ class Shape:
     subscription that is sought."""
     workload: str = ""
     """Which of WORKLOADS clients do, and nothing else; "": many things at once."""
+    search_ms: int | None = None
+    """How long a node looks for a leader to ask; None: as usual, which is longer than faults last."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +191,7 @@ DEPTH_SHARE = 0.25
 """Of brokers and fleets, those with transactions, and those with a compacted topic."""
 SERVING_SHARE = 0.2
 """Of brokers, those that are asked to serve by rules."""
-WORKLOADS = ("wishes", "leases", "transactions", "wishes", "serving", "compaction", "wishes")
+WORKLOADS = ("wishes", "leases", "transactions", "redrives", "serving", "compaction", "wishes")
 """With which the seeds of the layer of queues take turns; messages that ask for something have the most rules."""
 OVERFLOWS = ("refuse", "block", "drop-oldest", "dead-letter")
 _RARE = {"power cut everywhere": 0.4, "old disk": 0.4, "empty disk": 0.5, "rot": 0.7}
@@ -373,6 +375,7 @@ def _queue_shape(random: Random) -> Shape:
         lease_ms=random.choice((500, 1_000)),
         overflow=random.choice(OVERFLOWS),
         backlog_records=random.choice((None, 15)),
+        search_ms=random.choice((None, 100)),
     )
 
 

@@ -129,6 +129,7 @@ QUEUE_STATES = (
     "batch of wishes stored",
     "message claimed",
     "messages purged",
+    "redrive stopped",
     "dead letters taken away",
     "message of a topic acknowledged",
     "oldest dropped",

@@ -18,7 +18,9 @@ import node.groups
 import node.node
 import node.partition
 import node.readers
+import node.routes
 import node.state
+from cluster.routing import SEARCH_MS
 from node.commanded import CommandedReplica
 from node.compacted import unpacked
 from node.condensing import condensed
@@ -39,13 +41,15 @@ from replication.environment import Tasks
 from replication.machine import Entry
 from replication.raft.membership import Membership
 from replication.transfer import Transfers
-from replication.transfer_rules import TransferSettings
 from tests.history.book import Book
+from tests.history.deals import Deals
 from tests.history.prices import PRICES, Price, Prices
 from tests.history.serving import SERVED
 from tests.history.wishes import NAME
 from tests.sim.cluster.brokers.turn_checker import Attached
 from tests.sim.cluster.checkers import Broken, GroupChecker
+from tests.sim.cluster.plan import Shape
+from tests.sim.cluster.settings import settings_of
 
 if TYPE_CHECKING:
     from tests.sim.cluster.brokers.life import BrokerLife
@@ -129,6 +133,8 @@ def _apply(
                 _tell_content(life.world.wishes, replica.number, entry)
             if life.world.prices is not None and replica.topic.name == PRICES:
                 _tell_prices(life.world.prices, replica.number, entry)
+            if entry.kind == KIND_COMMANDS and life.world.deals is not None:
+                _tell_deals(life.world.deals, replica.name, entry)
             if entry.kind == KIND_COMMANDS:
                 _tell_leases(life, replica.name, entry)
             elif life.world.lets_go(replica.name):
@@ -168,6 +174,14 @@ def _tell_prices(prices: Prices, number: int, entry: Entry) -> None:
                 prices.taken(number, unpacked(arguments[0]))
             elif command == Command.END_TRANSACTION:
                 prices.ended(number, *arguments[:3])
+
+
+def _tell_deals(deals: Deals, partition: str, entry: Entry) -> None:
+    for command, *arguments in decode_commands(entry.payload)[1]:
+        if command == Command.BEGIN_TRANSACTION:
+            deals.came(partition, *arguments[:2])
+        elif command == Command.END_TRANSACTION:
+            deals.ended(partition, *arguments[:2])
 
 
 def _thinned(entry: Entry, live: Sequence[Range]) -> Entry:
@@ -377,13 +391,14 @@ class WatchedConsumers(Consumers):
 
 
 @contextmanager
-def watched(transfers: TransferSettings, coordinators: int) -> Iterator[None]:
+def watched(shape: Shape, coordinators: int) -> Iterator[None]:
     """Nodes that are made meanwhile are looked at, and so small that their limits are reached."""
     stand_ins = {
         (node.node, "Groups"): WatchedGroups,
         (node.partition, "Consumers"): WatchedConsumers,
         (node.consumers, "LeaseChooser"): WatchedChooser,
-        (node.groups, "Transfers"): partial(Transfers, settings=transfers),
+        (node.groups, "Transfers"): partial(Transfers, settings=settings_of(shape).transfers),
+        (node.routes, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
         (node.partition, "RELEASE_INTERVAL_MS"): RELEASE_MS,
         (node.node, "COORDINATORS"): coordinators,
         (node.state, "SharedSubscription"): WatchedSubscription,

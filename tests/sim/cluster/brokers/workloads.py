@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from random import Random
 
 from tests.history.programs import EVERYDAY, GROUP, SUBSCRIPTION, Consumer, Mix, Publisher, Streamer
+from tests.history.rescuing import Reviver
 from tests.history.wishes import WISHERS, BatchWisher, Taker, Wisher
 from tests.sim.cluster.plan import Plan
 
@@ -42,6 +43,8 @@ def workload_of(plan: Plan) -> Workload:
     match plan.shape.workload:
         case "wishes":
             return Workload(wishes=((Taker, Wisher), (Taker, BatchWisher)))
+        case "redrives":
+            return Workload(wishes=((Taker, Wisher), (Taker, Wisher, Reviver)))
         case "leases":
             return Workload(((Publisher, Consumer), (Streamer, Consumer)), soft=seed % 3 == 0, audit=True)
         case "serving":

@@ -25,7 +25,7 @@ MUTANTS = (
         "The queue of the dead never hears that they have arrived.",
         (edit(redriven, ("state.shared[subscription].given_up(first, last)", "pass")),),
         Layer.QUEUES,
-        workload="wishes",
+        workload="redrives",
     ),
     Mutant(
         "whoever stops a redrive has all of it back",
@@ -33,7 +33,7 @@ MUTANTS = (
         "What may have been sent already is given back, too, and is there twice.",
         (edit(Outbox.take_back, ("if not self._waiting and not head:", "if False:")),),
         Layer.QUEUES,
-        workload="wishes",
+        workload="redrives",
     ),
 )
 """Shown by what tests/history/rescuing.py does."""

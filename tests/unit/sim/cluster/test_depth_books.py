@@ -62,6 +62,15 @@ def test_a_transaction_that_counts_is_there_as_a_whole(shop: Shop) -> None:
     assert shop.broken == []
 
 
+def test_a_transaction_comes_to_a_partition_only_behind_the_end_of_the_one_before(shop: Shop) -> None:
+    shop.deals.ended("mails/0", 7, 0)
+    for epoch in (0, 1, 0, 1):  # beginnings come late, and again
+        shop.deals.came("mails/0", 7, epoch)
+    assert shop.broken == []
+    shop.deals.came("mails/0", 7, 2)
+    assert shop.broken == ["mails/0: epoch 2 of producer 7 begins, and 1 has not ended"]
+
+
 def test_half_a_transaction_is_noted(shop: Shop) -> None:
     shop.ask(shop.deal)  # nobody was told what became of it
     shop.mail()
