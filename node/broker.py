@@ -9,7 +9,6 @@ Any number of gateways share one broker; each speaks its protocol and knows noth
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -55,6 +54,7 @@ from plait.wire.errors import (
     InternalError,
     InUse,
     NotFound,
+    OutcomeUnknown,
     PlaitError,
     SettingInvalid,
     Unavailable,
@@ -154,7 +154,7 @@ class Broker:
 
     def change(self, name: str, settings: dict[str, Any]) -> Promise[dict[str, Any]]:
         """Give settings of a topic or queue other values while it serves; its description. They hold in all of its
-        partitions when this is answered; in one that nobody leads, as soon as somebody does."""
+        partitions when this is answered. Rejects with OutcomeUnknown where one of them does not confirm that."""
         return self._soon("change", self._change(name, settings))
 
     def change_node(self, node_id: int, state: str) -> Promise[None]:
@@ -457,9 +457,16 @@ class Broker:
     async def _change(self, name: str, settings: dict[str, Any]) -> dict[str, Any]:
         topic = await self._metadata.change(name, settings, self.limits.max_record_bytes)
         heed = Heed(self._metadata.catalogue.version)
-        for asked in [self._routes.ask(group, heed) for group in topic.groups]:
-            with suppress(PlaitError):  # it is changed; whoever comes to lead there will have heard of it
+        for number, asked in enumerate([self._routes.ask(group, heed) for group in topic.groups]):
+            try:
                 await asked.wait()
+            except NotFound:
+                raise
+            except PlaitError as error:
+                raise OutcomeUnknown(
+                    f"the settings of {name} are changed, but partition {number} has not confirmed it "
+                    f"({error.code}) and may go by the former ones for a while; ask again to be sure"
+                ) from error
         return describe_topic(topic, self._figures(topic))
 
     async def _cluster_settings(self) -> list[dict[str, Any]]:

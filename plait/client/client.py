@@ -161,6 +161,7 @@ class Client:
         """Give settings of a topic or queue other values while it serves; the others stay as they are.
 
         They hold in all partitions when this returns. Raises NotFound, SettingInvalid; nothing was changed then.
+        Raises OutcomeUnknown where a partition is out of reach: they are stored, and may not hold there yet.
         `partitions` and `replicas` are changed by `resize`.
         """
         found = await self._connection.request(lambda: Change(0, name, settings), Described)

@@ -34,6 +34,7 @@ KEPT = {
     "fleets-9049": "clients heard of damaged storage while a node whose disk had failed was about to start anew",
     "groups-136": "a replica that caught up took turns, and applied what had not been committed when it was read",
     "groups-2598": "the harness gave lives no marks, so that a disk that was put back was not known again",
+    "queues-634": "a pause was answered as done though the partition's leader had not been reached",
 }
 """Name of the plan, and what it showed."""
 
