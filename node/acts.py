@@ -228,6 +228,11 @@ def trim_letters(state: PartitionState, _: int, stamp: int, offset: int, lost: i
     state.trim(offset)
 
 
+def heed(state: PartitionState, _: int, stamp: int, version: int) -> None:
+    """Nothing, if it comes behind a later one."""
+    state.heeded_version = max(state.heeded_version, version)
+
+
 ACTS: dict[int, Callable[..., Any]] = {
     Command.PURGE: purge,
     Command.CLAIM: claim,
@@ -251,5 +256,6 @@ ACTS: dict[int, Callable[..., Any]] = {
     Command.LETTERS_DROPPED: letters_dropped,
     Command.TRIM_LETTERS: trim_letters,
     Command.REDRIVE_PASSED: redrive_passed,
+    Command.HEED: heed,
 }
 """By command: (state, lease id, stamp, arguments) -> result, plain data."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from node.consumers import NOTHING_DELIVERED, Consumer, Delivered
+from plait.wire.errors import PlaitError
 from replication.actor import Promise
 from replication.machine import Range
 
@@ -88,3 +89,11 @@ class Look:
 @dataclass(slots=True)
 class Alarm:
     """The time has come that the partition asked to be woken at."""
+
+
+def turn_away(messages: list[Any], error: PlaitError) -> None:
+    """Answer those of them that somebody waits for."""
+    for message in messages:
+        promise = getattr(message, "promise", None)
+        if promise is not None:
+            promise.reject(error)

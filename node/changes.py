@@ -18,7 +18,7 @@ from replication.actor import Promise
 
 @dataclass(frozen=True, slots=True)
 class Heed(Done):
-    """Answered by the leader as soon as it goes by that version of the catalogue."""
+    """Answered by the leader as soon as it goes by that version of the catalogue, as all later ones will."""
 
     KIND: ClassVar[int] = 30
     version: int
@@ -31,7 +31,7 @@ class Heed(Done):
         if place.catalogue_version < self.version:
             promise.reject(Unavailable("this node has not heard of it yet; nothing was done; ask again"))
             return
-        behind = Submit([Command.DUE])  # all that was proposed by the former settings is applied before
+        behind = Submit([Command.HEED, self.version])  # what was proposed by former settings is applied before
         behind.promise.then(promise.take)
         post(place, group, behind, promise)
 

@@ -48,6 +48,8 @@ class PartitionContext:
     """The cluster's settings, as they are now."""
     features: Callable[[], int] = lambda: FEATURES
     """What may be written into their logs."""
+    catalogue_version: Callable[[], int] = lambda: 0
+    """Of the catalogue whose settings they go by."""
     subscriptions: Callable[[int], tuple[int, dict[str, Subscription]]] = lambda topic_id: (0, {})
     """The catalogue's version, and a topic's shared subscriptions by name."""
     apply_elsewhere: Callable[[int, list[Any]], Promise[Any]] = lambda group, command: rejected(

@@ -142,6 +142,8 @@ class Command(IntEnum):
     """offset, lost: as TRIM, and dead letters before `lost` wait no longer"""
     REDRIVE_PASSED = 72
     """subscription, number: the next partition has what this one has not used of the limit"""
+    HEED = 73
+    """version: no leader serves by the settings of an older catalogue (node/heeding.py)"""
 
 
 COMMANDS_SINCE: dict[int, int] = {
@@ -168,6 +170,7 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.LETTERS_DROPPED: DEPTH_FEATURE,
     Command.TRIM_LETTERS: DEPTH_FEATURE,
     Command.REDRIVE_PASSED: DEPTH_FEATURE,
+    Command.HEED: DEPTH_FEATURE,
     **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), DEPTH_FEATURE),
 }
 """What all nodes must know before a command that came later is used (cluster/features.py)."""

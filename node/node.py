@@ -457,6 +457,7 @@ class Node:
             is_deleted=catalogue.group_is_deleted,
             shared=lambda: catalogue.settings,
             features=lambda: catalogue.features,
+            catalogue_version=lambda: catalogue.version,
             subscriptions=lambda topic_id: (catalogue.version, catalogue.subscriptions.of_topic(topic_id)),
             send_dead_letters=lambda queue, group, batch: self.broker.publish_dead_letters(queue, group, batch),
             apply_elsewhere=lambda group, command: self.routes.ask(group, ApplyAgain(command)),

@@ -41,6 +41,7 @@ from node.asks import (
     SettingsChanged,
     Submit,
     SubscriptionsChanged,
+    turn_away,
 )
 from node.cleaning import Cleaner
 from node.clock import StampClock
@@ -49,6 +50,7 @@ from node.consumers import UNPLACED, Consumers
 from node.context import PartitionContext
 from node.discarding import discard, discard_all
 from node.entries import COMMANDS_SINCE, KIND_COMMANDS, Command, encode_commands
+from node.heeding import Heeding
 from node.looking import Looking
 from node.movers import Movers
 from node.portions import Waiter, in_entries
@@ -120,6 +122,7 @@ class Partition(Actor):
             lambda subscription: context.dead_letter_of(self.topic, subscription),
         )
         self._serving = Serving(topic.settings, context.clock)
+        self._heeding = Heeding(context, self.state)
         self._tenure = Tenure(topic, number, self.state, context, self._look)
         post = partial(self.post, always=True)
         self.movers = Movers(context, topic, number, self.state, log, self._dead_lettered, post)
@@ -165,7 +168,7 @@ class Partition(Actor):
         """Act on everything that waits, and propose what it led to."""
         now_ns = self._context.clock.monotonic_ns()
         if self.failure is not None:
-            self._turn_away(self._read_here(messages, now_ns), self.refusal())
+            turn_away(self._read_here(messages, now_ns), self.refusal())
             self._keep_house_as_follower(now_ns)
             return
         self.publishing.stamp_ms = self._stamp(now_ns)
@@ -175,7 +178,7 @@ class Partition(Actor):
             self._propose()
             self._set_alarm(now_ns)
         except Exception:  # the host fences the replica for it, but nobody else knows these askers any more
-            self._turn_away(messages, InternalError(f"{self.name} failed at this; it may or may not be done"))
+            turn_away(messages, InternalError(f"{self.name} failed at this; it may or may not be done"))
             raise
 
     def _act(self, message: Any, now_ns: int) -> None:
@@ -315,12 +318,6 @@ class Partition(Actor):
             else:
                 others.append(message)
         return others
-
-    def _turn_away(self, messages: list[Any], error: PlaitError) -> None:
-        for message in messages:
-            promise = getattr(message, "promise", None)
-            if promise is not None:
-                promise.reject(error)
 
     def _attach(self, message: Attach) -> None:
         consumer = message.consumer
@@ -617,6 +614,7 @@ class Partition(Actor):
 
     def role_changed(self, change: RoleChange) -> None:
         """StateMachine: begin a term with empty soft state, or end all service."""
+        change = self._heeding.role_for_now(change, self.group, self.role_changed)
         now_ns = self._context.clock.monotonic_ns()
         if self._led:  # whatever came, that term is over
             self._led = False
@@ -681,7 +679,8 @@ class Partition(Actor):
         messages, self._mailbox = self._mailbox, []
         self.failure = error
         self.stop()  # first: what those who are told now post in turn is refused, not left lying
-        self._turn_away(messages, error)
+        self._heeding.close()
+        turn_away(messages, error)
         self._end_term(error, self._context.clock.monotonic_ns())
         self._context.standing(self.group, False)
         self.group.stop()

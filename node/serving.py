@@ -44,7 +44,7 @@ def configuring(topic: Topic, state: PartitionState, context: PartitionContext) 
 
     None where they go by those of a newer catalogue: this node has not heard yet of what was changed."""
     settings, outbox = topic.settings, state.outbox
-    version, _ = context.subscriptions(topic.topic_id)
+    version = context.catalogue_version()
     if not isinstance(settings, QueueSettings) or version < outbox.direction.version:
         return []
     features = context.features()

@@ -68,6 +68,7 @@ class PartitionState:
         self.start_offset = 0  # the first offset that may still be read
         self.next_offset = 0  # the offset that the next record takes; start_offset <= next_offset
         self.log_time_ms = 0  # the highest stamp applied; never falls
+        self.heeded_version = 0  # of the catalogue, which a leader must know to serve; never falls
         self.producers = ProducerTable()
         self.origins = OriginTable()
         self.milestones = Milestones()
@@ -198,6 +199,7 @@ class PartitionState:
         """What came later than version 3, by name; what is empty will be left out."""
         parts: dict[str, Any] = {
             "compacted": self.compacted.snapshot(),
+            "heeded": self.heeded_version,
             "redrive": self.redrive.snapshot(),
             "subscribed": {name: self.subscribed[name].snapshot() for name in sorted(self.subscribed)},
             "transactions": self.transactions.snapshot(),
@@ -233,6 +235,7 @@ class PartitionState:
         state.outbox = Outbox.restored(outbox)
         state.outbox.direction = Direction(*parts.get("direction", NOWHERE))
         state.redrive = Redrive.restored(parts.get("redrive", []))
+        state.heeded_version = parts.get("heeded", 0)
         state.usage = Usage.restored(parts.get("usage", ()))
         state.compacted = Compacted.restored(parts.get("compacted", ()))
         state.milestones = Milestones.restored(milestones)

@@ -77,7 +77,7 @@ class Queue:
             lambda: True,
             Whereabouts(Catalogue()),
             lambda queue, group, batch: rejected(NotImplementedError()),
-            subscriptions=lambda topic_id: (self.version, {}),
+            catalogue_version=lambda: self.version,
         )
         self.group = SlowGroup()
         log = cast(GroupLog, MemoryLog(self.group.log))

@@ -1,0 +1,91 @@
+"""Settings that were confirmed hold under a new leader whose node has not heard of them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+
+from node.leading import Leading
+from node.partition import Partition
+from node.state import PartitionState
+from plait.wire.errors import NotLeader
+from replication.machine import finished
+from tests.integration.clusters import until
+from tests.integration.test_cluster_simulated import HOSTS, World, simulate
+
+WHILE_S = 5
+"""Simulated time in which a leader does whatever it is going to."""
+
+
+def replica(world: World, node_id: int, name: str) -> Partition:
+    return next(each for each in world.nodes[node_id].replicas.all_partitions() if each.topic.name == name)
+
+
+@asynccontextmanager
+async def led_from_behind(world: World, name: str, **settings: Any) -> AsyncIterator[Partition]:
+    """Settings are changed; then a node leads whose catalogue applies nothing from before that until the end."""
+    leader = world.leader(name)
+    behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
+        await world.nodes[leader].broker.change(name, settings).wait()
+        patch.setattr(Leading, "_preferred", lambda *_: 0)  # leaders stay where they are
+        successor = replica(world, behind, name)
+        await replica(world, leader, name).group.transfer(successor.group.replica).wait()
+        await until(lambda: successor.group.ready)
+        yield successor
+
+
+async def _pause(world: World) -> None:
+    async with world.client() as client:
+        queue = await client.queue("jobs", lease_ms=2_000)
+        await queue.publish(b"one")
+        async with queue.consume(auto_extend=False) as consumer:
+            await anext(consumer)
+            async with led_from_behind(world, "jobs", paused=True):
+                with trio.move_on_after(WHILE_S) as nothing:
+                    await anext(consumer)
+                assert nothing.cancelled_caught, "its lease is over, and the queue is paused"
+            await queue.resume()
+            assert (await anext(consumer)).deliveries == 2
+
+
+def test_a_paused_queue_stays_paused() -> None:
+    simulate(0, _pause)
+
+
+async def _catch_up(world: World) -> None:
+    async with world.client() as client:
+        await client.queue("jobs")
+        async with led_from_behind(world, "jobs", lease_ms=5_000) as successor:
+            term = successor.group.term
+            assert isinstance(successor.failure, NotLeader)
+        await client.topic("another")  # the catalogue goes on
+        await until(lambda: successor.failure is None)
+        assert (successor.group.term, successor.topic.settings.lease_ms) == (term, 5_000)
+
+
+def test_a_leader_serves_as_soon_as_its_node_has_heard() -> None:
+    simulate(0, _catch_up)
+
+
+async def _keep_longer(world: World) -> None:
+    async with world.client() as client:
+        topic = await client.topic("events", retention_ms=2_000)
+        await topic.publish(b"one")
+        async with led_from_behind(world, "events", retention_ms=3_600_000) as successor:
+            await trio.sleep(WHILE_S)
+            assert successor.state.start_offset == 0
+            assert not successor.group.ready, "it does not keep the partition waiting"
+        await client.topic("another")  # the catalogue goes on
+        assert [message.value async for message in topic.read(to_end=True)] == [b"one"]
+        restored = finished(PartitionState.restored(successor.state.snapshot()))
+        assert restored.heeded_version == successor.state.heeded_version > 0
+
+
+def test_a_topic_that_is_to_keep_more_loses_nothing() -> None:
+    simulate(0, _keep_longer)
