@@ -313,7 +313,9 @@ class Replicas:
         if assignment is None or replica is None or number in held.replicas:
             return
         log = self._groups.log_of(group_id, replica.replica)
-        partition = held.partitions[number] = Partition(self._context, held.topic, number, log)
+        topic = self._catalogue.topic_by_id(held.topic.topic_id)  # it may be changed since the opening began
+        assert topic is not None, "its group has an assignment"
+        partition = held.partitions[number] = Partition(self._context, topic, number, log)
         held.replicas[number] = replica.replica
         self._by_group[group_id] = partition
         eager = assignment.preferred == self._groups.node_id

@@ -9,12 +9,14 @@ from typing import Any
 import pytest
 import trio
 
+from node.groups import Groups
 from node.leading import Leading
 from node.partition import Partition
 from node.state import PartitionState
 from plait.wire.errors import NotLeader
 from replication.machine import finished
 from tests.integration.clusters import until
+from tests.integration.nodes import batch_of
 from tests.integration.test_cluster_simulated import HOSTS, World, simulate
 
 WHILE_S = 5
@@ -89,3 +91,29 @@ async def _keep_longer(world: World) -> None:
 
 def test_a_topic_that_is_to_keep_more_loses_nothing() -> None:
     simulate(0, _keep_longer)
+
+
+async def _change_while_opening(world: World) -> None:
+    gates = [trio.Event(), trio.Event(), trio.Event()]
+    open_group = Groups.open
+
+    async def slowly(groups: Groups, group: int, number: int, machine: Partition, *more: Any, eager: bool) -> None:
+        await gates[machine.number].wait()
+        await open_group(groups, group, number, machine, *more, eager=eager)
+
+    broker = world.nodes[1].broker
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Groups, "open", slowly)
+        broker.create("topic", "events", {"partitions": 3, "retention_ms": 2_000})
+        await trio.sleep(WHILE_S)
+        await world.nodes[1].metadata.change("events", {"retention_ms": 3_600_000}, broker.limits.max_record_bytes)
+        await trio.sleep(WHILE_S)
+        gates[0].set()
+        gates[1].set()
+        await broker.publish("events", 1, batch_of(b"one"), "client").wait()
+        await trio.sleep(3 * WHILE_S)
+        assert (await broker.locate("events", 1, "start").wait()).offset == 0
+
+
+def test_a_replica_begins_with_what_was_changed_while_others_were_opened() -> None:
+    simulate(0, _change_while_opening)
