@@ -235,8 +235,8 @@ class Cleaner:
 
     async def _pass(self, term: int, stamp_ms: int) -> bool:
         """Learn, sweep, and say how far it is done; whether that was all. Raises PlaitError."""
-        state = self._state
-        ripe_ms = stamp_ms - self._settings.tombstone_ms
+        state, began = self._state, self._settings
+        ripe_ms = stamp_ms - began.tombstone_ms
         ripe = state.compacted.ripe(ripe_ms)
         # the last record stays, whatever it is: readers who wait behind it must find where the log ends
         last = state.readable_next - 1
@@ -250,11 +250,11 @@ class Cleaner:
             gone = self._fitting(found, piece.kept)
             left += len(found) - len(gone)
             if gone:
-                await self._have(term, [Command.COMPACT, packed(gone)])
+                await self._have(term, began, [Command.COMPACT, packed(gone)])
         if left:
             _logger.warning("too many gaps to compact all", partition=self._name, gaps=state.compacted.gaps)
             return False
-        await self._have(term, [Command.COMPACTED, until, tombstones, ripe_ms])
+        await self._have(term, began, [Command.COMPACTED, until, tombstones, ripe_ms])
         self._ripened = ripe
         return True
 
@@ -281,12 +281,17 @@ class Cleaner:
             entries = [entry for entry in entries if entry.mark not in given_up]
         return Piece(entries, kept, behind, aborted)
 
-    async def _have(self, term: int, command: list[Any]) -> None:
-        """Have a command applied. Raises PlaitError."""
+    async def _have(self, term: int, began: TopicSettings, command: list[Any]) -> None:
+        """Have a command applied, of a pass that `began` with those settings. Raises PlaitError."""
         if self._term != term:
             raise NotLeader(f"{self._name} is not led here any more")
         if not self._compacts:  # what was published since is to stay
             raise Unavailable(f"{self._name} is not to be compacted any more")
+        if (
+            self._settings.compact_lag_ms > began.compact_lag_ms
+            or self._settings.tombstone_ms > began.tombstone_ms
+        ):
+            raise Unavailable(f"{self._name} is to keep more than when this pass began")
         message = Submit(command)
         self._asked = message.promise
         self._post(message)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any, cast
 
@@ -109,6 +109,28 @@ async def test_the_newest_of_each_key_stays_where_it_was(autojump_clock: MockClo
         assert [record.offset for record in world.visible()] == [1, 3, 4]
         assert world.state.backlog_records() == 3
         assert (world.passes, world.cleaner.due_ms(world.stamp_ms)) == (1, None), "there is nothing more to do"
+
+
+@pytest.mark.parametrize("longer", ["compact_lag_ms", "tombstone_ms"])
+async def test_a_pass_under_way_takes_nothing_that_is_to_stay_longer(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, longer: str
+) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.publish(("a", None), ("b", b"1"))
+        await world.compact()
+        world.stamp_ms += 2 * TOMBSTONE_MS
+        world.publish(("b", b"2"))
+        read = world.log.read_marks
+
+        async def changed_meanwhile(*where: int) -> Any:
+            values: dict[str, Any] = {longer: 100 * TOMBSTONE_MS}
+            world.cleaner.go_by(replace(settings(), **values))
+            return await read(*where)
+
+        monkeypatch.setattr(world.log, "read_marks", changed_meanwhile)
+        await world.compact()
+        assert (("a", None) if longer == "tombstone_ms" else ("b", b"1")) in world.pairs()
 
 
 async def test_nothing_is_taken_any_more_once_the_topic_is_to_keep_all(autojump_clock: MockClock) -> None:
