@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from cluster.catalogue import Catalogue
 from cluster.commands import Command, DeleteTopic
 from cluster.subscription_commands import Vanish
 from cluster.topics import Topic
+from node.metadata import Metadata
 from node.questions import Describe
 from node.routes import Routes
 from node.state import QUEUE_SUBSCRIPTION
@@ -27,8 +27,9 @@ from replication.environment import Tasks
 class LastLetters:
     """Finds out whether dead letters are on their way."""
 
-    def __init__(self, catalogue: Catalogue, routes: Routes) -> None:
-        self._catalogue = catalogue
+    def __init__(self, metadata: Metadata, routes: Routes) -> None:
+        self._metadata = metadata
+        self._catalogue = metadata.catalogue
         self._routes = routes
 
     async def of_queue(self, topic_id: int) -> bool:
@@ -48,6 +49,8 @@ class LastLetters:
 
     async def _wait(self, topic: Topic, subscription: str) -> bool:
         try:
+            await self._metadata.confirm()  # it may have partitions that this node has not heard of
+            topic = self._catalogue.topic_by_id(topic.topic_id) or topic
             for asked in [self._routes.ask(group, Describe()) for group in topic.groups]:
                 found = await asked.wait()
                 _, on_lease, attached = found.shared.get(subscription, (0, 0, 0))

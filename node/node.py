@@ -429,7 +429,7 @@ class Node:
         routes = self.routes = Routes(
             leaders, replicas, replicas.leads, deleted, peers, environment.tasks, environment.clock
         )
-        self._last_letters = self._parting.letters = LastLetters(metadata.catalogue, routes)
+        self._last_letters = self._parting.letters = LastLetters(metadata, routes)
         replicas.coordinators.tell = lambda group, *word: routes.ask(group, EndIn(*word))
         incarnation = incarnation_of(metadata.node_id, metadata.incarnation)
         lanes = self.lanes = Lanes(self.host, leaders, replicas, deleted, peers, incarnation, self.pressure)

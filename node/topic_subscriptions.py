@@ -68,7 +68,7 @@ class TopicSubscriptions:
         self._tasks = tasks
         self._metadata = metadata
         self._routes = routes
-        self._last_letters = LastLetters(metadata.catalogue, routes)
+        self._last_letters = LastLetters(metadata, routes)
         self._clock = clock
         self._soon = soon
 

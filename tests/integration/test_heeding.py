@@ -9,10 +9,13 @@ from typing import Any
 import pytest
 import trio
 
+from node.acting_questions import ApplyAgain
+from node.entries import Command
 from node.groups import Groups
 from node.leading import Leading
 from node.partition import Partition
 from node.state import PartitionState
+from node.tenure import CUT_OFF_MS
 from plait.wire.errors import NotLeader
 from replication.machine import finished
 from tests.integration.clusters import until
@@ -117,3 +120,30 @@ async def _change_while_opening(world: World) -> None:
 
 def test_a_replica_begins_with_what_was_changed_while_others_were_opened() -> None:
     simulate(0, _change_while_opening)
+
+
+async def _grow_unheard(world: World) -> None:
+    async with world.client() as client:
+        await client.queue("jobs", dead_letter="dead", expires_ms=20_000)
+        await trio.sleep(WHILE_S)
+        leader = world.leader("jobs")
+        behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
+        node = world.nodes[leader]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
+            patch.setattr(Leading, "_preferred", lambda *_: 0)
+            await (
+                replica(world, leader, "jobs").group.transfer(replica(world, behind, "jobs").group.replica).wait()
+            )
+            grown = await node.metadata.resize("jobs", 2, 0)
+            await node.broker.publish("jobs", 1, batch_of(b"one"), "client").wait()
+            await node.routes.ask(grown.groups[1], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
+            await trio.sleep(CUT_OFF_MS / 1_000 + WHILE_S)
+            assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
+        dead = await client.queue("dead")
+        await until(lambda: node.metadata.catalogue.topic("jobs") is None)
+        assert [message.value for message in await dead.peek()] == [b"one"]
+
+
+def test_an_unused_queue_waits_for_dead_letters_of_partitions_that_its_leader_has_not_heard_of() -> None:
+    simulate(0, _grow_unheard)

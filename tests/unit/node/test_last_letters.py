@@ -38,7 +38,7 @@ async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_alo
         return answered(house.value(command))
 
     figures = Figures({}, {"passing": (1, leased, attached)})
-    metadata: Any = SimpleNamespace(catalogue=house.catalogue, ask=overtaken)
+    metadata: Any = SimpleNamespace(catalogue=house.catalogue, ask=overtaken, confirm=answered(None).wait)
     routes: Any = SimpleNamespace(stopped=False, ask=lambda group, question: answered(figures))
     unused: Any = None
     await TopicSubscriptions(metadata, routes, unused, unused, unused)._tell(Depart(number, "1.1.1", True, 6))
