@@ -40,6 +40,8 @@ class Wishes(Book):
     """Told of each that has become a dead letter since it has expired: its offset, and when that was."""
     _letter_places: dict[bytes, tuple[str, int, int]] = field(default_factory=dict)
     """Where each dead letter was that is done with."""
+    _letter_deliveries: dict[tuple[int, int], int] = field(default_factory=dict)
+    """By its place in this queue, how often each had been delivered: these may wait in clients still."""
 
     @property
     def dead_name(self) -> str:
@@ -80,6 +82,7 @@ class Wishes(Book):
             if asked.ttl_ms is None:
                 self._tell(f"{value[:40]!r} was given up as expired, and never expires")
         deliveries = _number(message, "deliveries")
+        self._letter_deliveries[0, _number(message, "offset")] = deliveries  # the queue has one partition
         if why == "max-deliveries" and deliveries != DELIVERIES_MAX:
             self._tell(f"{value[:40]!r} was given up after {deliveries} deliveries")
         if message.delivery != Delivery(priority=asked.priority, group=asked.group):
@@ -94,7 +97,7 @@ class Wishes(Book):
         super(Wishes, self).handed(place, deliveries, consumer)
         if deliveries > DELIVERIES_MAX:
             self._tell(f"{place} is handed out for the {deliveries}th time")
-        if self.places.get(place) in self.letters:
+        if deliveries > self._letter_deliveries.get(place, deliveries):
             self._tell(f"{place} is a dead letter, and is handed out behind that")
 
     def unexplained(self) -> list[bytes]:

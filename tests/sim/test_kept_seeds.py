@@ -35,6 +35,7 @@ KEPT = {
     "groups-136": "a replica that caught up took turns, and applied what had not been committed when it was read",
     "groups-2598": "the harness gave lives no marks, so that a disk that was put back was not known again",
     "queues-634": "a pause was answered as done though the partition's leader had not been reached",
+    "queues-2358": "the harness took a delivery that had waited in a client for one behind the dead letter",
 }
 """Name of the plan, and what it showed."""
 
