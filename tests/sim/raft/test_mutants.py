@@ -8,6 +8,7 @@ import pytest
 
 from replication.raft import following, leading
 from replication.raft.core import RaftCore
+from tests.sim.cluster.plan import WORKLOADS
 from tests.sim.raft.mutants import MUTANTS
 from tests.sim.raft.mutants.first_seeds import FIRST_SEEDS
 from tests.sim.raft.mutants.hunt import hunt, shown_by
@@ -37,7 +38,8 @@ SEEDS = 30
 @pytest.mark.parametrize("mutant", TRIED, ids=lambda mutant: mutant.name)
 def test_a_mutant_is_caught(mutant: Mutant) -> None:
     known = FIRST_SEEDS.get(mutant.name, 0)
-    seeds = chain((known,), range(SEEDS)) if mutant.layer is not Layer.SCRIPTS else ()
+    others = range(SEEDS * len(WORKLOADS) if mutant.workload else SEEDS)
+    seeds = chain((known,), others) if mutant.layer is not Layer.SCRIPTS else ()
     caught = hunt(mutant, seeds).check or shown_by(mutant)
     assert caught, f"{mutant.does} scripts/mutants --mutant '{mutant.name}' looks further"
 

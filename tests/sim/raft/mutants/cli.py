@@ -44,7 +44,9 @@ def main() -> int:
     sound = [] if options.mutant else _sound_cores(options.seeds)
     found = _run([*jobs, *sound], options.jobs)
     if options.remember:
-        _remember({hunted.name: hunted.seed for job in jobs if (hunted := found[job]).check})
+        _remember(
+            {hunted.name: hunted.seed for job in jobs if (hunted := found[job]).check and not hunted.without}
+        )
     return _report(mutants, [found[job] for job in jobs], [found[job] for job in sound])
 
 
@@ -114,11 +116,11 @@ def _report(mutants: Sequence[Mutant], found: Sequence[Hunt], sound: Sequence[Hu
     print()
     survivors = [hunted.name for hunted in found if not hunted.check and not hunted.scenarios]
     rejected = sum(bool(hunted.reference) for hunted in found)
-    caught = len(found) - len(survivors)
+    doubtful = [hunted for hunted in found if hunted.without]
+    caught = len(found) - len(survivors) - len(doubtful)
     print(f"{len(found)} mutants, {caught} caught; the reference model, too, rejects what {rejected} of them did")
     for name in survivors:
         print(f"SURVIVES: {name}")
-    doubtful = [hunted for hunted in found if hunted.without]
     for hunted in doubtful:
         print(f"NOT SHOWN: {hunted.name}: seed {hunted.seed} fails without it, too: {hunted.without}")
     broken = [each for each in sound if each.check]
