@@ -79,7 +79,7 @@ class Subscribing:
             if subscribed.subscription_id <= version and (
                 found is None or found.subscription_id > subscribed.subscription_id
             ):
-                self._submit([Command.UNSHARE, name, subscribed.subscription_id])
+                self._unshare(name, subscribed.subscription_id)
 
     def subscribe(self, wanted: Subscription) -> Promise[bool]:
         """Have the state have it. Rejects with NotLeader, and what else looking for a time may come to."""
@@ -166,9 +166,14 @@ class Subscribing:
     def _subscribed(self, wanted: Subscription, done: Promise[bool]) -> None:
         self._under_way.pop(wanted.subscription_id, None)
         if done.error is None and self._is_over(wanted):  # since it was asked for: nobody else would look again
-            self._submit([Command.UNSHARE, wanted.name, wanted.subscription_id])
+            self._unshare(wanted.name, wanted.subscription_id)
         elif done.error is None:
             self._keep(wanted)
+
+    def _unshare(self, name: str, subscription_id: int) -> None:
+        """It goes, and no later leader whose catalogue has it still begins it anew (node/heeding.py)."""
+        self._submit([Command.HEED, self._context.catalogue_version()])
+        self._submit([Command.UNSHARE, name, subscription_id])
 
     def _is_over(self, wanted: Subscription) -> bool:
         """Whether the catalogue has had it, and has it no more."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from node.acting_questions import ApplyAgain
+from node.broker import Broker
 from node.entries import Command
 from node.groups import Groups
 from node.leading import Leading
@@ -17,6 +18,7 @@ from node.partition import Partition
 from node.state import PartitionState
 from node.tenure import CUT_OFF_MS
 from plait.wire.errors import NotLeader
+from replication.actor import Promise
 from replication.machine import finished
 from tests.integration.clusters import until
 from tests.integration.nodes import batch_of
@@ -31,13 +33,16 @@ def replica(world: World, node_id: int, name: str) -> Partition:
 
 
 @asynccontextmanager
-async def led_from_behind(world: World, name: str, **settings: Any) -> AsyncIterator[Partition]:
-    """Settings are changed; then a node leads whose catalogue applies nothing from before that until the end."""
+async def led_from_behind(
+    world: World, name: str, change: Callable[[Broker], Promise[Any]]
+) -> AsyncIterator[Partition]:
+    """Something is changed; then a node leads whose catalogue applies nothing from before that until the end."""
     leader = world.leader(name)
     behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
-        await world.nodes[leader].broker.change(name, settings).wait()
+        await change(world.nodes[leader].broker).wait()
+        await trio.sleep(0.1)  # the partition follows
         patch.setattr(Leading, "_preferred", lambda *_: 0)  # leaders stay where they are
         successor = replica(world, behind, name)
         await replica(world, leader, name).group.transfer(successor.group.replica).wait()
@@ -51,7 +56,7 @@ async def _pause(world: World) -> None:
         await queue.publish(b"one")
         async with queue.consume(auto_extend=False) as consumer:
             await anext(consumer)
-            async with led_from_behind(world, "jobs", paused=True):
+            async with led_from_behind(world, "jobs", lambda broker: broker.change("jobs", {"paused": True})):
                 with trio.move_on_after(WHILE_S) as nothing:
                     await anext(consumer)
                 assert nothing.cancelled_caught, "its lease is over, and the queue is paused"
@@ -66,7 +71,9 @@ def test_a_paused_queue_stays_paused() -> None:
 async def _catch_up(world: World) -> None:
     async with world.client() as client:
         await client.queue("jobs")
-        async with led_from_behind(world, "jobs", lease_ms=5_000) as successor:
+        async with led_from_behind(
+            world, "jobs", lambda broker: broker.change("jobs", {"lease_ms": 5_000})
+        ) as successor:
             term = successor.group.term
             assert isinstance(successor.failure, NotLeader)
         await client.topic("another")  # the catalogue goes on
@@ -82,7 +89,9 @@ async def _keep_longer(world: World) -> None:
     async with world.client() as client:
         topic = await client.topic("events", retention_ms=2_000)
         await topic.publish(b"one")
-        async with led_from_behind(world, "events", retention_ms=3_600_000) as successor:
+        async with led_from_behind(
+            world, "events", lambda broker: broker.change("events", {"retention_ms": 3_600_000})
+        ) as successor:
             await trio.sleep(WHILE_S)
             assert successor.state.start_offset == 0
             assert not successor.group.ready, "it does not keep the partition waiting"
@@ -147,3 +156,19 @@ async def _grow_unheard(world: World) -> None:
 
 def test_an_unused_queue_waits_for_dead_letters_of_partitions_that_its_leader_has_not_heard_of() -> None:
     simulate(0, _grow_unheard)
+
+
+async def _unsubscribe(world: World) -> None:
+    async with world.client() as client:
+        await client.topic("events")
+        await world.nodes[1].broker.shared.subscribe("events", "audit", {"start": "beginning"}).wait()
+        await trio.sleep(WHILE_S)
+        async with led_from_behind(
+            world, "events", lambda broker: broker.shared.unsubscribe("events", "audit", True)
+        ) as successor:
+            await trio.sleep(WHILE_S)
+            assert not successor.state.subscribed
+
+
+def test_a_subscription_that_was_deleted_does_not_come_back() -> None:
+    simulate(0, _unsubscribe)
