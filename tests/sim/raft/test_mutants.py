@@ -30,7 +30,7 @@ SHORT_FORM = {
 }
 TRIED = [mutant for mutant in MUTANTS if mutant.layer not in WHOLE or mutant.name in SHORT_FORM]
 MUTANTS_LEAST = 40
-SEEDS = 30
+SEEDS = 40
 """Tried where the seed that is known to show a mutant does not, any more."""
 
 
