@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 import trio
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from node import looking as looking_module
@@ -134,6 +134,7 @@ def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9), cold=st.integers(0, 60), first=st.integers(0, 20))
+@example(history=[(History.place, 3, 0), (History.take_out, 0, 0)], limit=1, cold=0, first=0)
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_a_peek_shows_every_message_as_the_slow_model_has_it(
     bounds: None, history: Any, limit: int, cold: int, first: int
@@ -151,7 +152,8 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
         assert each["value"] == b"v%d" % each["offset"]
         assert each["deliveries"] == cell.deliveries
         assert each.get("consumer", "") == cell.consumer
-        assert each.get("until_ms", NEVER_MS) == cell.until_ms
+        leaves = cell.kind == DEAD_LETTER_PENDING  # its delay is kept in case it stays, but it is not coming
+        assert each.get("until_ms", NEVER_MS) == (NEVER_MS if leaves else cell.until_ms)
         assert each.get("expires_at_ms", 0) == cell.expires_ms
     for word in ("ready", "waiting", "leased", "delayed", "dead-letter"):
         seen = place.look(lambda looking, word=word: messages(looking, ALL._replace(limit=limit, state=word)))
