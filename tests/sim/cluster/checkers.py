@@ -163,7 +163,7 @@ class GroupChecker:
         self._committed = index
         term = leader.log.term_at(index)
         for voters in leader.membership.voter_sets():
-            have = [replica for replica in voters if _has_durably(cores.get(replica), index, term)]
+            have = [replica for replica in voters if has_durably(cores.get(replica), index, term)]
             if 2 * len(have) <= len(voters):
                 who = f"of {list(voters)} only {have} have"
                 self._say(f"replica {leader.replica} commits {index} of term {term}, which {who}")
@@ -193,7 +193,7 @@ _INPUT_STATES = {
 """Inputs of a core that are states to be reached."""
 
 
-def _has_durably(core: RaftCore | None, index: int, term: int | None) -> bool:
+def has_durably(core: RaftCore | None, index: int, term: int | None) -> bool:
     """The replica has the entry on disk, as far as its own core was told so."""
     if core is None:
         return False

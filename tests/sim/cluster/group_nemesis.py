@@ -9,9 +9,10 @@ import trio
 
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
 from replication.actor import Promise
-from tests.sim.cluster.checkers import GroupChecker, Operation
+from tests.sim.cluster.checkers import GroupChecker, Operation, has_durably
 from tests.sim.cluster.nemesis import Nemesis
 from tests.sim.cluster.plan import PlannedFault
+from tests.sim.crash import Survival
 
 if TYPE_CHECKING:
     from tests.sim.cluster.node import GroupBox
@@ -21,6 +22,8 @@ BURST = 25
 """Operations that come at once in a burst."""
 BURST_CLIENT = 1_000
 """Number of the first client of a burst; each has one operation."""
+RESTORE_MS = 50
+"""How long a node is down while a copy of its disk is put back."""
 
 
 class GroupNemesis(Nemesis):
@@ -33,6 +36,7 @@ class GroupNemesis(Nemesis):
         self._bursts = 0
         self._kinds |= {
             "old disk": self._old_disk,
+            "restored disk": self._restored_disk,
             "empty disk": self._empty_disk,
             "move": self._move,
             "grow": self._grow,
@@ -47,6 +51,35 @@ class GroupNemesis(Nemesis):
     def _old_disk(self, fault: PlannedFault, random: Random) -> bool:
         box = self._group_box(fault)
         return self._may_lose(box) and box.go_back(fault.for_ms, random)
+
+    def _restored_disk(self, fault: PlannedFault, random: Random) -> bool:
+        """The disk of a running node is copied, and put back later. It counts as a fault only then.
+
+        The copy knows every life that was seen, so no handshake can tell: only a leader that misses entries.
+        """
+        box = self._group_box(fault)
+        life, standing = box.life, _standing(box)
+        if life is None or life.dead or box.doubtful or not standing:
+            return False
+        image = box.disk.copy(random).crash(Survival.NOTHING, random)
+
+        def put_back() -> None:
+            same = box.life is life and not life.dead and _standing(box) == standing
+            if same and not self._any_doubtful() and self._may_lose(box) and self._all_have_what_it_has(box):
+                self._world.events.fault(fault.kind, fault)
+                box.restore(image, box.past, RESTORE_MS)
+
+        self._after(fault, put_back)
+        return False
+
+    def _all_have_what_it_has(self, box: GroupBox) -> bool:
+        """No majority rests on its entries: Raft has no remedy for one that did."""
+        return all(
+            has_durably(self._world.cores[group].get(voter), member.log.last_index, member.log.last_term)
+            for group, member in box.member_of.items()
+            for voters in member.group.membership.voter_sets()
+            for voter in voters
+        )
 
     def _empty_disk(self, fault: PlannedFault, random: Random) -> bool:
         box = self._group_box(fault)
@@ -131,3 +164,14 @@ class GroupNemesis(Nemesis):
             checker.acknowledge(operation, await promise.wait())
         except PlaitError:
             self._world.events.reached("outcome unknown")
+
+
+def _standing(box: GroupBox) -> list[tuple[int, ...]] | None:
+    """The terms, votes and memberships of its replicas, which none may forget; None: not all are on its disk."""
+    found: list[tuple[int, ...]] = []
+    for group, member in box.member_of.items():
+        core = member.group.core
+        if core is None or core.held or core.durable_term < core.term or core.stable_index < core.membership_index:
+            return None
+        found.append((group, core.replica, core.term, core.vote, core.membership_index))
+    return found

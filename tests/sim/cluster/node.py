@@ -87,14 +87,17 @@ class GroupBox(Box):
         if not all(seen is not None and seen.number >= life.store.life for seen in others):
             return False
         image, past = random.choice(list(zip(self.images, self._pasts, strict=True)))
-        image = image.copy(self.random)
+        self.restore(image.copy(self.random), past, down_ms)
+        return True
+
+    def restore(self, image: SimDisk, past: dict[int, int], down_ms: int) -> None:
+        """Come back with that copy of its disk, which has had those lives; it is replaced a while later."""
         self.crash(Survival.NOTHING, down_ms)
         self.disk, self.past = image, dict(past)
         self.speed_up()
         self.doubtful = self.must_go = True
         self.world.members.lose(self)
         self.world.nursery.start_soon(self._replace_later)
-        return True
 
     def begins(self, life: int, seed: int) -> dict[int, int]:
         """A life begins on the disk; all that it has had."""

@@ -146,6 +146,7 @@ LONG_MS: Mapping[str, tuple[int, int]] = {
     "lost write": (0, 0),
     "misdirected write": (0, 0),
     "old disk": (50, 600),
+    "restored disk": (200, 800),
     "empty disk": (50, 600),
     "move": (0, 0),
     "grow": (0, 0),
@@ -165,7 +166,7 @@ LONG_MS: Mapping[str, tuple[int, int]] = {
     "other replicas": (0, 0),
 }
 """Kinds of faults, each with the least and the longest time that one lasts."""
-GROUP_KINDS = ("move", "grow", "shrink", "burst")
+GROUP_KINDS = ("restored disk", "move", "grow", "shrink", "burst")
 CLIENT_KINDS = ("client killed", "client paused", "client cut off")
 FLEET_KINDS = (
     *("join", "node dead", "machine lost", "drain", "activate", "remove"),
