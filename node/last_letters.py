@@ -35,9 +35,7 @@ class LastLetters:
     async def of_queue(self, topic_id: int) -> bool:
         """Whether a queue has some, or leases or consumers that may make some; also where nobody can say so."""
         topic = self._catalogue.topic_by_id(topic_id)
-        if topic is None or topic.settings.dead_letter is None:
-            return False
-        return await self._wait(topic, QUEUE_SUBSCRIPTION)
+        return topic is not None and await self._wait(topic, QUEUE_SUBSCRIPTION)
 
     async def of_subscription(self, subscription_id: int) -> bool:
         """The same of a topic's shared subscription."""
@@ -49,8 +47,10 @@ class LastLetters:
 
     async def _wait(self, topic: Topic, subscription: str) -> bool:
         try:
-            await self._metadata.confirm()  # it may have partitions that this node has not heard of
+            await self._metadata.confirm()  # it may have settings or partitions that this node has not heard of
             topic = self._catalogue.topic_by_id(topic.topic_id) or topic
+            if topic.kind == "queue" and topic.settings.dead_letter is None:
+                return False
             for asked in [self._routes.ask(group, Describe()) for group in topic.groups]:
                 found = await asked.wait()
                 _, on_lease, attached = found.shared.get(subscription, (0, 0, 0))

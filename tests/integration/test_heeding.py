@@ -172,3 +172,31 @@ async def _unsubscribe(world: World) -> None:
 
 def test_a_subscription_that_was_deleted_does_not_come_back() -> None:
     simulate(0, _unsubscribe)
+
+
+async def _end_unheard(world: World) -> None:
+    async with world.client() as client:
+        await client.queue("other")  # the cluster is up
+        behind = next(each for each in world.nodes.values() if not each.metadata.replica.ready)
+        node = next(each for each in world.nodes.values() if each.metadata.replica.ready)
+        await behind.broker.create("queue", "jobs", {"exclusive": behind.broker.exclusives.begin("owner")}).wait()
+        await trio.sleep(WHILE_S)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Leading, "_preferred", lambda *_: 0)
+            leader = replica(world, world.leader("jobs"), "jobs")
+            if world.leader("jobs") == behind.node_id:
+                await leader.group.transfer(replica(world, node.node_id, "jobs").group.replica).wait()
+            patch.setattr(behind.metadata.replica.group, "_catching_up", True)
+            await node.broker.change("jobs", {"dead_letter": "dead"}).wait()
+            await node.broker.publish("jobs", 0, batch_of(b"one"), "client").wait()
+            await node.routes.ask(leader.topic.groups[0], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
+            behind.broker.exclusives.end("owner")
+            await trio.sleep(WHILE_S)
+            assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
+        dead = await client.queue("dead")
+        await until(lambda: node.metadata.catalogue.topic("jobs") is None)
+        assert [message.value for message in await dead.peek()] == [b"one"]
+
+
+def test_an_exclusive_queue_waits_for_dead_letters_that_the_node_of_its_connection_has_not_heard_of() -> None:
+    simulate(0, _end_unheard)
