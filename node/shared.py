@@ -326,7 +326,8 @@ class SharedSubscription(Holding):
     def consumer_gone(self, stamp_ms: int, consumer: str) -> int:
         """Everything that a consumer holds comes back; returns how many records."""
         count = self.leased_by(consumer)
-        self.give_up_leases(stamp_ms, consumer, count)
+        while self.give_up_leases(stamp_ms, consumer, count):
+            pass  # records that ask for something may cost more than one each
         return count
 
     def give_up_leases(self, stamp_ms: int, consumer: str, most: int) -> int:

@@ -7,7 +7,7 @@ from typing import Any
 
 import cbor2
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from node import shared, sortednumbers
@@ -285,6 +285,17 @@ def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @given(history=HISTORIES)
+@example(  # giving back three records costs more than three
+    history=[
+        (History.publish, 0, 0),
+        (History.place, 3014, 3292),
+        (History.place, 1855, 2020),
+        (History.lease_what_is_next, 1, 1),
+        (History.publish, 0, 0),
+        (History.lease_what_is_next, 2, 3),
+        (History.consumer_gone, 0, 0),
+    ]
+)
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_special_records_are_what_the_slow_model_says_after_every_step(limits: None, history: Any) -> None:
     state = History()
