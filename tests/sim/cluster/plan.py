@@ -277,7 +277,7 @@ def _fault(random: Random, kind: str, at_ms: int) -> PlannedFault:
 def _dealt(random: Random, kind: str, safety_ms: int, layer: str) -> list[PlannedFault]:
     """Seeds take turns with the kinds, so that a batch has each of them; what must come before it comes, too."""
     fault = _fault(random, kind, random.randrange(safety_ms // 2, safety_ms))
-    if kind == "rot":  # it often finds nothing that is old enough
+    if kind in ("rot", "restored disk"):  # they often find nothing that they may take
         return [fault, *(_fault(random, kind, random.randrange(safety_ms // 2, safety_ms)) for _ in range(3))]
     if kind == "old disk":  # there must have been lives before this one
         kills = [(safety_ms // 6, 20), (safety_ms // 3, 20)]
