@@ -186,6 +186,10 @@ KINDS: Mapping[str, tuple[str, ...]] = {
 """By layer, the faults that can strike there."""
 LOSSES = ("rot", "lost write", "misdirected write", "machine lost")
 """What takes data away that was synced."""
+THINNING = ("other replicas", "drain", "remove")
+"""What may leave a group with fewer than three voters."""
+WRONG_DISKS = ("old disk", "empty disk")
+"""With which a machine is started, and is to be refused."""
 LOSING_SHARE = 0.3
 """Of fleets, those in which that can be."""
 DEPTH_SHARE = 0.25
@@ -214,7 +218,9 @@ def draw(seed: int, layer: str = "groups", *, kinds: tuple[str, ...] | None = No
     chosen = list(kinds if kinds is not None else KINDS[layer])
     if kinds is None:
         chosen = [kind for kind in chosen if random.random() < 0.4] or ["kill", "partition"]
-        if layer == "fleets" and (dealt in LOSSES or random.random() < LOSING_SHARE):
+        if layer == "fleets" and dealt in WRONG_DISKS:
+            shape, chosen = _of_founders(shape, chosen)
+        elif layer == "fleets" and (dealt in LOSSES or random.random() < LOSING_SHARE):
             shape, chosen = _losing(random, shape, chosen)
     faults = _faults(random, [kind for kind in chosen if kind not in FLEET_KINDS], shape, (0.5, 1, 1.5, 2.5))
     faults += _faults(random, [kind for kind in chosen if kind in FLEET_KINDS], shape, (0.5, 1))
@@ -249,8 +255,15 @@ def _with_depth(shape: Shape, layer: str, seed: int) -> Shape:
 def _losing(random: Random, shape: Shape, chosen: list[str]) -> tuple[Shape, list[str]]:
     """A fleet in which disks may lose something: there are three voters of everything, and it stays so."""
     nodes = max(shape.nodes, 3)
-    left = [kind for kind in chosen if kind not in ("other replicas", "drain", "remove")]
+    left = [kind for kind in chosen if kind not in THINNING]
     return replace(shape, nodes=nodes, voters=nodes, replicas=None), [*left, *random.sample(LOSSES, 2)]
+
+
+def _of_founders(shape: Shape, chosen: list[str]) -> tuple[Shape, list[str]]:
+    """A fleet in which a wrong disk can be told: all its machines have met, and none has lost anything."""
+    nodes = shape.nodes + shape.spares
+    left = [kind for kind in chosen if kind not in (*LOSSES, *THINNING)]
+    return replace(shape, nodes=nodes, voters=nodes, spares=0, replicas=None), left
 
 
 def _faults(random: Random, kinds: list[str], shape: Shape, per_s: tuple[float, ...]) -> list[PlannedFault]:
