@@ -140,13 +140,18 @@ class Wishes(Book):
             self.dead_done(message, queue)
 
     async def look(self, queue: Queue) -> None:
-        """Look into the queue: what was known to be done before that is not there."""
-        done = dict(self._done)
+        """Look into the queue: what was known to be done before that is not there.
+
+        A dead letter is shown as one until the queue has heard that it has arrived.
+        """
+        done, letters = dict(self._done), dict(self.letters)
         for message in await queue.peek():
             place = message.partition, message.offset
             self.seen(message.value, place)
-            if place in done or message.value in self.letters:
+            if place in done:
                 self._tell(f"{place} was done, and is shown as {message.state}")
+            if message.value in letters and message.state != "dead-letter":
+                self._tell(f"{place} is a dead letter, and is shown as {message.state}")
 
     def _has_ended(self, value: bytes) -> bool:
         """By itself, and not since another one had its id."""

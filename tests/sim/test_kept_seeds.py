@@ -36,6 +36,7 @@ KEPT = {
     "groups-2598": "the harness gave lives no marks, so that a disk that was put back was not known again",
     "queues-634": "a pause was answered as done though the partition's leader had not been reached",
     "queues-2358": "the harness took a delivery that had waited in a client for one behind the dead letter",
+    "brokers-1744": "the checker took a dead letter that had arrived for one that its queue must not show",
 }
 """Name of the plan, and what it showed."""
 
