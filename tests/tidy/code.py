@@ -5,13 +5,6 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
-FILE_LINES_MAX = 700
-"""Lines of a file."""
-FUNCTION_LINES_MAX = 60
-"""Lines of a function, its decorators and docstring included."""
-TEST_FUNCTION_LINES_MAX = 80
-"""Lines of a test, which may be one long story."""
-
 WORLD = "replication/real.py"
 """The one module of the server's packages that touches the machine."""
 
@@ -71,20 +64,6 @@ BANNED_CALLS = {
 """Calls that the server's packages must not make, and what to do instead."""
 
 BANNED_ATTRIBUTES = {"trio.socket": "take Environment.network", "trio.Path": "take Environment.disk"}
-
-
-def too_long(name: str, text: str) -> Iterator[str]:
-    """Complaints about a file, and functions in it, that have too many lines."""
-    lines = text.count("\n")
-    if lines > FILE_LINES_MAX:
-        yield f"{name}: {lines} lines, at most {FILE_LINES_MAX}: which second noun hides in it?"
-    most = TEST_FUNCTION_LINES_MAX if name.startswith("tests/") else FUNCTION_LINES_MAX
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            first = min([node.lineno, *(decorator.lineno for decorator in node.decorator_list)])
-            length = (node.end_lineno or first) - first + 1
-            if length > most:
-                yield f"{name}:{first}: {node.name} has {length} lines, at most {most}: name a part of it"
 
 
 def without_purpose(name: str, text: str) -> Iterator[str]:

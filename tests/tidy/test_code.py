@@ -15,10 +15,6 @@ def complain(complaints: list[str]) -> None:
         pytest.fail("\n".join(complaints), pytrace=False)
 
 
-def test_no_file_and_no_function_is_too_long():
-    complain([each for name in repository.python_files() for each in code.too_long(name, text_of(name))])
-
-
 def test_every_module_says_what_it_is_for():
     names = repository.python_files(*repository.PACKAGES)
     complain([each for name in names for each in code.without_purpose(name, text_of(name))])

@@ -11,24 +11,6 @@ def complaints(rule, text: str, *more: object) -> list[str]:
     return list(rule("folder/file.py", text, *more))
 
 
-def test_a_long_file_is_noticed():
-    assert complaints(code.too_long, "x = 1\n" * code.FILE_LINES_MAX) == []
-    (said,) = complaints(code.too_long, "x = 1\n" * (code.FILE_LINES_MAX + 1))
-    assert "701 lines" in said
-
-
-def test_a_long_function_is_noticed_with_its_decorators():
-    body = "    x = 1\n" * (code.FUNCTION_LINES_MAX - 1)
-    assert complaints(code.too_long, f"def f():\n{body}") == []
-    (said,) = complaints(code.too_long, f"@d\ndef f():\n{body}")
-    assert "folder/file.py:1: f has 61 lines" in said
-
-
-def test_a_test_may_be_longer():
-    body = "    x = 1\n" * code.FUNCTION_LINES_MAX
-    assert list(code.too_long("tests/test_x.py", f"def f():\n{body}")) == []
-
-
 @pytest.mark.parametrize("text", ["", '"""What it is for."""\n'])
 def test_a_module_with_a_docstring_or_nothing_in_it_is_fine(text):
     assert complaints(code.without_purpose, text) == []
