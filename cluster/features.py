@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from plait.wire.errors import Unavailable
 
-FEATURES = 5
+FEATURES = 6
 """What this version knows; one more with every kind of command, or field of one, that is added.
 
 1: nodes that join, placement, and moves.
@@ -17,6 +17,7 @@ FEATURES = 5
 3: virtual hosts, exchanges, bindings, users, permissions, and settings of the cluster.
 4: messages that ask for something: a time, a priority, an order, to be delivered once; rules of queues.
 5: queues and topics in depth: looking, claiming, purging, subscriptions, transactions, compaction.
+6: uncounted requeues, discard counters, and requests that name the topic id they expect.
 """
 FIRST_FEATURE = 0
 """What every version knows."""
@@ -28,6 +29,8 @@ SPECIALS_FEATURE = 4
 """From which on nodes know entries with specials, and rules of subscriptions."""
 DEPTH_FEATURE = 5
 """From which on nodes know what queues and topics have in depth (docs/queues-and-topics.md)."""
+ACCOUNTING_FEATURE = 6
+"""The first level with uncounted requeues, discard counters and topic id checks."""
 AGREED_FEATURE = 5
 """From which on the catalogue says what is used. Of what came before it does so only of what it has itself."""
 
@@ -37,6 +40,7 @@ _WORDS = {
     DEFINITIONS_FEATURE: "virtual hosts, exchanges, users, and settings of the cluster",
     SPECIALS_FEATURE: "messages with a time, a priority, a group or a deduplication id",
     DEPTH_FEATURE: "what this asks of a queue or topic",
+    ACCOUNTING_FEATURE: "feature level 6",
 }
 
 
