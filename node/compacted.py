@@ -15,6 +15,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from node.discard_counts import COMPACTED
 from node.packed_ranges import pieces_of, stretch_of
 from node.packing import pack, unpack
 from node.ranges import Range, Ranges, edges_of, subtract, tidy
@@ -140,10 +141,10 @@ class Compacted:
             kept = self.kept(first, last)
             left.extend((*each, deliveries) for each in kept)
             for low, high in subtract([(first, last)], kept):
-                shared.drop(stamp_ms, high, low, leased=True)
+                shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, high, low, leased=True)
         at = bisect_right(self._edges, shared.end)
         if at % 2:  # all that is next is gone: however long the gap, nobody has to ask for its records
-            shared.drop(stamp_ms, self._edges[at] - 1, shared.end)
+            shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, self._edges[at] - 1, shared.end)
         return left
 
     def snapshot(self) -> list[Any]:

@@ -15,6 +15,7 @@ from cluster.limits import NodePressure
 from cluster.subscriptions import Subscription
 from cluster.topics import Topic
 from node.deadletters import Send
+from node.discard_log import DiscardLog
 from node.inspection import Inspection
 from node.traffic import Traffic
 from node.whereabouts import Whereabouts
@@ -68,11 +69,13 @@ class PartitionContext:
     """Whether dead letters of a queue are on their way, or may be soon (node/last_letters.py)."""
     inspection: Inspection = field(init=False)
     """Where batches are looked at before they are offered to a partition."""
+    discard_log: DiscardLog = field(init=False)
     past: Traffic = field(default_factory=Traffic)
     """What went through partitions that are closed by now."""
 
     def __post_init__(self) -> None:
         self.inspection = Inspection(self.tasks)
+        self.discard_log = DiscardLog(self.host)
 
     def of(self, partition: Actor) -> PartitionContext:
         """The same for one partition, whose tasks are its own."""

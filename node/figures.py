@@ -73,6 +73,12 @@ BYTES = Metric("published_bytes_total", "counter", "Bytes of batches that were p
 REFUSED = Metric("refused_publishes_total", "counter", "Publishes that admission refused here.", ("reason",))
 REDELIVERED = Metric("redelivered_records_total", "counter", "Records given to a consumer not for the first time.")
 DEAD_LETTERED = Metric("dead_lettered_records_total", "counter", "Records moved to a dead-letter queue.")
+DISCARDED = Metric(
+    "discarded_records_total",
+    "counter",
+    "Records removed from a queue or shared subscription without an ack.",
+    ("reason",),
+)
 BACKLOG = Metric("backlog_records", "gauge", "Records that wait in the partitions led here.")
 BACKLOG_BYTES = Metric("backlog_bytes", "gauge", "About how many bytes wait in the partitions led here.")
 LEASED = Metric("leased_records", "gauge", "Records of partitions led here that consumers hold.")
@@ -89,6 +95,12 @@ TOPIC_RECORDS = Metric(
 )
 TOPIC_BYTES = Metric(
     "topic_published_bytes_total", "counter", "Bytes of a topic's batches that were committed here.", ("topic",)
+)
+TOPIC_DISCARDED = Metric(
+    "topic_discarded_records_total",
+    "counter",
+    "Records removed without an ack from one queue, or from the shared subscriptions of one topic.",
+    ("topic", "reason"),
 )
 TOPIC_BACKLOG = Metric(
     "topic_backlog_records", "gauge", "Records that wait in a topic's partitions led here.", ("topic",)

@@ -15,6 +15,7 @@ import trio
 
 from node import figures
 from node.counting import PartitionSum, ReplicaSum, in_slices
+from node.discard_counts import DISCARD_REASONS
 from node.exposition import Page, Source
 from node.health import Health
 from node.node import Node
@@ -167,6 +168,8 @@ def _put_topic(page: Page, name: str, found: PartitionSum) -> None:
     page.put(figures.TOPIC_BACKLOG, found.backlog_records, name)
     page.put(figures.TOPIC_BACKLOG_BYTES, found.backlog_bytes, name)
     page.put(figures.TOPIC_LEASED, found.leased, name)
+    for reason, records in found.traffic.discarded_records.items():
+        page.put(figures.TOPIC_DISCARDED, records, name, reason)
 
 
 def _put_total(page: Page, found: PartitionSum, replicas: ReplicaSum) -> None:
@@ -177,6 +180,8 @@ def _put_total(page: Page, found: PartitionSum, replicas: ReplicaSum) -> None:
     page.put(figures.BYTES, found.traffic.size_bytes)
     page.put(figures.REDELIVERED, found.traffic.redelivered_records)
     page.put(figures.DEAD_LETTERED, found.traffic.dead_lettered_records)
+    for reason in DISCARD_REASONS:
+        page.put(figures.DISCARDED, found.traffic.discarded_records[reason], reason)
     page.put(figures.BACKLOG, found.backlog_records)
     page.put(figures.BACKLOG_BYTES, found.backlog_bytes)
     page.put(figures.LEASED, found.leased)

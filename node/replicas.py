@@ -358,6 +358,10 @@ class Replicas:
         """Everyone who waits is answered, then the data goes."""
         held = self._held.pop(topic.topic_id, None)
         for partition in list(held.partitions.values()) if held is not None else ():
+            state = partition.state
+            for name, shared in state.shared.items():
+                state.discards.delete(name, shared, state.next_offset)
+            partition.report_discards()
             self.past.add(partition.traffic)
             partition.close(_deleted(topic))
         for group_id in topic.groups:

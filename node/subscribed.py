@@ -13,9 +13,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from node.discard_counts import RETENTION, SEEK, skipped_by_seek
 from node.entries import Command
 from node.outbox import Outbox
-from node.ranges import Range
+from node.ranges import Range, subtract, tidy
 from node.recordstate import HELD, LEASED, UNDELIVERED, RecordState, Rules
 from node.runs import HIGHEST_OFFSET
 from node.shared import SharedSubscription
@@ -64,8 +65,21 @@ class Subscribed:
 
     def trim(self, start_offset: int) -> None:
         """Records before that offset are gone."""
-        self.trimmed_records += self.shared.trim(start_offset)
+        records = self.shared.trim(start_offset)
+        self.trimmed_records += records
+        self.shared.dropped_now[RETENTION] += records
         self.shared.until = max(self.shared.until, start_offset)
+
+    def drop_dead_letters(self, before: int) -> None:
+        """Drop pending dead letters below that offset, so that retention can trim their records."""
+        waiting = tidy(self.outbox.ranges())
+        self.outbox.lose(before)
+        for first, last in subtract(waiting, tidy(self.outbox.ranges())):
+            # `trim` counts those that the subscription still tracks, but not those that a seek has passed.
+            last = min(last, self.shared.end - 1)
+            if first <= last:
+                tracked = sum(high - low + 1 for low, high, _ in self.shared.runs(first, last))
+                self.shared.dropped_now[RETENTION] += last - first + 1 - tracked
 
     def snapshot(self) -> list[Any]:
         """Canonical plain values, without those of `shared`."""
@@ -96,6 +110,7 @@ def apply_subscription_command(state: PartitionState, stamp_ms: int, command: Se
             found = state.subscribed.get(name)
             if found is None or found.subscription_id > subscription_id:
                 return False
+            state.discards.delete(name, found.shared, state.next_offset)
             del state.subscribed[name], state.shared[name]
             state.resubscribed = True
             return True
@@ -104,6 +119,7 @@ def apply_subscription_command(state: PartitionState, stamp_ms: int, command: Se
             if found is None or found.subscription_id != subscription_id:
                 return None
             at = _within(state, offset)
+            found.shared.dropped_now[SEEK] += skipped_by_seek(found.shared, at)
             found.shared.seek(at)
             found.shared.until = NO_FILTER if found.sifted == NO_FILTER else at
             state.transactions.hide(name)
@@ -136,6 +152,8 @@ def _share(
     found = state.subscribed.get(name)
     if found is not None and found.subscription_id >= subscription_id:
         return False
+    if found is not None:
+        state.discards.delete(name, found.shared, state.next_offset)
     at = _within(state, offset)
     shared = state.shared[name] = SharedSubscription(at)
     shared.rules = rules

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
@@ -17,6 +18,8 @@ class Traffic:
     """Records that were handed to a consumer not for the first time."""
     dead_lettered_records: int = 0
     """Records that were moved to a dead-letter queue."""
+    discarded_records: Counter[str] = field(default_factory=Counter)
+    """Records removed without an ack, by reason."""
 
     def add(self, other: Traffic) -> None:
         """Sum up."""
@@ -25,3 +28,5 @@ class Traffic:
         self.size_bytes += other.size_bytes
         self.redelivered_records += other.redelivered_records
         self.dead_lettered_records += other.dead_lettered_records
+        if other.discarded_records:
+            self.discarded_records.update(other.discarded_records)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
@@ -11,7 +12,10 @@ from plait.cli.exits import complain
 from plait.cli.options import DURATION, DURATION_MS, NOT_GIVEN, Options, format_duration
 from plait.cli.output import print_json, print_table
 from plait.cli.session import usage, with_client
+from plait.client import dead_letter
 from plait.settings import format_size, parse_size
+
+dead_letter.logger.addHandler(logging.NullHandler())  # `look_for_letters` prints the CLI's own warning
 
 Kind = Literal["topic", "queue"]
 WORDS = {"none": None, "yes": True, "true": True, "no": False, "false": False}
@@ -87,9 +91,13 @@ def describe(options: Options, kind: Kind, name: str) -> int:
         print_table(_partitions(found), PARTITION_COLUMNS[kind])
         for line in _letters(found):
             print(f"\n{line}")
+        if kind == "queue" and found.discarded:
+            print(f"\ndiscarded: {format_discards(found.discarded)}")
         if subscriptions:
             print()
-            print_table([_subscription(each) for each in subscriptions], ("subscription", "kind", "lag"))
+            print_table(
+                [_subscription(each) for each in subscriptions], ("subscription", "kind", "lag", "discarded")
+            )
 
     return with_client(options, work)
 
@@ -187,7 +195,12 @@ def _nodes(nodes: Sequence[int] | None) -> str | None:
 
 def _subscription(found: Mapping[str, Any]) -> dict[str, Any]:
     lag = found.get("lag_records", found.get("backlog_records"))
-    return {"subscription": found["subscription"], "kind": found["kind"], "lag": lag}
+    return {**found, "lag": lag, "discarded": format_discards(found.get("discarded", {}))}
+
+
+def format_discards(counts: Mapping[str, int]) -> str | None:
+    """Format counts as "2 expired, 1 rejected"; None if there are none."""
+    return ", ".join(f"{records} {reason}" for reason, records in sorted(counts.items())) or None
 
 
 def setting_of(text: str) -> tuple[str, Any]:

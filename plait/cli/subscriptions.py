@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from plait import Client, SettingInvalid, Topic
-from plait.cli.naming import look_for_letters
+from plait.cli.naming import format_discards, look_for_letters
 from plait.cli.options import Options, position
 from plait.cli.output import print_json, print_table
 from plait.cli.session import usage, with_client
@@ -19,7 +19,17 @@ app.command("plait.cli.sharing:peek", name="peek", help="Look at messages of a s
 app.command("plait.cli.sharing:pending", name="pending", help="Show who has which messages of a shared one.")
 app.command("plait.cli.sharing:trace", name="trace", help="Show what a shared one has done with a message.")
 app.command("plait.cli.sharing:claim", name="claim", help="Take messages of a shared one from others.")
-COLUMNS = ("subscription", "kind", "backlog", "leased", "consumers", "positions", "trimmed", "durable")
+COLUMNS = (
+    "subscription",
+    "kind",
+    "backlog",
+    "leased",
+    "consumers",
+    "positions",
+    "trimmed",
+    "durable",
+    "discarded",
+)
 Kind = Literal["stream", "shared"]
 
 
@@ -157,4 +167,5 @@ def _row(found: dict[str, Any]) -> dict[str, Any]:
         "backlog": found.get("lag_records", found.get("backlog_records")),
         "positions": " ".join(f"{number}:{offset}" for number, offset in found.get("positions", ())),
         "trimmed": found.get("trimmed_records"),
+        "discarded": format_discards(found.get("discarded", {})),
     }

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
+from plait.client.dead_letter import warn_if_missing
 from plait.client.looking import Looking
 from plait.client.reader import Position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
@@ -67,7 +68,7 @@ class SharedConsumer(Consumer):
     async def start(self) -> None:
         """See to it that there is such a subscription, and attach; iterating does it by itself."""
         if self._attachment is None and not self._closed:
-            await self._connection.request(lambda: self._made, Described)
+            await _subscribe(self._connection, self._made)
         await super().start()
 
 
@@ -112,7 +113,7 @@ class HasSubscriptions:
         No error if there is one of that name, unless something is given that is otherwise there: AlreadyExists.
         """
         made = Subscribe(0, self.name, name, _settings(from_, options))
-        return (await self._connection.request(lambda: made, Described)).description
+        return await _subscribe(self._connection, made)
 
     def shared_subscription(self, name: str) -> SharedSubscription:
         """To look into a shared subscription: `await topic.shared_subscription("billing").pending()`.
@@ -171,6 +172,12 @@ class HasSubscriptions:
                 "`kind` which one is meant."
             )
         return found[0]
+
+
+async def _subscribe(connection: Connection, request: Subscribe) -> dict[str, Any]:
+    description = (await connection.request(lambda: request, Described)).description
+    warn_if_missing(description, request.subscription, request.settings)
+    return description
 
 
 def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:

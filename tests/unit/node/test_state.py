@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.settings import TopicSettings
-from node.entries import KIND_BATCH, LEASE_POSITIONS, VERSION, VERSION_SPECIALS, Command
+from node.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_DISCARDS, VERSION_SPECIALS, Command
 from node.state import SNAPSHOT_VERSION, PartitionState
 from plait.wire.batch import BatchBuilder
 from replication.machine import Entry
@@ -170,7 +170,7 @@ def test_what_a_newer_version_wrote_is_not_applied() -> None:
         Entry(1, 1, KIND_BATCH, 0, 1, bytes(newer)),
         Entry(1, 1, 99, 0, 0, b""),
         command_entry(1, 1, [99, "what"]),
-        Entry(1, 1, 2, 0, 0, cbor2.dumps([VERSION + 1, 0, []])),
+        Entry(1, 1, 2, 0, 0, cbor2.dumps([VERSION_DISCARDS + 1, 0, []])),
     ]
     for entry in wrong:
         with pytest.raises(ValueError, match="version"):
