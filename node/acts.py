@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from node.compacted import compact, compacted
+from node.discard_counts import DEAD_LETTER_CYCLE, OVERFLOW, PURGED, UNDECODABLE
 from node.discarding import discard
 from node.entries import Command
 from node.ranges import Range
@@ -41,6 +42,7 @@ def purge(
         return 0, before, True
     before = min(before, state.next_offset)
     gone, until = shared.purge(stamp, first, before, leased)
+    shared.dropped_now[PURGED] += gone
     if shared.discarded:
         discard(shared.discarded)
     return gone, until, until >= before and not shared.discarded
@@ -87,7 +89,15 @@ def ack_soft(state: PartitionState, _: int, stamp: int, subscription: str, items
 
 def drop(state: PartitionState, _: int, stamp: int, subscription: str, *which: Any) -> None:
     """Command.DROP."""
-    state.shared[subscription].drop_oldest(stamp, *_surplus(state, subscription, *which))
+    shared = state.shared[subscription]
+    shared.dropped_now[OVERFLOW] += shared.drop_oldest(stamp, *_surplus(state, subscription, *which))
+
+
+def drop_undecodable(state: PartitionState, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> None:
+    """Command.DROP_UNDECODABLE."""
+    shared = state.shared.get(subscription)
+    if shared is not None:
+        shared.dropped_now[UNDECODABLE] += shared.ack(stamp, items).records
 
 
 def dead_letter(state: PartitionState, _: int, stamp: int, subscription: str, *which: Any) -> None:
@@ -218,13 +228,14 @@ def letters_dropped(state: PartitionState, _: int, stamp: int, subscription: str
     """Nothing, if the outbox does not begin with them."""
     why = GONE + state.outbox.head().why if state.outbox else 0
     if state.outbox.done(first, last, sent=False):
-        state.shared[subscription].given_up(first, last, why)
+        shared = state.shared[subscription]
+        shared.dropped_now[DEAD_LETTER_CYCLE] += shared.given_up(first, last, why)
 
 
 def trim_letters(state: PartitionState, _: int, stamp: int, offset: int, lost: int) -> None:
     """Dead letters of a topic that nobody takes hold up its retention no longer."""
     for subscribed in state.subscribed.values():
-        subscribed.outbox.lose(lost)
+        subscribed.drop_dead_letters(lost)
     state.trim(offset)
 
 
@@ -247,6 +258,7 @@ ACTS: dict[int, Callable[..., Any]] = {
     Command.TAKE_IN_TRANSACTION: lambda state, _, stamp, *what: state.transactions.take(*what),
     Command.END_TRANSACTION: lambda state, _, stamp, *outcome: state.transactions.end(stamp, *outcome),
     Command.DROP: drop,
+    Command.DROP_UNDECODABLE: drop_undecodable,
     Command.DEAD_LETTER: dead_letter,
     Command.DUE_STEP: due_step,
     Command.CONSUMER_GONE_STEP: consumer_gone_step,

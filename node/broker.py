@@ -28,6 +28,7 @@ from node.consumer_groups import ConsumerGroups
 from node.consumers import PLAIN_TERMS, UNPLACED, LeasedRun, Terms
 from node.coordinators import coordinator_groups, coordinator_of
 from node.describe import Figures, describe_subscriptions, describe_topic, figures_of, figures_unknown
+from node.discard_log import check_dead_letter
 from node.entries import Command
 from node.exclusives import Exclusives
 from node.group_questions import CommitTo, PositionsOf
@@ -426,7 +427,8 @@ class Broker:
         queue = topic.settings
         if isinstance(queue, QueueSettings) and (queue.auto_delete or queue.expires_ms is not None):
             await self._touch(topic)
-        return describe_topic(topic, self._figures(topic))
+        warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
+        return describe_topic(topic, self._figures(topic)) | warning
 
     async def _make(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
         """Have it in the catalogue. A queue of that name that belongs to another connection may be about to go
@@ -467,7 +469,8 @@ class Broker:
                     f"the settings of {name} are changed, but partition {number} has not confirmed it "
                     f"({error.code}) and may go by the former ones for a while; ask again to be sure"
                 ) from error
-        return describe_topic(topic, self._figures(topic))
+        warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
+        return describe_topic(topic, self._figures(topic)) | warning
 
     async def _cluster_settings(self) -> list[dict[str, Any]]:
         await self._metadata.confirm()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -58,9 +59,26 @@ def figures_of(partition: Partition) -> Figures:
             "failure": "" if partition.group.role is not Role.FENCED else _failure(partition),
             **(_subscribed(partition) if state.subscribed else {}),
             **(_letters(partition) if state.is_queue else {}),
+            **_discards(partition),
         },
         shared,
     )
+
+
+def _discards(partition: Partition) -> dict[str, Any]:
+    counts = partition.state.discards.snapshot()
+    if partition.state.is_queue:
+        return {"discarded": counts.get(QUEUE_SUBSCRIPTION, {})}
+    return {"subscription_discarded": counts} if counts else {}
+
+
+def _discarded(partitions: Sequence[Figures], subscription: str) -> dict[str, int]:
+    """Sum the discard counters of a queue or shared subscription over its partitions."""
+    total: Counter[str] = Counter()
+    for figures in partitions:
+        total.update(figures.partition.get("discarded"))
+        total.update(figures.partition.get("subscription_discarded", {}).get(subscription))
+    return dict(sorted(total.items()))
 
 
 def _letters(partition: Partition) -> dict[str, Any]:
@@ -97,6 +115,7 @@ def describe_topic(topic: Topic, partitions: Sequence[Figures]) -> dict[str, Any
         "partitions": len(topic.groups),
         "settings": settings_to_mapping(topic.settings),
         "partitions_detail": [figures.partition for figures in partitions],
+        **({"discarded": _discarded(partitions, QUEUE_SUBSCRIPTION)} if topic.kind == "queue" else {}),
     }
 
 
@@ -143,6 +162,7 @@ def _of_topic(partitions: Sequence[Figures], shared: Subscription | None) -> dic
     return {
         "positions": [[number, floor] for number, floor, _ in at],
         "trimmed_records": sum(trimmed for _, _, trimmed in at),
+        "discarded": _discarded(partitions, shared.name),
         "durable": shared.settings.durable,
         "settings": settings_as_given(shared.settings),
     }

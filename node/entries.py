@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import cbor2
 
-from cluster.features import DEPTH_FEATURE, FEATURES, FIRST_FEATURE, SPECIALS_FEATURE
+from cluster.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, FEATURES, FIRST_FEATURE, SPECIALS_FEATURE
 from node.specials import Special
 from replication.environment import Buffer
 from replication.machine import NewerVersion
@@ -27,6 +27,8 @@ KIND_COMMANDS = 2
 
 VERSION = 1
 """Of command entries, and of batch entries without specials."""
+VERSION_DISCARDS = 2
+"""Of command entries from ACCOUNTING_FEATURE on: the same layout, but replicas count what they discard."""
 VERSION_SPECIALS = 2
 """Of batch entries with specials. One of a higher version was written by a newer node: it cannot be applied."""
 
@@ -74,6 +76,8 @@ class Command(IntEnum):
     """subscription, [max_deliveries, dead_letters, expired_dead_letters]: its rules from now on"""
     REJECT = 14
     """subscription, [[lease_id, first, last], ...]: given up by who holds them"""
+    DROP_UNDECODABLE = 90
+    """subscription, [[lease_id, first, last], ...]: as ACK, but the records are counted as discarded"""
     COMPACT = 55
     """ranges (node/compacted.py, packed): these records were replaced by newer ones of their keys, and are gone"""
     COMPACTED = 56
@@ -151,6 +155,7 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.BEGIN_TRANSACTION: DEPTH_FEATURE,
     Command.TAKE_IN_TRANSACTION: DEPTH_FEATURE,
     Command.END_TRANSACTION: DEPTH_FEATURE,
+    Command.DROP_UNDECODABLE: ACCOUNTING_FEATURE,
     Command.COMPACT: DEPTH_FEATURE,
     Command.COMPACTED: DEPTH_FEATURE,
     Command.DIRECT: DEPTH_FEATURE,
@@ -229,12 +234,17 @@ def encode_commands(stamp_ms: int, commands: Sequence[Sequence[Any]], features: 
     """The payload of a command entry. `features`: what may be written; who takes a command has looked."""
     is_known = all(COMMANDS_SINCE.get(command[0], FIRST_FEATURE) <= features for command in commands)
     assert is_known, "replicas on older nodes would stop there"
-    return cbor2.dumps([VERSION, stamp_ms, commands])
+    return cbor2.dumps([VERSION_DISCARDS if features >= ACCOUNTING_FEATURE else VERSION, stamp_ms, commands])
+
+
+def counts_discards(payload: Buffer) -> bool:
+    """Whether a command entry adds to the replicated discard counters."""
+    return payload[1] >= VERSION_DISCARDS  # CBOR: one byte for the array, then the version as one byte
 
 
 def decode_commands(payload: Buffer) -> tuple[int, list[list[Any]]]:
     """(stamp_ms, commands) of a command entry. Raises ValueError for one that a newer version wrote."""
     version, stamp_ms, commands = cbor2.loads(bytes(payload))
-    if version > VERSION:
-        raise NewerVersion(f"a command entry of version {version}; this node knows up to {VERSION}")
+    if version > VERSION_DISCARDS:
+        raise NewerVersion(f"a command entry of version {version}; this node knows up to {VERSION_DISCARDS}")
     return stamp_ms, commands

@@ -439,6 +439,10 @@ class Partition(Actor):
         traffic.redelivered_records = self.consumers.redelivered_records
         return traffic
 
+    def report_discards(self) -> None:
+        """Add newly discarded records to the metrics and the log."""
+        self._context.discard_log.report(self.topic.name, self.state.discards, self.traffic, leader=self._led)
+
     def _dead_lettered(self, moved: Range) -> Promise[None]:
         self.publishing.traffic.dead_lettered_records += moved[1] - moved[0] + 1
         message = DeadLettered(moved)
@@ -457,6 +461,8 @@ class Partition(Actor):
             if self._proposed and self._proposed[0][0] == entry.index and entry.term == self._term:
                 answers.extend(zip(self._proposed.popleft()[1], results, strict=True))
                 self.consumers.soft.entry = entry.index
+        if self.state.discards.unreported:
+            self.report_discards()
         self._tell(answers)
         if self.failure is None:
             self._after_apply(self.state.readable_next > before)

@@ -19,6 +19,7 @@ from cluster.settings import Settings, TopicSettings
 from node.acts import ACTS, is_of
 from node.compacted import Compacted
 from node.dedup import DedupTable
+from node.discard_counts import DEAD_LETTER_UNSET, DiscardCounts
 from node.discarding import Remains
 from node.entries import (
     KIND_BATCH,
@@ -27,6 +28,7 @@ from node.entries import (
     SPECIALS,
     Command,
     batch_of,
+    counts_discards,
     decode_commands,
     read_envelope,
     specials_in,
@@ -76,6 +78,7 @@ class PartitionState:
         self.dedup = DedupTable()
         self.redrive = Redrive()
         self.usage = Usage()
+        self.discards = DiscardCounts({})
         self.compacted = Compacted()
         self.shared: dict[str, SharedSubscription] = {}
         self.subscribed: dict[str, Subscribed] = {}
@@ -99,10 +102,12 @@ class PartitionState:
             stamp_ms, commands = decode_commands(entry.payload)
             stamp = self._advance(stamp_ms)
             first_id = entry.index * LEASE_POSITIONS
-            return [
+            results = [
                 self._apply_command(first_id + position, stamp, command)
                 for position, command in enumerate(commands)
             ]
+            self.discards.collect(self.shared, replicated=counts_discards(entry.payload))
+            return results
         raise NewerVersion(f"an entry of kind {entry.kind}, which this version does not know")
 
     def live_entries(self) -> Sequence[Range]:
@@ -199,6 +204,7 @@ class PartitionState:
         """What came later than version 3, by name; what is empty will be left out."""
         parts: dict[str, Any] = {
             "compacted": self.compacted.snapshot(),
+            "discards": self.discards.snapshot(),
             "heeded": self.heeded_version,
             "redrive": self.redrive.snapshot(),
             "subscribed": {name: self.subscribed[name].snapshot() for name in sorted(self.subscribed)},
@@ -235,6 +241,7 @@ class PartitionState:
         state.outbox = Outbox.restored(outbox)
         state.outbox.direction = Direction(*parts.get("direction", NOWHERE))
         state.redrive = Redrive.restored(parts.get("redrive", []))
+        state.discards = DiscardCounts(parts.get("discards", {}))
         state.heeded_version = parts.get("heeded", 0)
         state.usage = Usage.restored(parts.get("usage", ()))
         state.compacted = Compacted.restored(parts.get("compacted", ()))
@@ -389,7 +396,7 @@ class PartitionState:
         while shared is not None and self.outbox and not self.outbox.direction.queue and left > 0:
             gone = self.outbox.take()
             left -= shared.costs(*gone)
-            shared.given_up(*gone)
+            shared.dropped_now[DEAD_LETTER_UNSET] += shared.given_up(*gone)
 
     def _node_restarted(self, stamp: int, node: int, incarnation: int) -> None:
         for shared in self.shared.values():

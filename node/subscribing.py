@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import structlog
 
+from cluster.features import ACCOUNTING_FEATURE
 from cluster.subscriptions import Subscription
 from node.asks import Submit
 from node.deadletters import DeadLetters
@@ -222,7 +223,8 @@ class Subscribing:
         return self._submit([Command.LETTERED, name, number, *moved])
 
     def _pass_over(self, name: str, item: LeaseItem) -> None:
-        self._submit([Command.ACK, name, [list(item)]])  # should it get lost, its lease ends, and it is met again
+        command = Command.DROP_UNDECODABLE if self._context.features() >= ACCOUNTING_FEATURE else Command.ACK
+        self._submit([command, name, [list(item)]])  # should it get lost, its lease ends, and it is met again
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

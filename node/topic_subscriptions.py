@@ -25,6 +25,7 @@ from cluster.subscriptions import Subscription
 from cluster.topics import Topic
 from node.attachments import Attachment
 from node.coordinators import coordinator_of
+from node.discard_log import check_dead_letter
 from node.filtered_reading import FetchFrom, fetch_filtered
 from node.group_questions import PositionOf, PositionsOf, SetPosition
 from node.last_letters import LastLetters
@@ -148,7 +149,9 @@ class TopicSubscriptions:
             await self._metadata.ask(Subscribe(name, subscription, dict(settings), 0)).wait()
             topic = await self._topic(name)
             try:
-                return await self._subscribed(topic, subscription)
+                description = await self._subscribed(topic, subscription)
+                target = settings.get("dead_letter")
+                return description | check_dead_letter(self._metadata.catalogue, target, name, subscription)
             except NotFound:  # its last consumer may have taken it along
                 if not left:
                     raise

@@ -10,6 +10,7 @@ The commands are in node/shared.py; they change the state by the few steps at th
 from __future__ import annotations
 
 from array import array
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol, Self
 
@@ -86,6 +87,7 @@ class Window:
         "_runs",
         "_specials",
         "discarded",
+        "dropped_now",
         "end",
         "gaps",
         "given_up_now",
@@ -109,6 +111,8 @@ class Window:
         wherever they are (node/transactions.py). Nobody is to have them."""
         self.given_up_now: list[GivenUp] = []
         """What became dead-letter pending since somebody took it out of here."""
+        self.dropped_now: Counter[str] = Counter()
+        """Records that the current log entry discarded, by reason (node/discard_counts.py)."""
         self.discarded: list[Remains] = []
         """What was purged at once, and is forgotten little by little. Soft: nothing depends on it."""
         self.trail = Trail()
@@ -490,6 +494,7 @@ class Window:
             self._to_dead_letters(first, last, state, why)
         else:
             self.trail.note(GONE + why, first, last, state)
+            self.dropped_now[recordstate.REASONS[why]] += last - first + 1
             self._finish(first, last)
 
     def _to_dead_letters(self, first: int, last: int, state: RecordState, why: int) -> None:

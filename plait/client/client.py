@@ -15,6 +15,7 @@ from plait.client.acting import REDRIVE_LOOK_S, Redriven, begin_redrive, delete,
 from plait.client.address import parse_addresses
 from plait.client.connection import Connection, closed_error
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
+from plait.client.dead_letter import warn_if_missing
 from plait.client.delivery import DeliveryOptions
 from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
 from plait.client.leaders import Leaders
@@ -89,6 +90,11 @@ class Description:
     settings: dict[str, Any]
     details: dict[str, Any]
     """Everything, as it came: `partitions_detail` has start, end, backlog and leases of each partition."""
+
+    @property
+    def discarded(self) -> dict[str, int]:
+        """Messages removed from a queue without an ack, by reason. For a topic, see `Topic.subscriptions`."""
+        return dict(self.details.get("discarded", {}))
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +171,7 @@ class Client:
         `partitions` and `replicas` are changed by `resize`.
         """
         found = await self._connection.request(lambda: Change(0, name, settings), Described)
+        warn_if_missing(found.description, name, settings)
         return _description(found.description)
 
     async def change_node(self, node_id: int, state: Literal["active", "draining", "leaving"]) -> None:
@@ -270,6 +277,7 @@ class Client:
             if not create:
                 raise
         made = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
+        warn_if_missing(made.description, name, settings)
         return self._known(_description(made.description))
 
     def _known(self, found: Description) -> Description:
