@@ -1,7 +1,7 @@
 """Count the records that leave a queue or shared subscription without an ack, by reason. Pure.
 
-A command adds what it discards to its subscription's `dropped_now`; the partition state collects those counts after
-each log entry. Records that reach a dead-letter queue are not discarded.
+A command adds what it discards to its subscription's `dropped_now`; the partition state collects those counts
+after each log entry. Records that reach a dead-letter queue are not discarded.
 """
 
 from __future__ import annotations
