@@ -1,8 +1,46 @@
-"""What all tests share: how Hypothesis judges speed. It does not: no test here is timed, machines differ."""
+"""Hypothesis settings for all tests: a seeded sample by default, random examples with --random-examples."""
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, settings
 
-settings.register_profile("plait", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+SAMPLE_DIVISOR = 5
+"""By default a property test runs its `max_examples` divided by this."""
+SAMPLE_MIN = 20
+
+settings.register_profile("plait", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("plait")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--random-examples",
+        type=int,
+        default=0,
+        metavar="FACTOR",
+        help="run property tests on FACTOR times their max_examples, at random, instead of a seeded sample",
+    )
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    """Scale each property test. A profile cannot, because a test's own `max_examples` overrides it."""
+    factor = config.getoption("--random-examples")
+    holders = {}  # the cases of a parametrized test share their settings
+    for item in items:
+        if item.get_closest_marker("verify"):
+            continue
+        if hasattr(item.function, "_hypothesis_internal_use_settings"):
+            holders[item.function] = "_hypothesis_internal_use_settings"
+        elif isinstance(getattr(item.cls, "settings", None), settings):  # a state machine
+            holders[item.cls] = "settings"
+    for holder, attribute in holders.items():
+        setattr(holder, attribute, _scaled(getattr(holder, attribute), factor))
+
+
+def _scaled(declared: settings, factor: int) -> settings:
+    examples = declared.max_examples
+    if factor:
+        return settings(declared, max_examples=factor * examples, derandomize=False)
+    sample = min(examples, max(SAMPLE_MIN, examples // SAMPLE_DIVISOR))
+    return settings(declared, max_examples=sample, derandomize=True, database=None)
