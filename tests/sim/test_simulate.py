@@ -1,14 +1,10 @@
 """Whole nodes under seeded faults keep their promises, each seed in the same way in whatever process.
 
-A short form of scripts/simulate, which runs as many seeds as one likes; here PLAIT_SIMULATE_SEEDS of them, or as
-many as a slow machine begins within PLAIT_SIMULATE_S seconds.
+A fixed sample of scripts/simulate. The campaign is `scripts/verify simulate`.
 """
 
 from __future__ import annotations
 
-import os
-import time
-import warnings
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,18 +13,15 @@ import pytest
 from replication.raft import elections
 from replication.raft.core import RaftCore
 from replication.raft.messages import VoteRequest
+from tests.sampling import sampled
 from tests.sim.cluster.layers import run_any
-from tests.sim.cluster.plan import ALL, Plan, draw, shrink
+from tests.sim.cluster.plan import ALL, LAYERS, Plan, draw, shrink
 from tests.sim.cluster.runner import Journal, run_batch
 from tests.sim.disk import SimDisk
 from tests.sim.faults import OperationKind
 from tests.sim.pages import Inode
+from tests.sim.raft.mutants.validity import crash_in
 
-SEEDS = int(os.environ.get("PLAIT_SIMULATE_SEEDS", "300"))
-SECONDS = float(os.environ.get("PLAIT_SIMULATE_S", "600"))
-"""After which no more of them are begun."""
-ROUND_SEEDS = 30
-"""Seeds that are begun together: each layer has some of them."""
 TRIES = 60
 """Seeds within which a defect that is put in must be found."""
 SMALL_FAULTS = 6
@@ -38,19 +31,13 @@ would_vote = elections._would_vote
 
 
 @pytest.mark.slow
-@pytest.mark.alone
-@pytest.mark.timeout(3 * SECONDS)
 def test_every_promise_is_kept_and_equal_seeds_give_equal_runs() -> None:
-    until_s = time.monotonic() + SECONDS
-    for first in range(0, SEEDS, ROUND_SEEDS):
-        if first and time.monotonic() > until_s:
-            warnings.warn(f"a slow machine: seeds 0..{first - 1} of {SEEDS} were run", stacklevel=1)
-            break
-        seeds = range(first, min(first + ROUND_SEEDS, SEEDS))
-        batch = run_batch(ALL, seeds, os.cpu_count() or 1, twice=True, progress=lambda _: None)
-        assert batch.broken == {}, "scripts/simulate --seed N --shrink tells more"
-        assert batch.differing == [], "they ran differently under another hash seed"
-        assert (batch.seeds, batch.runs) == (len(seeds), 2 * len(seeds))
+    seeds = range(6)
+    batch = run_batch(ALL, seeds, 1, twice=True, progress=lambda _: None)
+    assert batch.broken == {}, "scripts/simulate --seed N --shrink tells more"
+    assert batch.differing == [], "they ran differently under another hash seed"
+    assert (batch.seeds, batch.runs) == (len(seeds), 2 * len(seeds))
+    assert set(batch.tallies) == set(LAYERS)
 
 
 @pytest.mark.slow
@@ -87,13 +74,14 @@ def is_small_and_told(plan: Plan) -> None:
     assert smaller.shape.safety_ms <= plan.shape.safety_ms
     again = run_any(Plan.from_json(smaller.to_json()))
     assert again.broken
+    assert not crash_in([*again.lines, *again.broken])
     assert again.digest == run_any(smaller).digest
     assert all("\n" not in line for line in again.lines), "one line per event"
     assert sum(" fault " in line for line in again.lines) <= len(smaller.faults)
     assert sum(" BROKEN " in line for line in again.lines) == len(again.broken)
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_disks_that_lie_about_syncs_are_noticed_and_the_plan_is_cut_down_to_what_shows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -101,7 +89,7 @@ def test_disks_that_lie_about_syncs_are_noticed_and_the_plan_is_cut_down_to_what
     is_small_and_told(first_broken("groups", "power cut", "power cut everywhere"))
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_a_core_that_votes_for_anybody_is_noticed_and_the_plan_is_cut_down_to_what_shows_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -110,7 +98,7 @@ def test_a_core_that_votes_for_anybody_is_noticed_and_the_plan_is_cut_down_to_wh
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("layer", ["groups", "brokers", "queues"])
+@pytest.mark.parametrize("layer", sampled(["groups", "brokers", "queues"], ["groups"]))
 def test_a_seed_is_told_line_by_line_and_runs_the_same_again(layer: str) -> None:
     first, second = run_any(draw(4, layer), trace=True), run_any(draw(4, layer), trace=True)
     assert list(first.lines) == list(second.lines)

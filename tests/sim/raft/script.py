@@ -96,7 +96,7 @@ def play(scenario: Scenario) -> Played:
                 lines += player.do(command)
             except Misspelt:
                 raise
-            except Exception as error:  # a mutant may break anything, and whatever it breaks is told
+            except AssertionError as error:  # any other exception is a crash, not a failed check
                 broken = (str(error) or repr(error)).splitlines()[0]
                 lines += [*player.cluster.lines, f"{BROKEN}{command}: {broken}"]
                 break

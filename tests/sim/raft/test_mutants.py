@@ -1,4 +1,4 @@
-"""Deliberate bugs are caught. A short form of scripts/mutants, which tries all of them, from seed 0 on."""
+"""Every mutant applies and is caught. Unlike scripts/mutants, this starts at the seed that last caught it."""
 
 from __future__ import annotations
 
@@ -6,49 +6,89 @@ from itertools import chain
 
 import pytest
 
+from replication.actor import Promise
 from replication.raft import following, leading
 from replication.raft.core import RaftCore
-from tests.sim.cluster.plan import WORKLOADS
+from tests.sampling import sampled
+from tests.sim.raft import script
 from tests.sim.raft.mutants import MUTANTS
+from tests.sim.raft.mutants.cli import seed_count
 from tests.sim.raft.mutants.first_seeds import FIRST_SEEDS
-from tests.sim.raft.mutants.hunt import hunt, shown_by
+from tests.sim.raft.mutants.hunt import differs, hunt, hunt_nothing, shown_by
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit, on
+from tests.sim.raft.mutants.validity import caught, undefined_names
 from tests.sim.raft.run import Run
+from tests.unit.node import test_soft_mutants, test_transactions_mutants
 
-WHOLE = (Layer.BROKERS, Layer.FLEETS)
-"""Mutants of these layers take up to minutes each: here only SHORT_FORM is tried, `scripts/mutants` tries all."""
-SHORT_FORM = {
-    "repetitions not recognized",
-    "permits leak",
-    "replica's id given again",
-    "data goes before the group has gone over",
-    "said to have gone over when it has not",
-    "node removed with what it has",
-    "drained nodes keep what they have",
-    "new partitions are opened by nobody",
-    "leaders stay where they are",
-}
-TRIED = [mutant for mutant in MUTANTS if mutant.layer not in WHOLE or mutant.name in SHORT_FORM]
+SAMPLE = {"log written and not synced", "a delivery counts twice", "delayed messages come at once"}
+"""Mutants of whole nodes that scripts/test runs. Those of the Raft core take milliseconds, so it runs them all."""
+QUICK = [mutant for mutant in MUTANTS if mutant.layer in (Layer.CORES, Layer.SCRIPTS) or mutant.name in SAMPLE]
 MUTANTS_LEAST = 40
-SEEDS = 40
-"""Tried where the seed that is known to show a mutant does not, any more."""
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("mutant", TRIED, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize(
+    "mutant",
+    [*MUTANTS, *test_soft_mutants.MUTANTS, *test_transactions_mutants.MUTANTS],
+    ids=lambda mutant: mutant.name,
+)
+def test_mutant_still_applies(mutant: Mutant) -> None:
+    assert undefined_names(mutant) == []
+
+
+@pytest.mark.parametrize("mutant", sampled(MUTANTS, QUICK), ids=lambda mutant: mutant.name)
 def test_a_mutant_is_caught(mutant: Mutant) -> None:
-    known = FIRST_SEEDS.get(mutant.name, 0)
-    others = range(SEEDS * len(WORKLOADS) if mutant.workload else SEEDS)
-    seeds = chain((known,), others) if mutant.layer is not Layer.SCRIPTS else ()
-    caught = hunt(mutant, seeds).check or shown_by(mutant)
-    assert caught, f"{mutant.does} scripts/mutants --mutant '{mutant.name}' looks further"
+    known = [FIRST_SEEDS[mutant.name]] if mutant.name in FIRST_SEEDS else []
+    hunted = hunt(mutant, chain(known, range(seed_count(mutant.layer))))
+    assert hunted.check or shown_by(mutant), hunted.crash or f"it survives {hunted.seeds} seeds: {mutant.does}"
+
+
+def crashing(expression: str, layer: Layer = Layer.CORES) -> Mutant:
+    """A mutant whose leaders evaluate `expression` when they advance the commit index."""
+    return Mutant("crashing", (), "Raises.", (edit(leading.advance, ("_has(core, voter)", expression)),), layer)
+
+
+def test_undefined_names_are_found_without_running_the_mutant() -> None:
+    assert undefined_names(crashing("old_function(core.old_field)")) == ["old_function", ".old_field"]
+
+
+@pytest.mark.parametrize("layer", [Layer.CORES, Layer.NODES])
+@pytest.mark.parametrize(
+    ("expression", "error"),
+    [("gone", "NameError"), ("core.gone", "AttributeError"), ("len()", "TypeError"), ("{}[0]", "KeyError")],
+)
+def test_crash_does_not_count_as_caught(expression: str, error: str, layer: Layer) -> None:
+    hunted = hunt(crashing(expression, layer), [0])
+    assert not hunted.check
+    assert error in hunted.crash
+
+
+def test_crash_without_a_mutant_is_a_failure() -> None:
+    with on(crashing("gone")):
+        assert hunt_nothing(Layer.CORES, [0]).check == "NameError"
+
+
+def test_crash_does_not_count_as_a_scenario_difference() -> None:
+    with pytest.raises(NameError):
+        differs(crashing("gone"), script.SCENARIOS / "b19_quorum_of_five.txt")
+
+
+def test_assertion_after_a_logged_crash_does_not_count_as_caught() -> None:
+    def check() -> None:
+        results: list[int] = []
+        promise: Promise[int] = Promise()
+        promise.then(lambda done: results.append(done.gone))
+        promise.resolve(1)
+        assert results
+
+    with pytest.raises(pytest.fail.Exception, match="AttributeError"), caught(Mutant("none", (), "Nothing.", ())):
+        check()
 
 
 def test_there_are_many_and_each_has_a_name_of_its_own() -> None:
     names = [mutant.name for mutant in MUTANTS]
     assert len(set(names)) == len(names) >= MUTANTS_LEAST
     assert FIRST_SEEDS.keys() <= set(names)
-    assert set(names) >= SHORT_FORM
+    assert set(names) >= SAMPLE
 
 
 def test_a_mutant_is_gone_when_it_is_switched_off() -> None:

@@ -11,7 +11,8 @@ from node.partition import Partition
 from node.serving import Serving
 from node.shared import SharedSubscription
 from node.soft import SoftLeases
-from tests.sim.raft.mutants.mutant import Mutant, edit, on
+from tests.sim.raft.mutants.mutant import Mutant, edit
+from tests.sim.raft.mutants.validity import caught
 from tests.unit.node.test_soft import HISTORIES, live_through
 
 MUTANTS = (
@@ -62,6 +63,7 @@ MUTANTS = (
 )
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_the_histories_catch(mutant: Mutant) -> None:
     @settings(
@@ -76,5 +78,5 @@ def test_the_histories_catch(mutant: Mutant) -> None:
     def search(history: list[tuple[Any, int, int]]) -> None:
         live_through(history)
 
-    with on(mutant), pytest.raises(AssertionError):
+    with caught(mutant):
         search()

@@ -10,7 +10,8 @@ from cluster.fences import Fences
 from cluster.transactions import TransactionTable
 from node.holding import Holding
 from node.transactions import Transactions
-from tests.sim.raft.mutants.mutant import Mutant, edit, on
+from tests.sim.raft.mutants.mutant import Mutant, edit
+from tests.sim.raft.mutants.validity import caught
 from tests.unit.node.test_transactions_model import World
 
 MUTANTS = (
@@ -52,6 +53,7 @@ MUTANTS = (
 )
 
 
+@pytest.mark.verify
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_the_model_catches(mutant: Mutant) -> None:
     tries = settings(
@@ -63,5 +65,5 @@ def test_the_model_catches(mutant: Mutant) -> None:
         derandomize=True,
         suppress_health_check=list(HealthCheck),
     )
-    with on(mutant), pytest.raises(AssertionError):
+    with caught(mutant):
         run_state_machine_as_test(World, settings=tries)  # type: ignore[no-untyped-call]

@@ -40,7 +40,7 @@ def main() -> int:
         for mutant in mutants:
             print(f"{mutant.name}: {mutant.does}")
         return 0
-    jobs = [(mutant.name, 0, _seeds(mutant.layer, options.seeds) - 1) for mutant in mutants]
+    jobs = [(mutant.name, 0, seed_count(mutant.layer, options.seeds) - 1) for mutant in mutants]
     sound = [] if options.mutant else _sound_cores(options.seeds)
     found = _run([*jobs, *sound], options.jobs)
     if options.remember:
@@ -68,7 +68,8 @@ def _arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def _seeds(layer: Layer, seeds: int) -> int:
+def seed_count(layer: Layer, seeds: int = SEEDS) -> int:
+    """How many seeds may be tried on a mutant of this layer."""
     return max(seeds // SLOWER[layer], 1) if layer is not Layer.SCRIPTS else 0
 
 
@@ -114,13 +115,13 @@ def _report(mutants: Sequence[Mutant], found: Sequence[Hunt], sound: Sequence[Hu
     for row in rows:
         print("| " + " | ".join(row) + " |")
     print()
-    survivors = [hunted.name for hunted in found if not hunted.check and not hunted.scenarios]
+    survivors = [hunted for hunted in found if not hunted.check and not hunted.scenarios]
     rejected = sum(bool(hunted.reference) for hunted in found)
     doubtful = [hunted for hunted in found if hunted.without]
     caught = len(found) - len(survivors) - len(doubtful)
     print(f"{len(found)} mutants, {caught} caught; the reference model, too, rejects what {rejected} of them did")
-    for name in survivors:
-        print(f"SURVIVES: {name}")
+    for hunted in survivors:
+        print(f"ONLY CRASHES: {hunted.name}: {hunted.crash}" if hunted.crash else f"SURVIVES: {hunted.name}")
     for hunted in doubtful:
         print(f"NOT SHOWN: {hunted.name}: seed {hunted.seed} fails without it, too: {hunted.without}")
     broken = [each for each in sound if each.check]

@@ -17,6 +17,7 @@ from tests.sim.raft import script
 from tests.sim.raft.commands import Misspelt
 from tests.sim.raft.mutants import MUTANTS
 from tests.sim.raft.mutants.mutant import Layer, Mutant, on
+from tests.sim.raft.mutants.validity import crash_in
 from tests.sim.raft.run import Run
 from tests.sim.raft.seeds import why
 from tests.sim.reference.model import Illegal
@@ -43,6 +44,8 @@ class Hunt:
     """Those that print something else with it."""
     without: str = ""
     """What the seed that caught it breaks without it, too: then it has shown nothing."""
+    crash: str = ""
+    """The last unrelated exception, such as a NameError. A seed that raises one does not catch the mutant."""
 
 
 def hunt(mutant: Mutant, seeds: Iterable[int], *, reference: bool = False) -> Hunt:
@@ -54,7 +57,7 @@ def hunt(mutant: Mutant, seeds: Iterable[int], *, reference: bool = False) -> Hu
 
 
 def differs(mutant: Mutant, path: Path) -> bool:
-    """Whether a scenario prints something else with it."""
+    """Whether a scenario prints something else with it. Unrelated exceptions propagate."""
     with on(mutant):
         try:
             played = script.play(script.read(path))
@@ -78,10 +81,9 @@ def _run(name: str, layer: Layer, kinds: tuple[str, ...], seeds: Iterable[int], 
     hunted = Hunt(name)
     for seed in seeds:
         hunted.seeds += 1
-        if layer is Layer.CORES:
-            _cores(hunted, seed)
-        else:
-            _nodes(hunted, layer, kinds, seed)
+        crash = _cores(hunted, seed) if layer is Layer.CORES else _nodes(hunted, layer, kinds, seed)
+        if crash and name:  # without a mutant, a crash is a failure like any other
+            hunted.check, hunted.found, hunted.crash = "", "", f"seed {seed}: {crash}"
         if hunted.check:
             hunted.seed = seed
             if reference and layer is Layer.CORES:
@@ -90,21 +92,26 @@ def _run(name: str, layer: Layer, kinds: tuple[str, ...], seeds: Iterable[int], 
     return hunted
 
 
-def _cores(hunted: Hunt, seed: int) -> None:
-    run = Run(seed)
+def _cores(hunted: Hunt, seed: int) -> str:
+    """Run a seed, and return the unrelated exception that it raised, or ""."""
+    run, crash = Run(seed), ""
     try:
         run.run()
-    except Exception as error:  # whatever the bug makes of it, it is caught
+    except Exception as error:
         hunted.check, hunted.found = why(error), (str(error) or repr(error)).splitlines()[0]
+        crash = "" if isinstance(error, AssertionError) else repr(error)
     hunted.inputs += run.world.inputs
+    return crash
 
 
-def _nodes(hunted: Hunt, layer: Layer, kinds: tuple[str, ...], seed: int) -> None:
+def _nodes(hunted: Hunt, layer: Layer, kinds: tuple[str, ...], seed: int) -> str:
+    """Like `_cores`, for whole nodes."""
     report = run_any(draw(seed, layer.value.replace("nodes", "groups"), kinds=kinds or None))
     hunted.inputs += report.steps
     if report.broken:
         hunted.check = report.broken[0].partition(":")[0]
         hunted.found = report.broken[0].splitlines()[0]
+    return crash_in([*report.lines, *report.broken])
 
 
 def _judge(seed: int) -> str:

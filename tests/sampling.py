@@ -1,0 +1,14 @@
+"""Splits the cases of a slow parametrized test between scripts/test and scripts/verify."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+import pytest
+
+
+def sampled(cases: Collection[object], quick: Iterable[object]) -> list[object]:
+    """Parameters for all `cases`, with the `verify` marker on those that are not in `quick`."""
+    quick = list(quick)
+    assert all(case in cases for case in quick), f"the sample {quick} names a case that does not exist"
+    return [case if case in quick else pytest.param(case, marks=pytest.mark.verify) for case in cases]
