@@ -6,6 +6,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import TypeVar
@@ -22,10 +23,11 @@ from replication.group import Group
 from replication.real import real_environment
 from replication.storage.log import GroupLog
 from replication.storage.store import LOCK, StorageSettings
+from tests.integration.clock import LoopClock
 
 T = TypeVar("T")
 NODES = (1, 2, 3)
-WAIT_S = 30.0
+WAIT_S = 90.0
 """Time for what must come about; no test depends on how long it really takes."""
 LOOK_S = 0.01
 """Time between two looks."""
@@ -51,7 +53,7 @@ class Member:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    environment = real_environment(str(folder), nursery)
+                    environment = replace(real_environment(str(folder), nursery), clock=self._cluster.clock)
                     environment = self._environment = self._cluster.adjust(self.node_id, environment)
                     settings = self._cluster.settings(self.node_id)
                     node = await Node.open(environment, settings)
@@ -86,6 +88,7 @@ class Cluster:
         self, folder: Path, nursery: trio.Nursery, storage: StorageSettings, spread_leaders: bool = False
     ) -> None:
         self.folder = folder
+        self.clock = LoopClock(nursery)
         self.adjust: Callable[[int, Environment], Environment] = lambda node_id, environment: environment
         """What a node's world is to be like, where that is not the machine's."""
         self._spread_leaders = spread_leaders

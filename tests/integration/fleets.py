@@ -15,6 +15,7 @@ from node.node import Node, NodeSettings
 from replication.environment import Environment
 from replication.real import real_environment
 from replication.storage.store import LOCK
+from tests.integration.clock import LoopClock
 from tests.integration.clusters import WAIT_S, free_port, until
 
 DEAD_AFTER_MS = 800
@@ -45,7 +46,8 @@ class Machine:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    environment = self._environment = real_environment(str(self.folder), nursery)
+                    environment = real_environment(str(self.folder), nursery)
+                    environment = self._environment = replace(environment, clock=self._fleet.clock)
                     self.node = await Node.open(environment, settings)
                     self.opened.set()
                     await trio.sleep_forever()
@@ -69,6 +71,7 @@ class Fleet:
 
     def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
         self.folder = folder
+        self.clock = LoopClock(nursery)
         self.machines: dict[int, Machine] = {}
         self.secrets: dict[int, bytes] = {}
         """The cluster's secret, as each machine knows it."""

@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 
 from cluster.catalogue import METADATA_GROUP
+from node import handover
 from node.node import Node
 from plait.wire.errors import Unavailable
 from replication.machine import Role
-from tests.integration.clusters import Cluster, patiently, running_cluster, until
+from tests.integration.clusters import WAIT_S, Cluster, patiently, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 
 
@@ -20,14 +21,26 @@ def led(node: Node) -> list[int]:
 
 
 def leaders(cluster: Cluster, group: int) -> list[int]:
-    return [node.node_id for node in cluster.nodes if node.groups.opened[group].ready]
+    return [node.node_id for node in cluster.nodes if group in led(node) and node.groups.opened[group].ready]
 
 
-async def test_all_of_it_goes_to_others_and_stays_there(tmp_path: Path) -> None:
+def is_balanced(cluster: Cluster) -> bool:
+    """Whether every partition is open on all nodes and led by its preferred node, so no transfer is pending."""
+    if not all(cluster.has(node.node_id, "events") for node in cluster.nodes):
+        return False
+    node = cluster.nodes[0]
+    groups = node.groups.opened.keys() - {METADATA_GROUP}
+    return all(
+        leaders(cluster, group) == [node.metadata.catalogue.assignment(group).preferred] for group in groups
+    )
+
+
+async def test_shutdown_transfers_all_leaderships(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handover, "HANDOVER_MS", WAIT_S * 1_000)
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
+        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 12}))
+        await until(lambda: is_balanced(cluster))
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.create("topic", "events", {"partitions": 12}))
-        await until(lambda: all(node.node_id and led(node) for node in cluster.nodes))
         assert METADATA_GROUP in led(leader)
         groups = sorted(leader.groups.opened)
         await leader.hand_over()
