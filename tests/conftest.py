@@ -1,6 +1,9 @@
-"""Hypothesis settings for all tests: a seeded sample by default, random examples with --random-examples."""
+"""Settings for all tests. Hypothesis runs a seeded sample by default, and random examples with --random-examples."""
 
 from __future__ import annotations
+
+import os
+import sys
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -8,6 +11,10 @@ from hypothesis import HealthCheck, settings
 SAMPLE_DIVISOR = 5
 """By default a property test runs its `max_examples` divided by this."""
 SAMPLE_MIN = 20
+
+# Many container images turn the bytecode cache off. Each process that a test starts would compile Plait again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
 
 settings.register_profile("plait", deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("plait")
