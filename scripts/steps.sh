@@ -1,4 +1,4 @@
-# Sourced by scripts/lint and scripts/test: runs named steps, says how long each took, and remembers what failed.
+# Sourced by scripts/lint, scripts/test and scripts/verify: runs named steps, times them and records failures.
 
 venv="${PLAIT_VENV:-.venv}"
 failed=()
@@ -19,6 +19,12 @@ look_at_code() {
     step "format (ruff format)" "$venv/bin/ruff" format --check .
     step "types (mypy --strict)" "$venv/bin/mypy"
     step "floors (import-linter)" "$venv/bin/lint-imports" --no-cache --no-logo
+}
+
+parallel_tests() { # parallel_tests PYTEST_ARGUMENT...
+    # Two workers per core, because integration tests spend much of their time waiting.
+    "$venv/bin/python" -m pytest --numprocesses "$((2 * $(nproc)))" --maxprocesses 16 --dist worksteal \
+        --durations=15 -rfEs "$@"
 }
 
 finish() { # finish WHAT: the last word, and the exit code

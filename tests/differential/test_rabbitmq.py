@@ -19,6 +19,7 @@ from tests.differential.servers import rabbitmq_server
 USUAL = ("publish", "publish", "publish", "attach", "ack", "ack", "nack", "reject", "leave")
 """Acts of a history; what is there twice is done more often."""
 
+pytestmark = pytest.mark.verify
 _numbers = count()
 
 

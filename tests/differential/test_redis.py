@@ -16,6 +16,7 @@ from tests.differential.plait_queue import PlaitQueue
 from tests.differential.redis_group import RedisGroup
 from tests.differential.servers import redis_server
 
+pytestmark = pytest.mark.verify
 _numbers = count()
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from plait.cli import exits
 from plait.cli.main import main
+from tests.sampling import sampled
 
 SIZES = {
     "producers": 2,
@@ -56,7 +57,7 @@ FIGURES = {
 }
 
 
-@pytest.mark.parametrize("part", FIGURES)
+@pytest.mark.parametrize("part", sampled(FIGURES, ["queues"]))
 def test_a_part(part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     code = main(["bench", "cluster", "--only", part, "--data", str(tmp_path / "new"), *SMALL])
     out, said = capfd.readouterr()

@@ -7,23 +7,24 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sampling import sampled
 from tests.sim.reference.model import Illegal
 from tests.sim.reference.step import Rules
 from tests.sim.reference.validate import Verdict, trace_of, validate
 
 SEEDS = 130
-"""Worlds that are judged here: about 450,000 events."""
+"""Worlds that scripts/verify checks: about 450,000 events."""
 DEAF_NS = 3_600 * 10**9
 """Longer than any world lasts."""
 
 
-@pytest.mark.slow
-def test_every_trace_of_the_core_is_legal() -> None:
+@pytest.mark.parametrize("seeds", sampled([15, SEEDS], [15]))
+def test_every_trace_of_the_core_is_legal(seeds: int) -> None:
     verdict = Verdict()
-    for seed in range(SEEDS):
+    for seed in range(seeds):
         verdict.take(seed)
     assert verdict.illegal == {}
-    assert verdict.events > 1_000 * SEEDS, "the worlds were eventful"
+    assert verdict.events > 1_000 * seeds, "the worlds were eventful"
 
 
 def test_who_promises_to_be_deaf_to_candidates_for_longer_than_it_is_is_found_out() -> None:

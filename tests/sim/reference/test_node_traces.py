@@ -16,7 +16,7 @@ SEEDS = {"groups": range(20), "brokers": range(2, 4)}
 """By layer, the runs that are judged; scripts/simulate --validate judges as many as one likes."""
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 @pytest.mark.parametrize("layer", SEEDS)
 def test_every_step_of_the_cores_is_legal(layer: str) -> None:
     seeds = SEEDS[layer]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sampling import sampled
 from tests.sim.reference.model import Illegal
 from tests.sim.reference.step import Rules
 from tests.sim.reference.toy import BUGS
@@ -64,7 +65,7 @@ def test_every_mistake_is_expected() -> None:
     assert sorted(EXPECTED) == sorted(BUGS)
 
 
-@pytest.mark.parametrize("bug", BUGS)
+@pytest.mark.parametrize("bug", sampled(BUGS, ["double vote", "vote before sync", "ack before sync"]))
 def test_a_mistake_is_rejected_with_its_step_named(bug: str) -> None:
     found = next(illegal for illegal in (rejected(seed, bug) for seed in range(TRIES)) if illegal)
     assert found.rule == EXPECTED[bug]
