@@ -21,6 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from plait.cli import exits
+from plait.descriptors import DescriptorBudget, descriptor_budget, descriptors_needed, raise_descriptor_limit
 from plait.doors import addresses_of, http_door, judge, native_door, peer_door
 from plait.secret import cluster_secret
 from plait.settings import Settings, SettingsError, http_address, parse_address, parse_nodes
@@ -84,10 +85,12 @@ class Plan:
     """The cluster's; none: nodes prove nothing to each other."""
     warnings: Sequence[str]
     """What is open and not guarded."""
+    descriptors: DescriptorBudget
 
 
 def serve(settings: Settings) -> int:
     """Run a broker until it gets SIGTERM or SIGINT. Returns the process's exit code."""
+    raise_descriptor_limit()
     try:
         plan = planned(settings)
     except SettingsError as error:
@@ -96,7 +99,6 @@ def serve(settings: Settings) -> int:
     gc.disable()  # imports make many objects and no garbage
     _use_server_packages()
     _set_up_allocator()
-    _raise_file_limit()
     profile = os.environ.get(PROFILE_VARIABLE, "")
     return _run_profiled(settings, plan, profile) if profile else _run(settings, plan)
 
@@ -107,7 +109,7 @@ def planned(settings: Settings) -> Plan:
     doors = [native_door(addresses.native), peer_door(addresses.peer, bool(secret))]
     if addresses.http is not None:
         doors.append(http_door(addresses.http))
-    return Plan(addresses, secret, judge(doors, settings.insecure, addresses_of))
+    return Plan(addresses, secret, judge(doors, settings.insecure, addresses_of), descriptor_budget())
 
 
 def find_addresses(settings: Settings) -> Addresses:
@@ -223,13 +225,17 @@ async def _serve(settings: Settings, plan: Plan) -> None:
         async with trio.open_nursery() as nursery:
             environment = real_environment(settings.data, nursery)
             metrics = Metrics(environment, health)
-            http = await _open_http(environment, settings, plan.addresses, metrics)
+            http = await _open_http(environment, settings, plan, metrics)
             node = await _open(environment, node_settings(settings, plan), health, signals)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
             logs.set_node(node.node_id)
-            limits = GatewayLimits(connections_max=settings.connections_max)
+            limits = GatewayLimits(
+                connections_max=_connection_limit(settings, plan.descriptors),
+                refusals_max=plan.descriptors.transient,
+                heartbeat_timeout_s=settings.heartbeat_timeout_s,
+            )
             gateway = NativeGateway(environment, node.broker, *plan.addresses.native, limits)
             native = join_address(*await gateway.start())
             nursery.start_soon(gateway.run, name="native gateway")
@@ -247,25 +253,27 @@ async def _serve(settings: Settings, plan: Plan) -> None:
             nursery.cancel_scope.cancel()
 
 
-async def _open_http(environment: Environment, settings: Settings, addresses: Addresses, metrics: Metrics) -> str:
+async def _open_http(environment: Environment, settings: Settings, plan: Plan, metrics: Metrics) -> str:
     """Serve the pages from now on; their address, "" for nowhere. Raises OSError.
 
     A broker that runs alone and was not told where goes without them where the place is taken.
     """
     import structlog
 
-    address = addresses.http
+    address = plan.addresses.http
     if address is None:
         return ""
+    from gateways.http.limits import HttpLimits
     from gateways.http.pages import Pages
     from gateways.http.server import HttpGateway
 
-    gateway = HttpGateway(environment, Pages(metrics.health, metrics.scrape), *address)
+    limits = HttpLimits(connections_max=plan.descriptors.transient)
+    gateway = HttpGateway(environment, Pages(metrics.health, metrics.scrape), *address, limits)
     try:
         listening = await gateway.start()
     except OSError as error:
         where = join_address(*address)
-        if settings.http or not addresses.alone:
+        if settings.http or not plan.addresses.alone:
             raise OSError(error.errno, error.strerror, HTTP, None, where) from error
         _logger = structlog.get_logger("plait.serve")
         _logger.warning(
@@ -318,6 +326,7 @@ def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
     from node.node import NodeSettings
     from node.watch import space_of
     from plait.wire.batch import MAX_BATCH_BYTES, BatchLimits
+    from replication.peers.settings import PeerSettings
     from replication.storage.settings import StorageSettings
 
     addresses = plan.addresses
@@ -341,6 +350,7 @@ def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
         native=addresses.native_told if addresses.native_told is not None and addresses.native_told[1] else None,
         rack=settings.rack,
         secret=plan.secret,
+        peers=PeerSettings(handshakes_max=plan.descriptors.transient),
         controller=ControllerSettings(dead_after_s * 1_000 if dead_after_s is not None else None),
     )
 
@@ -404,13 +414,18 @@ def _set_up_allocator() -> None:
         library.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
 
 
-def _raise_file_limit() -> None:
-    """As many open files (connections, segments) as the machine allows without asking anyone."""
-    import resource
+def _connection_limit(settings: Settings, descriptors: DescriptorBudget) -> int:
+    """The configured limit, or with a warning the lower one that fits the descriptor limit."""
+    import structlog
 
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(OSError, ValueError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    if descriptors.clients < settings.connections_max:
+        structlog.get_logger("plait.serve").warning(
+            "connection limit lowered",
+            connections_max=descriptors.clients,
+            descriptor_limit=descriptors.limit,
+            fix=f"raise `ulimit -n` to {descriptors_needed(settings.connections_max)} or lower --connections-max",
+        )
+    return min(descriptors.clients, settings.connections_max)
 
 
 def _run_profiled(settings: Settings, plan: Plan, file: str) -> int:

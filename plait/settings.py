@@ -177,8 +177,17 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = 1 << 20
     connections_max: Annotated[
-        int, Meta(ge=1, description="Clients connected at a time; one more is told so and closed")
+        int, Meta(ge=1, description="Client connection limit; lowered to fit the file descriptor limit")
     ] = 20_000
+    heartbeat_timeout_s: Annotated[
+        int,
+        Meta(
+            ge=0,
+            le=86_400,
+            description="Disconnect a client that negotiated heartbeats and is silent for this long; 0: never",
+            extra={"unit": "seconds", "shape": "N"},
+        ),
+    ] = 60
     storage: Storage = Storage()
     log: Log = Log()
 

@@ -19,6 +19,12 @@ from replication.environment import TIMER_S_MAX, Buffer, Environment, Memory
 T = TypeVar("T")
 LISTEN_BACKLOG_CONNECTIONS = 1024
 """Connections that the kernel keeps for a listener which has not accepted them yet."""
+KEEPALIVE_IDLE_S = 30
+"""Idle time of an accepted connection before the first TCP keepalive probe."""
+KEEPALIVE_INTERVAL_S = 10
+"""Time between two keepalive probes."""
+KEEPALIVE_PROBES_MAX = 3
+"""Unanswered keepalive probes after which the kernel closes the connection."""
 PWRITEV_PARTS_MAX = 512
 """Buffers handed to the kernel in one call (Linux's IOV_MAX is 1,024)."""
 
@@ -152,6 +158,11 @@ class RealDisk:
 class RealNetwork:
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
         listeners = await trio.open_tcp_listeners(port, host=host, backlog=LISTEN_BACKLOG_CONNECTIONS)
+        for listener in listeners:  # accepted sockets inherit these options
+            listener.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
+            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL_S)
+            listener.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES_MAX)
         return cast("Sequence[trio.abc.Listener[trio.abc.Stream]]", listeners)
 
     async def connect(self, host: str, port: int) -> trio.abc.Stream:

@@ -48,6 +48,9 @@ class Household(Protocol):
     def said_hello(self, connection: Connection) -> None:
         """The handshake is done: its time limit does not matter any more."""
 
+    def timed_out(self, connection: Connection, timeout_s: float) -> None:
+        """The client missed its heartbeats; the connection ends."""
+
     def ended(self, connection: Connection) -> None:
         """The connection is over; its session is closed."""
 
@@ -66,6 +69,7 @@ class Connection:
         "_reader_wake",
         "_reading",
         "_session",
+        "_silent_checks",
         "_stream",
         "_writer_wake",
         "number",
@@ -81,6 +85,8 @@ class Connection:
         self._writer_wake: trio.Event | None = None
         self._quiet_until_ns = 0
         self._buffered_bytes = 0
+        self._silent_checks: int | None = None
+        """Heartbeat checks since the current read began; None while the socket is not being read."""
         self._last_error: PlaitError | None = None
 
     # what the gateway asks
@@ -106,6 +112,21 @@ class Connection:
         else:
             self._last_error = error
             self._reading.cancel()
+
+    def check_heartbeat(self, interval_s: float) -> None:
+        """Disconnect a client that has been silent for too long. Called every `interval_s`.
+
+        Silence is counted in checks, not read from the clock, and only during a read. So neither a stalled
+        broker nor backpressure counts against the client.
+        """
+        session = self._session
+        if session is None or not session.heartbeat_timeout_s or self._silent_checks is None:
+            return
+        timeout_s = session.heartbeat_timeout_s
+        if self._silent_checks * interval_s >= timeout_s:
+            self._household.timed_out(self, timeout_s)
+            session.end(TimedOut(f"no heartbeat came for {timeout_s:g} s; keep the client's event loop running"))
+        self._silent_checks += 1
 
     # what the session tells (gateways.native.session.Driver)
 
@@ -177,7 +198,11 @@ class Connection:
         size_bytes = READ_BYTES_MIN
         await self._work_off(session)
         while not session.closing:
-            data = await self._receive(session, size_bytes)
+            self._silent_checks = 0
+            try:
+                data = await self._receive(session, size_bytes)
+            finally:
+                self._silent_checks = None
             if not data:
                 return
             size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)

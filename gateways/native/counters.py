@@ -15,6 +15,7 @@ class Counters:
     connections_accepted: int = 0
     connections_refused: int = 0
     handshakes_late: int = 0
+    heartbeat_timeouts: int = 0
     connections_stalled: int = 0
     """Cut off because they took nothing, or sent nothing in the middle of a frame."""
     accept_errors: int = 0

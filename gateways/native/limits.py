@@ -10,6 +10,10 @@ from dataclasses import dataclass
 
 CONNECTIONS_MAX = 20_000
 """Connections held at once; one more is told `limit_reached` and closed."""
+REFUSALS_MAX = 64
+"""Connections beyond the limit that are being sent that error at once; further ones are closed without it."""
+HEARTBEAT_TIMEOUT_S = 60.0
+"""Seconds of silence after which a client that negotiated heartbeats is disconnected; 0: never."""
 HANDSHAKE_TIMEOUT_S = 10.0
 """Seconds within which a connection must have said HELLO, or it is told `timed_out` and closed."""
 FRAME_STALL_S = 30.0
@@ -51,6 +55,8 @@ class GatewayLimits:
     """The limits of one gateway; see the constants of this module for what each one bounds."""
 
     connections_max: int = CONNECTIONS_MAX
+    refusals_max: int = REFUSALS_MAX
+    heartbeat_timeout_s: float = HEARTBEAT_TIMEOUT_S
     handshake_timeout_s: float = HANDSHAKE_TIMEOUT_S
     frame_stall_s: float = FRAME_STALL_S
     publish_in_flight_bytes: int = PUBLISH_IN_FLIGHT_BYTES

@@ -20,8 +20,8 @@ from replication.environment import Environment
 
 ACCEPT_BACKOFF_MS = 100
 """Milliseconds without accepting after the machine refused a connection (no file descriptors, no memory)."""
-REFUSALS_AT_ONCE = 64
-"""Connections beyond the limit that are told so at one time; still more are closed without a word."""
+CHECKS_PER_TIMEOUT = 8
+"""Heartbeat checks within one heartbeat timeout."""
 
 
 class NativeGateway:
@@ -72,6 +72,8 @@ class NativeGateway:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._accept_all, nursery, name="native accept")
                 nursery.start_soon(self._expire_handshakes, name="native handshakes")
+                if self.limits.heartbeat_timeout_s:
+                    nursery.start_soon(self._check_heartbeats, name="native heartbeats")
                 await self._stopping.wait()
                 self._accepting.cancel()
                 await self._close_listeners()
@@ -98,6 +100,11 @@ class NativeGateway:
     def said_hello(self, connection: Connection) -> None:
         """The handshake is done: its time limit does not matter any more."""
         self._handshakes.pop(connection.number, None)
+
+    def timed_out(self, connection: Connection, timeout_s: float) -> None:
+        """The client missed its heartbeats; the connection ends."""
+        self.counters.heartbeat_timeouts += 1
+        self._log.info("heartbeat timeout", connection=connection.number, timeout_s=timeout_s)
 
     def ended(self, connection: Connection) -> None:
         """The connection is over; its session is closed."""
@@ -154,7 +161,7 @@ class NativeGateway:
 
     async def _turn_away(self, stream: trio.abc.Stream, nursery: trio.Nursery) -> None:
         self.counters.connections_refused += 1
-        if self._refusing < REFUSALS_AT_ONCE:
+        if self._refusing < self.limits.refusals_max:
             self._refusing += 1
             nursery.start_soon(self._refuse, stream)
         else:
@@ -178,7 +185,7 @@ class NativeGateway:
     async def _expire_handshakes(self) -> None:
         """One task keeps the time limit of all handshakes: connections that wait have no timer of their own."""
         while True:
-            if not self._handshakes:
+            while not self._handshakes:  # a connection may be gone again before this task wakes
                 self._handshake_begun = trio.Event()
                 await self._handshake_begun.wait()
             deadline_ns, connection = next(iter(self._handshakes.values()))
@@ -188,6 +195,14 @@ class NativeGateway:
                 self.counters.handshakes_late += 1
                 limit_s = self.limits.handshake_timeout_s
                 connection.dismiss(TimedOut(f"no HELLO came within {limit_s:g} s; the connection is closed"))
+
+    async def _check_heartbeats(self) -> None:
+        """One task checks all connections, so that reads need no timer."""
+        interval_s = self.limits.heartbeat_timeout_s / CHECKS_PER_TIMEOUT
+        while True:
+            await self.clock.sleep_until(self.clock.monotonic_ns() + round(interval_s * 1e9))
+            for connection in self._connections.values():
+                connection.check_heartbeat(interval_s)
 
     # ending
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from cluster.settings import LEASE_MS_MAX
 from gateways.native.consuming import Consumers
 from gateways.native.counters import Counters
 from gateways.native.fetching import Fetching
@@ -71,6 +72,7 @@ class Session:
         "fetches_waiting",
         "fetching",
         "has_requests",
+        "heartbeat_timeout_s",
         "limits",
         "max_frame_bytes",
         "namespace",
@@ -104,6 +106,8 @@ class Session:
         self.transactions: dict[str, tuple[int, int] | None] = {}
         """Those that it has begun and not ended, by id: producer id and epoch, once it was told them."""
         self.bytes_received = 0
+        self.heartbeat_timeout_s = 0.0
+        """How long the client may be silent; 0: no heartbeat was negotiated."""
         self.outbox = Outbox(
             limits.outbox_bytes_high,
             limits.outbox_bytes_low,
@@ -201,6 +205,11 @@ class Session:
         """HELLO was good. Raises NameInvalid."""
         self.namespace = Namespace(namespace)
         self.established = True
+
+    def cover_lease(self, lease_ms: int) -> None:
+        """Raise the heartbeat timeout to a lease's length: a worker may block its event loop for that long."""
+        if self.heartbeat_timeout_s and lease_ms <= LEASE_MS_MAX:
+            self.heartbeat_timeout_s = max(self.heartbeat_timeout_s, lease_ms / 1_000)
 
     def answer_later(
         self,

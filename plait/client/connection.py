@@ -68,6 +68,8 @@ QUIET_OF_SEVERAL_S = 2.0
 """As QUIET_S, where there is another broker to go to."""
 DEAD_OF_SEVERAL_S = 3.5
 """As DEAD_S, where there is another broker to go to."""
+PINGS_PER_TIMEOUT = 4
+"""Heartbeats sent within the broker's heartbeat timeout."""
 DRAIN_S = 0.25
 """Time that a broker which does not lead any more has for what is under way, before the connection is left."""
 
@@ -326,6 +328,7 @@ class Connection:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._write, stream, core, tasks.cancel_scope, name="plait client writer")
                 tasks.start_soon(self._watch, core, tasks.cancel_scope, name="plait client watch")
+                tasks.start_soon(self._send_heartbeats, name="plait client heartbeat")
                 tasks.start_soon(self._leave, core, tasks.cancel_scope, name="plait client move")
                 await self._read(stream, core)
                 tasks.cancel_scope.cancel()
@@ -420,6 +423,13 @@ class Connection:
                     self._note(TimedOut(f"the broker has been silent for {dead_s:g} s"))
                     scope.cancel()
                     return
+
+    async def _send_heartbeats(self) -> None:
+        """`_watch` is not enough: it sends nothing for as long as the client receives."""
+        timeout_ms = self.welcome.limits.get("heartbeat_timeout_ms") if self.welcome is not None else None
+        while isinstance(timeout_ms, int) and timeout_ms > 0:
+            await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
+            self.post(Ping(0), _ignore)
 
     def _came_up(self, core: ConnectionCore[Callback]) -> None:
         assert core.welcome is not None, "came up without a welcome"
