@@ -49,8 +49,12 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             messages.FEATURE_WAIT,
             messages.FEATURE_SEEK,
             messages.FEATURE_ID,
+            messages.FEATURE_FLOW,
         ],
     }
+    if request.options.get(messages.OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
+        session.heartbeat_timeout_s = session.limits.heartbeat_timeout_s
+        limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)
     session.outbox.append(
         messages.welcome(
             request.correlation, version, broker.cluster_id, broker.node_id, broker.incarnation, limits
@@ -231,11 +235,19 @@ def committed(session: Session, request: messages.Committed, _: memoryview) -> N
 def consume(session: Session, request: messages.Consume, _: memoryview) -> None:
     """Start a consumer."""
     session.consumers.consume(request)
+    session.cover_lease(request.lease_ms)
 
 
 def settle(session: Session, request: messages.Settle, _: memoryview) -> None:
     """Settle leases."""
     session.consumers.settle(request)
+    if request.action == "extend":
+        session.cover_lease(request.span_ms)
+
+
+def flow(session: Session, request: messages.Flow, _: memoryview) -> None:
+    """Stop or resume new leases to a consumer."""
+    session.consumers.flow(request)
 
 
 def cancel(session: Session, request: messages.Cancel, _: memoryview) -> None:
@@ -357,6 +369,7 @@ HANDLERS: dict[int, Handler] = {
     messages.COMMITTED: committed,
     messages.CONSUME: consume,
     messages.SETTLE: settle,
+    messages.FLOW: flow,
     messages.CANCEL: cancel,
     messages.SUBSCRIPTIONS: subscriptions,
     messages.JOIN: join,

@@ -21,6 +21,7 @@ CONSUME = 30
 SETTLE = 32
 CANCEL = 33
 SUBSCRIPTIONS = 35
+FLOW = 36
 JOIN = 40
 HEARTBEAT = 41
 LEAVE = 42
@@ -47,6 +48,10 @@ VERSION_MAX = 1
 
 OPTION_LEADERS = "leaders"
 """Option of HELLO: true, if answers to PUBLISH may say who leads."""
+OPTION_HEARTBEAT = "heartbeat"
+"""Option of HELLO: true, if the client keeps to a `heartbeat_timeout_ms` in WELCOME's limits."""
+FEATURE_FLOW = "flow"
+"""In a WELCOME's `features`: the broker knows FLOW."""
 FEATURE_NEAREST = "nearest"
 """In a WELCOME's `features`: the broker knows FETCH's `nearest`."""
 FEATURE_WAIT = "wait"
