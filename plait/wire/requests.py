@@ -41,6 +41,7 @@ from plait.wire.kinds import (
     DESCRIBE,
     DESCRIBE_GROUP,
     FETCH,
+    FLOW,
     GROUPS,
     HEARTBEAT,
     HELLO,
@@ -306,6 +307,15 @@ class Settle(Request):
 
 
 @dataclass(slots=True)
+class Flow(Request):
+    """Stops or resumes new leases to a consumer. Only for brokers that name FEATURE_FLOW."""
+
+    KIND = FLOW
+    tag: int
+    throttled: bool
+
+
+@dataclass(slots=True)
 class Cancel(Request):
     """Ends the deliveries of a tag; its leases are returned."""
 
@@ -425,6 +435,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("COMMITTED", Committed, NAME, NAME),
     request("CONSUME", Consume, TAG, NAME, NAME, U31, U31, mapping()),
     request("SETTLE", Settle, TAG, U31, choice("ack", "return", "extend", "reject"), U31, LEASED),
+    request("FLOW", Flow, TAG, boolean),
     request("CANCEL", Cancel, TAG),
     request("SUBSCRIPTIONS", Subscriptions, NAME),
     request("JOIN", Join, NAME, NAME, NAME, texts(JOIN_TOPICS_MAX), U31),
