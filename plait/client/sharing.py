@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.dead_letter import warn_if_missing
+from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.looking import Looking
 from plait.client.reader import Position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
@@ -53,10 +54,11 @@ class SharedConsumer(Consumer):
         prefetch: int,
         lease_ms: int,
         auto_extend: bool,
+        prefetch_bytes: int = PREFETCH_BYTES,
     ) -> None:
         def attach() -> Attachment:
             attachment = Attachment(
-                connection, topic, prefetch, lease_ms, auto_extend, subscription=made.subscription
+                connection, topic, prefetch, lease_ms, auto_extend, None, made.subscription, prefetch_bytes
             )
             attachment.made = made
             return attachment
@@ -96,14 +98,18 @@ class HasSubscriptions:
         *,
         from_: Position = "beginning",
         prefetch: int = PREFETCH_RECORDS,
+        prefetch_bytes: int = PREFETCH_BYTES,
         lease_s: float | None = None,
         auto_extend: bool = True,
         **options: Unpack[SharedOptions],
     ) -> SharedConsumer:
         check_prefetch(prefetch)
+        check_prefetch_bytes(prefetch_bytes)
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
         made = Subscribe(0, self.name, name, _settings(from_, options))
-        return SharedConsumer(self._connection, self.name, self.partitions, made, prefetch, lease_ms, auto_extend)
+        return SharedConsumer(
+            self._connection, self.name, self.partitions, made, prefetch, lease_ms, auto_extend, prefetch_bytes
+        )
 
     async def create_subscription(
         self, name: str, *, from_: Position = "beginning", **options: Unpack[SharedOptions]
