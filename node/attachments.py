@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from cluster.catalogue import Catalogue
-from cluster.features import DEPTH_FEATURE, check_features
+from cluster.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, check_features
 from cluster.settings import LEASE_MS_MAX
 from node.attending import Attending
 from node.entries import Command
@@ -136,6 +136,7 @@ class Attachment:
             consumer.come_with(self._members[0])
             if self._attached:
                 consumer.pause(self._paused)
+                consumer.throttle(self._members[0].throttled)
                 consumer.lost(Unavailable("the partition is new, and nobody was asked yet"))  # so it looks for it
 
     def pause(self) -> None:
@@ -143,6 +144,12 @@ class Attachment:
         self._paused = True
         for consumer in self._members:
             consumer.pause(True)
+
+    def throttle(self, throttled: bool) -> None:
+        """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
+        if self._attachments.catalogue.features >= ACCOUNTING_FEATURE:
+            for consumer in self._members:
+                consumer.throttle(throttled)
 
     def resume(self) -> None:
         """Lease to this consumer again."""

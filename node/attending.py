@@ -18,7 +18,7 @@ from typing import Any
 from cluster.routing import SEARCH_MS, Rest, Search
 from node.asks import Attach, Look
 from node.consumers import NOTHING_DELIVERED, PLAIN_TERMS, Consumer, Delivered, LeasedRun, Terms
-from node.hosting import ATTACH, CHANNEL, DELIVERIES, EVER_MS, OPEN, PAUSE
+from node.hosting import ATTACH, CHANNEL, DELIVERIES, EVER_MS, OPEN, PAUSE, THROTTLE
 from node.questions import ReturnLeases, post
 from node.replicas import Replicas
 from node.routes import ANSWER_MS, Routes, nobody, passes, told
@@ -61,6 +61,7 @@ class Attending:
         self.terms = terms
         self.paused = True
         """Nothing more is to be leased to it."""
+        self.throttled = False
         self.over = False
         self.delivered: Delivered = NOTHING_DELIVERED
         self.session: _Session | None = None
@@ -92,6 +93,17 @@ class Attending:
                 partition.post(Look(), always=True)
         elif self.session is not None:
             self.session.pause(self.number, paused)
+
+    def throttle(self, throttled: bool) -> None:
+        """Stop or resume new leases."""
+        self.throttled = throttled
+        if self._here is not None:
+            self._here.throttled = throttled
+            partition = self._attendance.replicas.partition_of(self.group)
+            if not throttled and partition is not None:
+                partition.post(Look(), always=True)
+        elif self.session is not None:
+            self.session.throttle(self.number, throttled)
 
     def end(self, *, cancelled: bool = False) -> Promise[None]:
         """It consumes no more; resolves when what it holds is given back, or somebody is charged with that.
@@ -184,6 +196,7 @@ class Attending:
             self.lost,
             self.terms,
             paused=self.paused,
+            throttled=self.throttled,
         )
         message = Attach(consumer, self.delivered)
         post(self._attendance.replicas, self.group, message, message.promise)
@@ -197,6 +210,8 @@ class Attending:
         self._came(await session.attach(self))
         if paused is not self.paused:
             session.pause(self.number, self.paused)
+        if self.throttled:
+            session.throttle(self.number, True)
 
 
 class _Session:
@@ -233,6 +248,10 @@ class _Session:
     def pause(self, number: int, paused: bool) -> None:
         """Should it get lost, the session is over anyhow."""
         self._peers.ask(self.node, CHANNEL, [PAUSE, self.number, number, paused], timeout_ms=ANSWER_MS)
+
+    def throttle(self, number: int, throttled: bool) -> None:
+        """Needs ACCOUNTING_FEATURE."""
+        self._peers.ask(self.node, CHANNEL, [THROTTLE, self.number, number, throttled], timeout_ms=ANSWER_MS)
 
     def take(self, place: int, delivery: _Delivery) -> None:
         """A delivery has come."""

@@ -30,6 +30,8 @@ _logger = structlog.get_logger("plait.partition")
 
 ROOM_MAX = 1 << 62
 """Records that may be leased where nothing limits them."""
+UNREAD_BYTES_MAX = 4 << 20
+"""Leased bytes (by mean record size) waiting for a disk read, above which a partition leases no more."""
 GRANT_BYTES = 1 << 20
 """What one lease command grants one consumer at the most, by the mean size of the backlog's records."""
 
@@ -77,6 +79,8 @@ class Consumer:
     reserved: int = 0
     """Records in lease commands that are proposed and not applied, and those that are leased softly."""
     paused: bool = False
+    throttled: bool = False
+    """Its client's prefetch buffer is full: it gets no new leases."""
     detached: bool = False
 
     @property
@@ -147,6 +151,9 @@ class Consumers:
         self.unreadable: Callable[[str, LeaseItem], None] = lambda subscription, item: None
         """Called with what was leased of a topic's subscription and cannot be opened: it is to be done."""
         self.soft = SoftLeases(self.hand_out)
+        self.caught_up: Callable[[], object] = lambda: None
+        """Called when the disk reads that held back `choose` are done."""
+        self._behind = False
         self._under_way: dict[Grant, None] = {}  # chosen, and neither leased nor given up
         self._ranges_left = 0  # that this turn may still lease
         self._last_came_ms = 0
@@ -230,6 +237,11 @@ class Consumers:
         grants: list[Grant] = []
         self._ranges_left = ENTRY_RANGES_MAX
         most = max(1, GRANT_BYTES // max(1, mean_record_bytes))
+        # Leases that ran ahead of the disk would fill a whole prefetch before the client could throttle them.
+        unread = sum(parcel.last - parcel.first + 1 for parcel in self._parcels) if self._reading else 0
+        self._behind = unread * mean_record_bytes > UNREAD_BYTES_MAX
+        if self._behind:
+            return grants
         for line in self._lines.values():
             available = min(line.chooser.available(proposed_next), room) if line.consumers else 0
             if available > 0:
@@ -306,7 +318,7 @@ class Consumers:
         ready = [
             (consumer, credit)
             for consumer in consumers
-            if not consumer.paused and (credit := self._credit(line, consumer)) > 0
+            if not (consumer.paused or consumer.throttled) and (credit := self._credit(line, consumer)) > 0
         ]
         if not line.ranked:
             self._share_out(line, ready, proposed_next, most, available, grants)
@@ -441,6 +453,8 @@ class Consumers:
                     self._parcels.popleft()
         finally:
             self._reading = False
+        if self._behind:
+            self.caught_up()
 
     def _still_leased(self, parcel: _Parcel) -> bool:
         """Move `first` on to what the lease still holds: the rest is somebody else's now, or done and deleted."""

@@ -30,7 +30,7 @@ CHANNEL = "consumers"
 """The channel on which a node speaks for its consumers."""
 DELIVERIES = "deliveries"
 """The channel on which it is sent what they are leased."""
-OPEN, ATTACH, PAUSE = 1, 2, 3
+OPEN, ATTACH, PAUSE, THROTTLE = 1, 2, 3, 4
 DELIVERY_RUNS = 500
 """Runs of records in one delivery to a node: they fit into a head whatever their numbers are."""
 DELIVERY_BYTES = 1 << 20
@@ -108,6 +108,15 @@ class Session(Actor):
         else:
             self._paused.pop(number, None)
         self._set_paused(number)
+
+    def throttle(self, number: int, throttled: bool) -> None:
+        """Stop or resume new leases to a consumer."""
+        hosted = self._hosted.get(number)
+        if hosted is not None:
+            hosted.consumer.throttled = throttled
+            partition = self._replicas.partition_of(hosted.group)
+            if not throttled and partition is not None:
+                partition.post(Look(), always=True)
 
     def close(self) -> None:
         """The link is broken, or the other node has begun anew: its consumers are none here any more."""
@@ -270,9 +279,9 @@ class Hosting:
                 answer: Promise[Answer] = Promise()
                 session.attach(fields).then(partial(self._attached, fields[0], answer))
                 return answer
-            case [3, int(number), int(consumer), bool(paused)]:
+            case [3 | 4 as kind, int(number), int(consumer), bool(on)]:
                 if session is not None and session.number == number:
-                    session.pause(consumer, paused)
+                    (session.pause if kind == PAUSE else session.throttle)(consumer, on)
                 done: Promise[Answer] = Promise()
                 done.resolve(([], ()))
                 return done

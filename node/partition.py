@@ -113,6 +113,7 @@ class Partition(Actor):
         self.readers = Readers(self.name, self.state, log, context.tasks)
         self._whole = Wholeness(self.state, lambda: context.end_elsewhere(topic.groups[number]))
         self.consumers = Consumers(self.name, RecordSource(log, context.tasks), context.tasks)
+        self.consumers.caught_up = lambda: self.post(Look(), always=True)
         self.looking = Looking(
             self.name,
             self.state,

@@ -134,6 +134,14 @@ class Consumers:
         promise = attachment.settle(request.partition, request.action, request.span_ms, items)
         self._session.answer_later(correlation, promise, settled)
 
+    def flow(self, request: messages.Flow) -> None:
+        """Stop or resume new leases. Raises NotFound for a tag without a consumer."""
+        attachment = self._find(request.tag).attachment
+        if attachment is None:
+            raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
+        attachment.throttle(request.throttled)
+        self._session.outbox.append(messages.ok(request.correlation))
+
     def claim(self, request: Claim) -> None:
         """Have a consumer take over messages of others, once it is attached. Raises Unavailable."""
         consumer = self._by_tag.get(request.tag)

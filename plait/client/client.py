@@ -17,6 +17,7 @@ from plait.client.connection import Connection, closed_error
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.dead_letter import warn_if_missing
 from plait.client.delivery import DeliveryOptions
+from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
 from plait.client.leaders import Leaders
 from plait.client.looking import Looking
@@ -441,6 +442,7 @@ class Queue(_Named, Looking):
         self,
         *,
         prefetch: int = PREFETCH_RECORDS,
+        prefetch_bytes: int = PREFETCH_BYTES,
         lease_s: float | None = None,
         auto_extend: bool = True,
         priority: int = 0,
@@ -451,17 +453,19 @@ class Queue(_Named, Looking):
         `prefetch`: how many may be on lease and not settled; more is faster, fewer share better between consumers.
         The partitions share it, and each gives at least one. With 0 nothing comes but what it claims
         (`Consumer.claim`).
+        `prefetch_bytes`: the broker stops leasing while this many bytes wait here for the program.
         `lease_s`: how long a message is yours before others get it (default: the queue's `lease_ms`); with
         `auto_extend` that time is extended as long as this program's event loop runs and the consumer is open.
         `priority`: consumers of a lower one get messages only while this one has as many as it may hold.
         `exclusive`: be the only consumer; where there is another one, iterating raises InUse, here or there.
         """
         check_prefetch(prefetch)
+        check_prefetch_bytes(prefetch_bytes)
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
         wishes = {"priority": priority, "exclusive": exclusive}
         options = {name: value for name, value in wishes.items() if value}
         attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)
-        return Consumer(attach, prefetch, self.partitions)
+        return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions)
 
     async def pause(self) -> None:
         """Deliver nothing more, to nobody, until `resume`. It takes messages; what consumers hold stays theirs."""
@@ -525,6 +529,7 @@ class Topic(_Named, HasSubscriptions):
         shared: Literal[True],
         from_: Position = "beginning",
         prefetch: int = PREFETCH_RECORDS,
+        prefetch_bytes: int = PREFETCH_BYTES,
         lease_s: float | None = None,
         auto_extend: bool = True,
         **options: Unpack[SharedOptions],

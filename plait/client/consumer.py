@@ -25,6 +25,7 @@ from plait.client.acting import CLAIM_RECORDS, claim
 from plait.client.answers import Answer
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply, closed_error
+from plait.client.flow import PREFETCH_BYTES, FlowControl
 from plait.client.leases import Lease, LeaseBook, Settling
 from plait.client.messages import Leased
 from plait.client.partitions import partitions_now
@@ -55,6 +56,7 @@ class Attachment:
         auto_extend: bool,
         options: dict[str, Any] | None = None,
         subscription: str = "",
+        prefetch_bytes: int = PREFETCH_BYTES,
     ) -> None:
         """`options`: of CONSUME. `subscription`: a shared one, of a topic."""
         self._subscription = subscription
@@ -75,6 +77,7 @@ class Attachment:
         self.closed = False
         self._auto_extend = auto_extend
         self.tag = connection.new_tag()
+        self._flow = FlowControl(connection, self.tag, prefetch_bytes)
         self._runs: deque[tuple[Lease, RecordRun]] = deque()
         self._wake: anyio.Event | None = None
         self._settling: dict[Settling, None] = {}
@@ -97,6 +100,7 @@ class Attachment:
         if not self._runs:
             return False
         lease, run = self._runs.popleft()
+        self._flow.remove(len(run.body))
         self.current = _leased(run, lease)
         return True
 
@@ -105,6 +109,7 @@ class Attachment:
         error = self.error or self.connection.down_too_long
         if error is not None or self.closed:
             raise error or closed_error()
+        self._flow.clear()
         self._wake = anyio.Event()
         await self._wake.wait()
 
@@ -170,6 +175,7 @@ class Attachment:
         """The broker has ended this attachment: everything it held goes back to the queue."""
         self._attached = False
         self._runs.clear()
+        self._flow.clear()
         self.current = iter(())
         self._forget_leases()
 
@@ -183,6 +189,7 @@ class Attachment:
                 deliver.partition, each.lease_id, run.first_offset, run.count, each.deliveries, now_s
             )
             self._runs.append((lease, run))
+            self._flow.add(len(run.body))
         self._notify()
 
     def gone(self, error: PlaitError) -> None:

@@ -18,6 +18,7 @@ from plait.wire.frames import FrameReader, encode_frame
 from plait.wire.messages import (
     FETCH,
     HEARTBEAT,
+    OPTION_HEARTBEAT,
     OPTION_LEADERS,
     VERSION_MAX,
     VERSION_MIN,
@@ -70,7 +71,8 @@ class ConnectionCore(Generic[T]):
         self._pending: dict[int, T] = {}
         self._fetches: dict[int, None] = {}  # those of `_pending` that are FETCHes
         self._correlation = 1
-        self._send(Hello(1, client=name, namespace=namespace, options={OPTION_LEADERS: True}), ())
+        options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True}
+        self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property
     def pending(self) -> int:
