@@ -1,4 +1,4 @@
-"""Settings for all tests. Hypothesis runs a seeded sample by default, and random examples with --random-examples."""
+"""Settings for all tests. Hypothesis runs a seeded sample unless --random-examples is given."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ from tests.integration.clock import LoopClock
 
 T = TypeVar("T")
 NODES = (1, 2, 3)
-WAIT_S = 90.0
+WAIT_S = 60.0
 """Time for what must come about; no test depends on how long it really takes."""
 LOOK_S = 0.01
 """Time between two looks."""
@@ -88,7 +88,7 @@ class Cluster:
         self, folder: Path, nursery: trio.Nursery, storage: StorageSettings, spread_leaders: bool = False
     ) -> None:
         self.folder = folder
-        self.clock = LoopClock(nursery)
+        self.clock = LoopClock.install()
         self.adjust: Callable[[int, Environment], Environment] = lambda node_id, environment: environment
         """What a node's world is to be like, where that is not the machine's."""
         self._spread_leaders = spread_leaders

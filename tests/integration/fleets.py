@@ -71,7 +71,7 @@ class Fleet:
 
     def __init__(self, folder: Path, nursery: trio.Nursery) -> None:
         self.folder = folder
-        self.clock = LoopClock(nursery)
+        self.clock = LoopClock.install()
         self.machines: dict[int, Machine] = {}
         self.secrets: dict[int, bytes] = {}
         """The cluster's secret, as each machine knows it."""

@@ -7,11 +7,10 @@ from pathlib import Path
 import pytest
 
 from cluster.catalogue import METADATA_GROUP
-from node import handover
 from node.node import Node
 from plait.wire.errors import Unavailable
 from replication.machine import Role
-from tests.integration.clusters import WAIT_S, Cluster, patiently, running_cluster, until
+from tests.integration.clusters import Cluster, patiently, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 
 
@@ -35,8 +34,7 @@ def is_balanced(cluster: Cluster) -> bool:
     )
 
 
-async def test_shutdown_transfers_all_leaderships(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handover, "HANDOVER_MS", WAIT_S * 1_000)
+async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 12}))
         await until(lambda: is_balanced(cluster))
