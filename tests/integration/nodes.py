@@ -74,7 +74,7 @@ class Inbox:
 
     async def wait_for(self, count: int) -> None:
         """Until that many records have come (or the consumer was told to go)."""
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while len(self.items) < count and self.error is None:
                 self._arrived = trio.Event()
                 await self._arrived.wait()

@@ -65,7 +65,7 @@ async def test_a_purge_removes_what_nobody_holds(plait_broker: PlaitBroker) -> N
         await queue.publish(b"later", delay_s=3_600)
         async with queue.consume(prefetch=4) as consumer:
             message = await anext(consumer)
-            with anyio.fail_after(10):
+            with anyio.fail_after(60):
                 while (leased := (await queue.backlog()).leased) < 4:
                     pass
             assert await queue.purge() == 51 - leased

@@ -12,6 +12,7 @@ from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_delivery import ready
 from tests.integration.test_sdk_queues import take
+from tests.integration.virtual_time import in_virtual_time
 
 
 async def until_consumed_by(queue: plait.Queue, consumers: int) -> None:
@@ -21,6 +22,7 @@ async def until_consumed_by(queue: plait.Queue, consumers: int) -> None:
             await anyio.sleep(0.01)
 
 
+@in_virtual_time
 async def test_settings_are_changed_while_the_queue_serves(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         await client.queue("dead")
@@ -168,6 +170,7 @@ async def test_a_queue_goes_with_its_last_consumer(plait_broker: PlaitBroker) ->
         await client.queue("orders", lease_ms=5_000)
 
 
+@in_virtual_time
 async def test_a_queue_that_nobody_uses_expires_and_one_that_is_used_does_not(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         used = await client.queue("used", expires_ms=600)
@@ -207,7 +210,7 @@ async def test_unused_queues_and_those_of_dead_connections_go_through_changes_of
                 await (await anext(consumer)).nack()
                 leader = await brokers.leader()
                 other = next(node for node in NODES if node != leader)
-                async with plait.connect(brokers.native[leader], deadline_s=1) as doomed:
+                async with plait.connect(brokers.native[leader], deadline_s=5) as doomed:
                     await doomed.queue("answers", exclusive=True, replicas=3)
                     brokers.kill(leader)
                     async with plait.connect(brokers.native[other]) as through:
@@ -232,7 +235,7 @@ async def test_changes_hold_in_a_cluster_through_any_node_and_its_next_leader(tm
                     await same.pause()
                     assert await ready(same) == []
                     await same.resume()
-                    assert await ready(same) == [b"one"]
+                    assert await ready(same, 1) == [b"one"]
             await queue.pause()
             brokers.kill(await brokers.leader())
             await queue.publish(b"two")

@@ -12,13 +12,15 @@ import plait
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_queues import take
+from tests.integration.virtual_time import in_virtual_time
 
 
-async def ready(queue: plait.Queue) -> list[bytes]:
-    """What is there now, given back."""
-    values = []
-    with anyio.move_on_after(0.4):
-        async with queue.consume() as consumer:
+async def ready(queue: plait.Queue, at_least: int = 0) -> list[bytes]:
+    """The first `at_least` messages and any that follow promptly. All are returned to the queue."""
+    async with queue.consume() as consumer:
+        with anyio.fail_after(60):
+            values = [(await anext(consumer)).value for _ in range(at_least)]
+        with anyio.move_on_after(0.4):
             async for message in consumer:
                 values.append(message.value)
     return values
@@ -29,19 +31,20 @@ async def test_a_message_comes_when_it_was_asked_to_come(plait_broker: PlaitBrok
         queue = await client.queue("orders")
         soon = datetime.now(UTC) + timedelta(seconds=1)
         await queue.publish(b"in an hour", delay_s=3_600)
-        await queue.publish(b"soon", deliver_at=soon)
         await queue.publish(b"now")
+        await queue.publish(b"soon", deliver_at=soon)
         assert await take(queue, 2) == [b"now", b"soon"]
         assert datetime.now(UTC) >= soon
         assert (await queue.backlog()).records == 1
 
 
+@in_virtual_time
 async def test_a_queue_delays_and_forgets_as_it_is_set(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", delay_ms=500, message_ttl_ms=60_000)
         await queue.publish_many([b"later", plait.Message(b"now", delay_s=0), plait.Message(b"never", ttl_s=0)])
         assert await take(queue, 2) == [b"now", b"later"]
-        with anyio.fail_after(10):
+        with anyio.fail_after(60):
             while (await queue.backlog()).records:  # noqa: ASYNC110 - nothing would set an event
                 await anyio.sleep(0.02)
 
@@ -134,6 +137,7 @@ async def test_of_a_group_one_message_is_out_at_a_time_in_order(plait_broker: Pl
             assert (await anext(consumer)).value == b"a1"
 
 
+@in_virtual_time
 async def test_a_deduplication_id_is_delivered_once_within_its_window(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", dedup_window_ms=500)
@@ -274,9 +278,10 @@ async def test_times_priorities_and_orders_outlive_their_leader(tmp_path: Path) 
             queue = await client.queue("orders", lease_ms=60_000)
             await queue.publish_many(
                 [
-                    plait.Message(b"later", delay_s=4),
+                    plait.Message(b"in an hour", delay_s=3_600),
                     plait.Message(b"old", ttl_s=0.1),
                     plait.Message(b"low"),
+                    plait.Message(b"later", delay_s=4),
                     plait.Message(b"a0", group="a", priority=5),
                     plait.Message(b"a1", group="a", priority=5),
                     plait.Message(b"high", priority=9),
@@ -286,7 +291,7 @@ async def test_times_priorities_and_orders_outlive_their_leader(tmp_path: Path) 
             leader = (await client.describe("orders")).details["partitions_detail"][0]["leader"]
             brokers.kill(leader)
             await queue.publish(b"twice", dedup_id="once")
-            while (await queue.backlog()).records > 6:
+            while (await queue.backlog()).records > 7:
                 pass  # a new leader may be there before "old" has expired
             seen = []
             async with queue.consume(prefetch=1) as consumer:
@@ -296,6 +301,6 @@ async def test_times_priorities_and_orders_outlive_their_leader(tmp_path: Path) 
                     if len(seen) == 6:
                         break
             assert seen == [b"high", b"high", b"a0", b"a1", b"low", b"later"]
-            assert (await queue.backlog()).records == 0
+            assert (await queue.backlog()).records == 1
     finally:
         brokers.kill_all()

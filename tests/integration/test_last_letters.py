@@ -13,6 +13,7 @@ from plait.pytest_plugin import PlaitBroker
 from tests.integration.test_consuming import gone
 from tests.integration.test_sdk_restarts import Broker
 from tests.integration.test_topic_subscriptions import until
+from tests.integration.virtual_time import in_virtual_time
 
 COUNT = 2_000
 """Several times what is moved in one batch."""
@@ -83,6 +84,7 @@ async def test_they_arrive_though_their_queue_goes_with_its_connection(plait_bro
 
 
 @pytest.mark.parametrize("goes", [{"auto_delete": True}, {"expires_ms": 100}])
+@in_virtual_time
 async def test_a_queue_stays_and_serves_while_they_cannot_go(
     plait_broker: PlaitBroker, goes: dict[str, Any]
 ) -> None:

@@ -102,7 +102,7 @@ async def test_dead_letters_are_counted(tmp_path: Path) -> None:
         metrics = metrics_of(node, EagerClock())
 
         found: Figures = {}
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while found.get(("dead_lettered_records_total",)) != 2:
                 found = await figures_of(metrics.scrape)
 

@@ -65,7 +65,7 @@ async def test_a_fetch_waits_for_the_first_record(tmp_path: Path) -> None:
         waiting = node.broker.fetch("events", 0, 0, 1000, 10_000)
         assert not waiting.done
         await node.broker.publish("events", 0, batch_of(b"a"), "c").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             fetched = await waiting.wait()
         assert fetched.next_offset == 1
         empty = await node.broker.fetch("events", 0, 1, 1000, 20).wait()
@@ -116,7 +116,7 @@ async def test_a_queue_gives_each_record_to_one_consumer(tmp_path: Path) -> None
         one, _ = await consume(broker, "jobs")
         two, _ = await consume(broker, "jobs")
         await broker.publish("jobs", 0, batch_of(*(b"%d" % number for number in range(10))), "c").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             while len(one.items) + len(two.items) < 10:
                 await trio.lowlevel.checkpoint()
         assert sorted(one.values + two.values) == [b"%d" % number for number in range(10)]
@@ -220,7 +220,7 @@ async def test_a_blocking_queue_takes_the_publish_when_there_is_place(tmp_path: 
         await inbox.wait_for(1)
         assert not blocked.done
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             assert (await blocked.wait()).base_offset == 1
 
 

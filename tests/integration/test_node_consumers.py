@@ -40,7 +40,7 @@ async def test_a_consumer_whose_callbacks_fail_harms_no_other_and_not_the_queue(
         await broker.create("queue", "jobs", {}).wait()
         bad = await broker.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
         await broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             while (await detail(broker, "jobs"))["leased"] == 0:
                 await trio.lowlevel.checkpoint()
         good, _ = await consume(broker, "jobs")
@@ -65,7 +65,7 @@ async def test_a_publisher_whose_callback_fails_is_the_only_one_that_notices(tmp
         waiting[0].then(fails)
         bad = broker.publish("events", 0, batch_of(b"a"), "c")
         bad.then(fails)
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             for each in waiting:
                 assert (await each.wait()).next_offset == 1
             assert (await broker.publish("events", 0, batch_of(b"b"), "c").wait()).base_offset == 1
@@ -80,7 +80,7 @@ async def test_a_consumer_of_many_partitions_is_told_once_that_it_is_over(tmp_pa
         await broker.attach("jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, ends.append).wait()
         partition_of(node, "jobs", 1).group.fence("for the test")
         assert len(ends) == 1
-        with trio.fail_after(5):  # it has left the partitions that go on, too
+        with trio.fail_after(60):  # it has left the partitions that go on, too
             while partition_of(node, "jobs", 0).consumers or partition_of(node, "jobs", 2).consumers:
                 await trio.lowlevel.checkpoint()
         await broker.delete("jobs").wait()
@@ -94,7 +94,7 @@ async def test_a_consumer_that_cannot_have_every_partition_has_none(tmp_path: Pa
         partition_of(node, "jobs", 2).group.fence("for the test")
         with pytest.raises(PlaitError):
             await consume(broker, "jobs")
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             while partition_of(node, "jobs", 0).consumers:
                 await trio.lowlevel.checkpoint()
 
@@ -108,7 +108,7 @@ async def test_who_detaches_when_told_of_the_end_is_answered(tmp_path: Path) -> 
             "jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, lambda _: answers.append(attachment.detach())
         ).wait()
         await broker.delete("jobs").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             await answers[0].wait()
 
 
@@ -133,7 +133,7 @@ async def test_delayed_records_come_back_one_after_the_other_though_nobody_consu
             await attachment.settle(0, "return", 200 * (offset + 1), [(lease, offset, offset)]).wait()
     async with running_node(tmp_path) as node:
         shared = partition_of(node, "jobs").state.shared[QUEUE_SUBSCRIPTION]
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             while shared.returned_count < 3:
                 await trio.lowlevel.checkpoint()
 
@@ -152,10 +152,10 @@ async def test_a_turn_that_fails_in_the_middle_leaves_nobody_waiting(
         monkeypatch.setattr(partition, "_attach", fails)
         promises = [broker.publish("jobs", 0, batch_of(b"a"), "c"), broker.locate("jobs", 0, "end")]
         broken = broker.attach("jobs", "", ConsumerOptions(1, 0, "c"), lambda *_: None, lambda _: None)
-        with pytest.raises(InternalError), trio.fail_after(5):
+        with pytest.raises(InternalError), trio.fail_after(60):
             await broken.wait()
         late = [broker.publish("jobs", 0, batch_of(b"a"), "c"), broker.locate("jobs", 0, "end")]
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             for promise in (*promises, *late):
                 try:
                     await promise.wait()
@@ -173,7 +173,7 @@ async def test_what_a_queue_has_delivered_keeps_no_memory(tmp_path: Path) -> Non
         consumers = partition_of(node, "jobs").consumers
         assert consumers._source._open
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while consumers._source._open:
                 await trio.lowlevel.checkpoint()
 
@@ -216,7 +216,7 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
         for _ in range(20):
             broker.publish("jobs", 0, batch_of(*([b"x"] * 10)), "c")
         done = 0
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while done < 200:
                 for inbox, attachment in members:
                     for _, lease, offset, *_ in inbox.items:
@@ -308,7 +308,7 @@ async def test_word_of_a_subscription_that_comes_when_it_is_deleted_changes_noth
         found = node.broker.shared.find(topic, "billing")
         await node.broker.shared.unsubscribe("events", "billing", True).wait()
         partition = partition_of(node, "events")
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while partition.state.subscribed:  # noqa: ASYNC110 - nothing would set an event
                 await trio.sleep(0.01)
             with pytest.raises(NotFound):

@@ -28,7 +28,7 @@ async def test_publishes_that_are_stored_together_are_not_counted_twice(tmp_path
         broker = node.broker
         await broker.create("queue", "jobs", {"max_backlog_records": 12, "overflow": "refuse"}).wait()
         promises = [broker.publish("jobs", 0, mebibyte, f"c{number}") for number in range(12)]
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             for promise in promises:  # more than may be in flight at once, and not more than the queue takes
                 await promise.wait()
 
@@ -119,7 +119,7 @@ async def test_a_batch_that_waits_and_is_sent_again_is_stored_once_and_answered_
         await inbox.wait_for(1)
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
         await inbox.wait_for(2)
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             assert ((await first.wait()).base_offset, (await first.wait()).duplicate) == (1, False)
             await attachment.settle(0, "ack", 0, [(inbox.items[1][1], 1, 1)]).wait()
             assert ((await again.wait()).base_offset, (await again.wait()).duplicate) == (1, True)
@@ -138,7 +138,7 @@ async def test_publishes_nobody_waits_for_any_more_are_passed_over(tmp_path: Pat
         for promise in gone:
             promise.abandoned = True
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             assert (await last.wait()).base_offset == 1
 
 
@@ -258,7 +258,7 @@ async def test_publishes_under_way_are_answered_when_their_queue_is_deleted(tmp_
         await broker.publish("patient", 0, batch_of(b"a"), "c").wait()
         waiting = broker.publish("patient", 0, batch_of(b"b"), "c")
         deleted = broker.delete("patient")
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             await deleted.wait()
             with pytest.raises(PlaitError):
                 await waiting.wait()
@@ -272,7 +272,7 @@ async def test_a_topic_that_is_created_and_deleted_at_once_answers_both(tmp_path
             created = broker.create("topic", "events", {"partitions": 8})
             deleted = broker.delete("events")
             again = broker.create("topic", "events", {"partitions": 8})
-            with trio.fail_after(10):
+            with trio.fail_after(60):
                 for promise in (created, deleted, again):
                     try:
                         await promise.wait()

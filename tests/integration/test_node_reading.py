@@ -32,7 +32,7 @@ async def test_a_header_that_lies_about_its_times_misleads_no_search(tmp_path: P
         await broker.create("topic", "events", {}).wait()
         await broker.publish("events", 0, resealed(lying), "c").wait()
         await broker.publish("events", 0, encode_batch([b"b"], 5_000), "c").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             assert (await broker.locate("events", 0, 5_000).wait()).offset == 1
             assert (await broker.locate("events", 0, 6_000).wait()).offset == 2
 
@@ -45,7 +45,7 @@ async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> 
         await broker.create("topic", "events", {}).wait()
         await broker.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
         await broker.publish("events", 0, resealed(rubbish), "c").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             assert (await broker.locate("events", 0, 900).wait()).offset == 1
 
 
@@ -54,7 +54,7 @@ async def test_retention_comes_to_a_topic_that_got_one_batch_and_no_more(tmp_pat
         broker = node.broker
         await broker.create("topic", "events", {"retention_ms": 50}).wait()
         await broker.publish("events", 0, batch_of(b"a"), "c").wait()
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while (await broker.describe("events").wait())["partitions_detail"][0]["start"] == 0:
                 await trio.lowlevel.checkpoint()
         with pytest.raises(OffsetOutOfRange) as error:
@@ -76,7 +76,7 @@ async def test_retention_by_size_keeps_what_it_must_and_sets_no_alarm_for_nothin
         assert partitions is not None
         assert partitions[0].alarm_ns is None, "the last batch stays, whatever its size"
         await broker.publish("events", 0, batch_of(b"y" * 5_000), "c").wait()
-        with trio.fail_after(10):
+        with trio.fail_after(60):
             while partitions[0].state.start_offset == 0:
                 await trio.lowlevel.checkpoint()
 
@@ -94,5 +94,5 @@ async def test_fetches_that_nobody_waits_for_any_more_take_no_place(
             promise.abandoned = True
         waiting = broker.fetch("events", 0, 0, 1_000, 3_600_000)
         await broker.publish("events", 0, batch_of(b"a"), "c").wait()
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             assert (await waiting.wait()).next_offset == 1

@@ -14,6 +14,7 @@ import plait
 from plait.client.group import GroupSubscription
 from plait.client.messages import Received
 from plait.pytest_plugin import PlaitBroker
+from tests.integration.virtual_time import in_virtual_time
 
 PARTITIONS = 6
 WAIT_S = 30.0
@@ -127,6 +128,7 @@ async def close(reader: Reader) -> None:
         await reader.ended.wait()
 
 
+@in_virtual_time
 async def test_what_a_member_had_that_died_goes_to_others_after_its_session(plait_broker: PlaitBroker) -> None:
     async with anyio.create_task_group() as tasks, plait_broker.connect() as client:
         topic = await client.topic("events", partitions=PARTITIONS)

@@ -8,6 +8,7 @@ import pytest
 import plait
 from plait.client import outbox
 from plait.pytest_plugin import PlaitBroker
+from tests.integration.virtual_time import in_virtual_time
 
 
 async def take(queue: plait.Queue, count: int) -> list[bytes]:
@@ -99,6 +100,7 @@ async def test_what_a_closed_client_had_goes_to_the_next(plait_broker: PlaitBrok
         assert await take(queue, 1) == [b"one"]
 
 
+@in_virtual_time
 async def test_a_lease_that_is_not_extended_ends(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
@@ -111,6 +113,7 @@ async def test_a_lease_that_is_not_extended_ends(plait_broker: PlaitBroker) -> N
                 await late.ack()
 
 
+@in_virtual_time
 async def test_a_lease_is_extended_by_hand(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", lease_ms=200)
@@ -143,6 +146,7 @@ async def test_settling_again_tells_the_same_again(plait_broker: PlaitBroker) ->
                     await two.ack()
 
 
+@in_virtual_time
 async def test_a_full_queue_refuses_and_says_so(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect(deadline_s=0.5) as client:
         queue = await client.queue("orders", max_backlog_records=2)

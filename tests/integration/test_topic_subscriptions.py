@@ -15,6 +15,7 @@ from plait.client.consumer import Consumer
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_restarts import Broker
+from tests.integration.virtual_time import in_virtual_time
 
 WAIT_S = 30.0
 
@@ -338,6 +339,7 @@ EUROPE = plait.Filter(pattern="orders.*.eu")
 EUROPEAN = [b"%d" % number for number in range(0, 400, 4)]
 
 
+@in_virtual_time
 async def test_readers_are_sent_what_matches_and_go_on_behind_the_rest(plait_broker: PlaitBroker) -> None:
     async with orders(plait_broker) as topic:
         assert [message.value async for message in topic.read(filter=EUROPE, to_end=True)] == EUROPEAN

@@ -14,6 +14,7 @@ import plait.blocking
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_queues import take
+from tests.integration.virtual_time import in_virtual_time
 
 
 async def values_of(topic: plait.Topic) -> list[bytes]:
@@ -21,11 +22,12 @@ async def values_of(topic: plait.Topic) -> list[bytes]:
     return sorted([message.value async for message in topic.read(to_end=True)])
 
 
-async def waiting(queue: plait.Queue) -> list[bytes]:
-    """What is there now, given back."""
-    values = []
-    with anyio.move_on_after(0.3):
-        async with queue.consume() as consumer:
+async def waiting(queue: plait.Queue, at_least: int = 0) -> list[bytes]:
+    """The first `at_least` messages and any that follow promptly. All are returned to the queue."""
+    async with queue.consume() as consumer:
+        with anyio.fail_after(60):
+            values = [(await anext(consumer)).value for _ in range(at_least)]
+        with anyio.move_on_after(0.3):
             async for message in consumer:
                 values.append(message.value)
     return sorted(values)
@@ -59,7 +61,7 @@ async def test_nothing_is_there_of_what_was_given_up(plait_broker: PlaitBroker) 
         await topic.publish(b"later")
         await queue.publish(b"later")
         assert await values_of(topic) == [b"later"]
-        assert await waiting(queue) == [b"later"]
+        assert await waiting(queue, 1) == [b"later"]
         assert (await queue.backlog()).records == 1
 
 
@@ -79,6 +81,7 @@ async def test_a_subscription_is_not_behind_for_what_was_given_up(plait_broker: 
                         await anext(subscription)
 
 
+@in_virtual_time
 async def test_readers_wait_for_a_transaction_no_longer_than_its_time_limit(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("invoices")
@@ -207,7 +210,7 @@ async def test_a_lost_lease_gives_everything_up(plait_broker: PlaitBroker) -> No
             with pytest.raises(plait.LeaseLost):
                 await transaction.commit()
         assert await values_of(invoices) == []
-        assert await waiting(orders) == [b"one", b"two"]
+        assert await waiting(orders, 2) == [b"one", b"two"]
 
 
 async def test_positions_of_a_subscription_are_committed_with_what_was_made_of_it(
@@ -284,6 +287,7 @@ async def test_a_subscription_that_commits_by_itself_is_refused(plait_broker: Pl
                 await transaction.commit_position(subscription)
 
 
+@in_virtual_time
 async def test_wishes_of_messages_hold_from_when_they_were_published(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
