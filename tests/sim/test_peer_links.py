@@ -15,6 +15,7 @@ from replication.peers.lives import Life
 from replication.peers.protocol import CONTROL
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Beat
+from tests.sampling import sampled
 from tests.sim.environment import SimClock
 from tests.sim.pauses import Gate
 from tests.sim.peer_world import PORT, PeerWorld, Process, linked, play, until
@@ -35,7 +36,7 @@ async def told(process: Process, group: int, *words: tuple[str, int]) -> None:
     await until(lambda: process.members[group].told == list(words))
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", sampled(range(40), range(8)))
 def test_two_that_dial_at_once_end_with_one_connection_of_each_kind_and_keep_it(seed: int) -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2)
@@ -620,7 +621,7 @@ def test_a_damaged_frame_ends_its_connection_and_nothing_of_it_is_handed_on() ->
     play(story)
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", sampled(range(25), range(5)))
 def test_after_any_trouble_all_are_linked_again_and_believe_the_same(seed: int) -> None:
     async def trouble(world: PeerWorld, nodes: dict[int, Process]) -> None:
         random, internet = world.random, world.internet

@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 
+from tests.sampling import sampled
 from tests.sim.crash import Survival
 from tests.sim.disk import SimDisk
 from tests.sim.faults import OperationKind
@@ -29,7 +30,7 @@ SEEDS = int(os.environ.get("PLAIT_STORAGE_SEEDS", "6"))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", sampled(range(SEEDS), [0]))
 @pytest.mark.parametrize("kind", CAMPAIGNS)
 def test_a_store_keeps_its_promises(kind: str, seed: int) -> None:
     campaign(kind, seed, Tally())
@@ -43,7 +44,7 @@ def test_a_short_history_is_crashed_everywhere_in_every_way() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [1]))
 def test_installs_are_crashed_at_every_call_of_the_disk_in_every_way(seed: int) -> None:
     """With other entries before, behind and in the place of truncated ones."""
     append = Step("append", count=4, size_bytes=600)
@@ -66,7 +67,7 @@ def test_installs_are_crashed_at_every_call_of_the_disk_in_every_way(seed: int) 
     assert tally.recoveries > 300
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_campaigns_meet_what_they_are_for() -> None:
     tally = Tally()
     for seed in range(100, 110):
@@ -118,7 +119,7 @@ def digest(seed: int) -> str:
     return tally.digest()
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_equal_seeds_give_equal_runs_in_whatever_process() -> None:
     code = "from tests.sim.test_storage_crashes import digest; print(digest(2))"
     ran = subprocess.run(
