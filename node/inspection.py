@@ -17,10 +17,12 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
-from node.opening import open_aside, open_here
+from node.opening import BATCH_OPEN_BYTES, open_aside, open_here
+from plait.wire.batch import BatchHeader, BatchLimits, check_records, open_body
+from plait.wire.checks import BATCH_HEADERS_MAX
 from plait.wire.errors import InternalError, Overloaded, PlaitError, Unavailable
 from replication.actor import Promise, rejected
-from replication.environment import Tasks
+from replication.environment import Buffer, Tasks
 
 T = TypeVar("T")
 
@@ -30,6 +32,21 @@ INSPECTED_RETRY_MS = 100
 """What their producers are told to wait."""
 LOOK_HERE_RECORDS = 1_000
 """Records of a batch that are looked at one by one without a thread."""
+INLINE_HEADERS_MAX = 5_000
+"""Headers of a batch that are validated without a thread."""
+DECOMPRESSED_BYTES = 16 << 20
+"""Decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
+
+
+def check_batch(batch: Buffer, header: BatchHeader, limits: BatchLimits, open_bytes: int) -> BatchHeader:
+    """Check that every record of a published batch can be delivered: a `work` function for `Inspection.look`.
+
+    Raises BatchInvalid or RecordTooLarge.
+    """
+    body = open_body(batch, header, min(open_bytes, max(DECOMPRESSED_BYTES, limits.max_batch_bytes)))
+    max_headers = INLINE_HEADERS_MAX if open_bytes < BATCH_OPEN_BYTES else BATCH_HEADERS_MAX
+    check_records(body, header, limits.max_record_bytes, max_headers)
+    return header
 
 
 @dataclass(slots=True)

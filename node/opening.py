@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from plait.wire.errors import BatchInvalid
+from plait.wire.records import OPEN_BYTES_MAX
 from replication.environment import Tasks
 
 T = TypeVar("T")
 
-BATCH_OPEN_BYTES = 16 << 20
-"""The largest batch that is opened, uncompressed; admission refuses larger ones for queues."""
+BATCH_OPEN_BYTES = OPEN_BYTES_MAX
+"""Decompressed size up to which a node reads a stored batch, whatever its settings are now."""
 OPEN_HERE_BYTES = 128 << 10
 """Decompressed bytes up to which a batch is opened without a thread."""
 OPEN_HERE_RECORDS = 10_000

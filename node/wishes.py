@@ -32,6 +32,8 @@ PLAIN = Delivery()
 
 READ_HERE_RECORDS = 250
 """Records that may ask for something and are read without a thread."""
+INLINE_HEADER_BYTES = 32 << 10
+"""Encoded headers of a batch that are searched for delivery options without a thread."""
 
 
 def wishes_of(
@@ -55,6 +57,8 @@ def asked_of(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish] 
     found: list[Wish] = []
     known: dict[bytes, Delivery] = {}  # by the headers as they are stored: most records have those of another one
     runs = header_runs(body, header.count)
+    if open_bytes < BATCH_OPEN_BYTES and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
+        return None
     for (first, headers), (behind, _) in pairwise((*runs, (header.count, b""))):
         delivery = known.get(headers)
         if delivery is None:

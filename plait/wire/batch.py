@@ -14,7 +14,6 @@ from plait.wire.checks import (
     BatchLimits,
     Limits,
     check_records,
-    check_sizes,
     validate,
 )
 from plait.wire.header import (
@@ -59,7 +58,6 @@ __all__ = [
     "assign",
     "assigned",
     "check_records",
-    "check_sizes",
     "checksum",
     "encode_batch",
     "header_runs",

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Protocol
 
 from plait.wire import Buffer
 from plait.wire.errors import BatchInvalid, RecordTooLarge
 from plait.wire.header import HEADER_BYTES, BatchHeader, checksum, read_header
-from plait.wire.records import RecordRun, iterate_run, positions, read_headers, records_of
+from plait.wire.records import read_headers, records_of
+from plait.wire.varint import read_varint
 
 RECORD_BYTES_MIN = 7
 """The shortest record: its length and six fields of one byte each."""
 BATCH_RECORDS_MAX = 1 << 20
-"""Records that one batch may hold; also bounds the offsets that an unopened compressed batch may claim."""
+"""Records that one batch may hold."""
+RECORD_HEADERS_MAX = 1_024
+"""Headers of one published record."""
+BATCH_HEADERS_MAX = 1 << 20
+"""Headers of all records of one published batch."""
+HEADER_OVERHEAD_BYTES = 4
+"""What each header adds to the size of its record, in addition to its name and value."""
 
 MAX_BATCH_BYTES = 8 << 20
 """Default of the largest batch that is taken."""
@@ -28,7 +34,7 @@ _NOT_STORED = "the batch was not stored"
 
 
 class Limits(Protocol):
-    """What `validate` bounds."""
+    """Size limits for a publish."""
 
     @property
     def max_record_bytes(self) -> int:
@@ -50,8 +56,7 @@ class BatchLimits:
 def validate(buffer: Buffer, limits: Limits) -> BatchHeader:
     """Check that the buffer is exactly one undamaged batch, without opening it; its header.
 
-    Compressed records are looked at only by whoever opens them (`open_body`, `check_records`).
-    Raises BatchInvalid or RecordTooLarge.
+    The records are left to `check_records`, which can take much longer. Raises BatchInvalid or RecordTooLarge.
     """
     header = read_header(buffer)
     if header.size_bytes != len(buffer):
@@ -61,8 +66,6 @@ def validate(buffer: Buffer, limits: Limits) -> BatchHeader:
     if checksum(buffer) != header.crc:
         raise BatchInvalid(f"the batch is damaged: its CRC-32C is wrong; {_NOT_STORED}: send it again")
     _check_counts(header)
-    if header.compression == "none" and len(buffer) - HEADER_BYTES > limits.max_record_bytes:
-        check_sizes(memoryview(buffer)[HEADER_BYTES:], limits.max_record_bytes)
     return header
 
 
@@ -93,28 +96,27 @@ def too_large(what: str, size_bytes: int, limit_bytes: int) -> RecordTooLarge:
     )
 
 
-def check_sizes(body: Buffer, max_record_bytes: int) -> None:
-    """Check that no record's key, value and headers are over the limit. Raises BatchInvalid or RecordTooLarge."""
-    found = positions(body)
-    for start, end in pairwise(found):
-        if end - start > max_record_bytes:
-            size_bytes = _payload_bytes(bytes(memoryview(body)[start:end]))
-            if size_bytes > max_record_bytes:
-                raise too_large("record", size_bytes, max_record_bytes)
+def check_header_count(count: int) -> None:
+    """Raises RecordTooLarge if a record may not be published with that many headers."""
+    if count > RECORD_HEADERS_MAX:
+        raise RecordTooLarge(
+            f"the record has {count} headers, the limit is {RECORD_HEADERS_MAX}; it was not stored: "
+            "move the data into its value"
+        )
 
 
-def _payload_bytes(data: bytes) -> int:
-    (record,) = iterate_run(RecordRun(0, 0, False, 0, 1, data))
-    headers = sum(len(name.encode()) + len(value or b"") for name, value in record.headers)
-    return len(record.key or b"") + len(record.value or b"") + headers
+def check_records(
+    body: Buffer,
+    header: BatchHeader,
+    max_record_bytes: int = MAX_RECORD_BYTES,
+    max_headers: int = BATCH_HEADERS_MAX,
+) -> None:
+    """Check that every record of a decompressed batch can be decoded and is within the limits.
 
-
-def check_records(body: Buffer, header: BatchHeader, max_record_bytes: int | None = None) -> None:
-    """Check every record of an opened batch, headers too: for topics whose leader looks inside.
-
-    Raises BatchInvalid or RecordTooLarge.
+    `max_headers` is for the whole batch. Raises BatchInvalid or RecordTooLarge.
     """
-    known = {b"\0"}  # headers that are as they should be: most records have those of another one
+    measured: dict[bytes, tuple[int, int]] = {}  # most records repeat the headers of another one
+    headers = 0
     for delta, record in enumerate(records_of(body, header)):
         if record.offset != header.base_offset + delta:
             raise BatchInvalid(
@@ -122,8 +124,21 @@ def check_records(body: Buffer, header: BatchHeader, max_record_bytes: int | Non
             )
         if not -1 <= record.timestamp_ms <= TIMESTAMP_MS_MAX:
             raise BatchInvalid(f"record {delta} has the timestamp {record.timestamp_ms}; {_NOT_STORED}")
-        if record.packed_headers not in known:
-            read_headers(record.packed_headers)
-            known.add(record.packed_headers)
-    if max_record_bytes is not None:
-        check_sizes(body, max_record_bytes)
+        size_bytes = len(record.key or b"") + len(record.value or b"")
+        if (packed := record.packed_headers) != b"\0":
+            count, header_bytes = measured.get(packed) or measured.setdefault(packed, _measure_headers(packed))
+            size_bytes += header_bytes
+            headers += count
+            if headers > max_headers:
+                raise BatchInvalid(f"the batch has over {max_headers} headers; {_NOT_STORED}: send smaller ones")
+        if size_bytes > max_record_bytes:
+            raise too_large("record", size_bytes, max_record_bytes)
+
+
+def _measure_headers(packed: bytes) -> tuple[int, int]:
+    """(count, size in bytes). The count is checked first, because decoding takes time for each header."""
+    count, _ = read_varint(packed, 0)
+    if count <= len(packed):  # otherwise the record is malformed, which read_headers reports
+        check_header_count(count)
+    size_bytes = sum(len(name.encode()) + len(value or b"") for name, value in read_headers(packed))
+    return count, size_bytes + count * HEADER_OVERHEAD_BYTES

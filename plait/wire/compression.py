@@ -99,7 +99,7 @@ def _snap(data: bytes) -> bytes:
 
 def _unsnap(data: bytes, max_bytes: int) -> bytes:
     if not data.startswith(_XERIAL):
-        return _unsnap_block(data, max_bytes)
+        return _unsnap_block(data, max_bytes, max_bytes)
     out: list[bytes] = []
     room = max_bytes
     at = len(_XERIAL_HEAD)
@@ -113,18 +113,18 @@ def _unsnap(data: bytes, max_bytes: int) -> bytes:
         at += _SIZE.size
         if not 0 < size <= len(data) - at:
             raise _damaged("snappy", f"a block of {size} bytes")
-        block = _unsnap_block(data[at : at + size], room)
+        block = _unsnap_block(data[at : at + size], room, max_bytes)
         room -= len(block)
         out.append(block)
         at += size
     return b"".join(out)
 
 
-def _unsnap_block(data: bytes, max_bytes: int) -> bytes:
+def _unsnap_block(data: bytes, room: int, max_bytes: int) -> bytes:
     import cramjam
 
     try:
-        if cramjam.snappy.decompress_raw_len(data) > max_bytes:
+        if cramjam.snappy.decompress_raw_len(data) > room:
             raise _too_much(max_bytes)
         return bytes(cramjam.snappy.decompress_raw(data))
     except cramjam.DecompressionError as error:

@@ -20,8 +20,8 @@ from plait.wire.errors import BatchInvalid
 from plait.wire.header import HEADER_BYTES, BatchHeader, checksum, read_header, split
 from plait.wire.varint import read_unsigned, read_varint
 
-OPEN_BYTES_MAX = 64 << 20
-"""Default bound of a batch's records after decompression."""
+OPEN_BYTES_MAX = 65 << 20
+"""Decompressed size up to which a stored batch is read; above what a broker accepts with any settings."""
 
 
 class Record:
@@ -106,8 +106,10 @@ def records_of(body: Buffer, header: BatchHeader) -> Iterator[Record]:
 
 
 def placed_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
-    """As `records_of`, for who acts on their offsets: a topic takes compressed batches unopened, so these may be
-    anything. Raises BatchInvalid for one that is not behind the one before it, or not within the batch."""
+    """As `records_of`, for callers that rely on offsets: older brokers stored compressed batches unchecked.
+
+    Raises BatchInvalid for an offset that is out of order or outside the batch.
+    """
     before = header.base_offset - 1
     for record in records_of(body, header):
         if not before < record.offset <= header.last_offset:

@@ -29,7 +29,7 @@ def has_gaps(header: BatchHeader) -> bool:
 
 def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> Sequence[int]:
     """The offset delta of each record of an opened batch; `starts`: `positions(body)`. Raises BatchInvalid, also
-    where the header claims more or fewer records: a topic takes compressed batches unopened."""
+    where the header claims more or fewer records: older brokers stored compressed batches unchecked."""
     if len(starts) - 1 != header.count:
         raise BatchInvalid(f"the batch says that it has {header.count} records, and has {len(starts) - 1}")
     if not has_gaps(header):

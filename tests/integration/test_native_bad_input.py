@@ -296,6 +296,9 @@ BAD_BATCHES: dict[str, tuple[Callable[[], bytes], set[str]]] = {
     "another last delta": (lambda: patched(GOOD, 23, ">i", 5), {"batch_invalid"}),
     "unknown compression": (lambda: patched(GOOD, 21, ">h", 7), {"batch_invalid"}),
     "gzip that is none": (lambda: patched(GOOD, 21, ">h", 1), {"batch_invalid"}),
+    "snappy that is none": (lambda: patched(GOOD, 21, ">h", 2), {"batch_invalid"}),
+    "lz4 that is none": (lambda: patched(GOOD, 21, ">h", 3), {"batch_invalid"}),
+    "zstd that is none": (lambda: patched(GOOD, 21, ">h", 4), {"batch_invalid"}),
     "a transaction": (lambda: patched(GOOD, 21, ">h", 0x10), {"batch_invalid"}),
     "a marker": (lambda: patched(GOOD, 21, ">h", 0x20), {"batch_invalid"}),
     "a record that lies about its length": (
@@ -306,10 +309,11 @@ BAD_BATCHES: dict[str, tuple[Callable[[], bytes], set[str]]] = {
 }
 
 
-async def test_damaged_batches_are_refused_and_nothing_of_them_is_stored(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+async def test_damaged_batches_are_refused_and_nothing_of_them_is_stored(tmp_path: Path, kind: str) -> None:
     async with house(tmp_path) as broker:
         client = await broker.client()
-        await expect(client, messages.Create(2, "queue", "jobs", {}))
+        await expect(client, messages.Create(2, kind, "jobs", {}))
         for what, (make, codes) in BAD_BATCHES.items():
             code = await code_of(client, messages.Publish(3, "jobs", 0), payload=make())
             assert code in codes, what

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -44,7 +45,8 @@ async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> 
         broker = node.broker
         await broker.create("topic", "events", {}).wait()
         await broker.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
-        await broker.publish("events", 0, resealed(rubbish), "c").wait()
+        with patch("node.broker.check_batch"):  # older brokers stored it unchecked
+            await broker.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):
             assert (await broker.locate("events", 0, 900).wait()).offset == 1
 

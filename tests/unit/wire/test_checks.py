@@ -11,13 +11,13 @@ from plait.wire.batch import (
     BatchBuilder,
     BatchLimits,
     check_records,
-    check_sizes,
     checksum,
     encode_batch,
     open_body,
     read_header,
     validate,
 )
+from plait.wire.checks import RECORD_HEADERS_MAX
 from plait.wire.errors import BatchInvalid, RecordTooLarge
 from plait.wire.header import COVERED, CRC_START
 from plait.wire.varint import varint
@@ -112,16 +112,16 @@ def test_a_record_may_be_as_large_as_its_limit(value_bytes, passes):
         check(batch)
         return
     with pytest.raises(RecordTooLarge) as caught:
-        validate(batch, LIMITS)
+        check(batch)
     assert caught.value.details == {"limit_bytes": 1000, "size_bytes": 1001}
     assert "1001" in str(caught.value)
 
 
 def test_key_and_headers_count_too():
     builder = BatchBuilder()
-    builder.append(b"x" * 500, b"k" * 300, [("name", b"v" * 197)], 1000)
+    builder.append(b"x" * 500, b"k" * 300, [("name", b"v" * 193)], 1000)
     with pytest.raises(RecordTooLarge) as caught:
-        validate(builder.build(), LIMITS)
+        check(builder.build())
     assert caught.value.details["size_bytes"] == 1001
 
 
@@ -188,6 +188,23 @@ def test_a_record_that_does_not_add_up_is_refused(records):
         check(with_records(records))
 
 
-def test_sizes_are_checked_on_damaged_records_without_another_error():
-    with pytest.raises(BatchInvalid):
-        check_sizes(b"\xfe\x7f" + b"\xff" * 8191, 10)
+def test_empty_headers_count_towards_the_record_size():
+    check(with_records(record(*SOUND[:-1], varint(249), b"\0\0" * 249)))
+    with pytest.raises(RecordTooLarge, match="1003 bytes"):
+        check(with_records(record(*SOUND[:-1], varint(250), b"\0\0" * 250)))
+
+
+def test_the_header_count_is_checked_before_headers_are_decoded():
+    count = RECORD_HEADERS_MAX + 1
+    with pytest.raises(RecordTooLarge, match=f"{count} headers"):
+        check(with_records(record(*SOUND[:-1], varint(count), b"\xff\xff" * count)))
+
+
+def test_headers_are_limited_per_batch():
+    builder = BatchBuilder(1000)
+    for _ in range(3):
+        builder.append(b"", headers=[("a", b""), ("b", b"")])
+    header = read_header(batch := builder.build())
+    check_records(open_body(batch, header), header, max_headers=6)
+    with pytest.raises(BatchInvalid, match="over 5 headers"):
+        check_records(open_body(batch, header), header, max_headers=5)
