@@ -32,7 +32,7 @@ from node.discard_log import check_dead_letter
 from node.entries import Command
 from node.exclusives import Exclusives
 from node.group_questions import CommitTo, PositionsOf
-from node.inspection import Inspection
+from node.inspection import Inspection, check_batch
 from node.lanes import Lanes
 from node.metadata import Metadata
 from node.offsets import ANY_SEEK, known_seek
@@ -47,7 +47,7 @@ from node.state import QUEUE_SUBSCRIPTION
 from node.status import Status
 from node.topic_subscriptions import SubscriptionMissing, TopicSubscriptions
 from node.transacting import BrokerTransactions
-from plait.wire.batch import BatchHeader, BatchLimits, check_records, open_body, read_header, validate
+from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
 from plait.wire.errors import (
     AlreadyExists,
     BadRequest,
@@ -226,9 +226,8 @@ class Broker:
                 )
         except PlaitError as error:
             return rejected(error)
-        looks = topic.kind == "queue" or header.compression == "none"
-        check = partial(_checked, batch, header, limits.max_record_bytes) if looks else lambda _: header
-        checked = self._inspection.look(client, len(batch), header.count if looks else 0, check)
+        check = partial(check_batch, batch, header, limits)
+        checked = self._inspection.look(client, len(batch), header.count, check)
         if checked.error is not None:
             return rejected(checked.error)
         if checked.done:
@@ -612,9 +611,3 @@ def _check_lease(lease_ms: int) -> None:
         raise SettingInvalid(
             f"a lease lasts from {LEASE_MS_MIN:,} to {LEASE_MS_MAX:,} ms, not {lease_ms:,}; nothing was attached"
         )
-
-
-def _checked(batch: Buffer, header: BatchHeader, max_record_bytes: int, open_bytes: int) -> BatchHeader:
-    """The header of a batch whose records are what they should be; it may have so many bytes when it is opened."""
-    check_records(open_body(batch, header, open_bytes), header, max_record_bytes)
-    return header

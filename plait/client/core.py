@@ -35,7 +35,7 @@ from plait.wire.subscribing import FETCH_MATCHING, POSITION
 
 T = TypeVar("T")
 
-INCOMING_FRAME_BYTES_MAX = 64 << 20
+INCOMING_FRAME_BYTES_MAX = 80 << 20
 """Largest frame taken from a broker; the largest batch that a broker may be set to store fits into it."""
 _CORRELATION_MAX = (1 << 32) - 1
 

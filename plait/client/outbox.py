@@ -28,6 +28,7 @@ from plait.client.sequencer import Batch, Outcome, Sequencer
 from plait.wire import Buffer
 from plait.wire.arranging import ArrangedBuilder, Asked, home_of
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
+from plait.wire.checks import HEADER_OVERHEAD_BYTES, check_header_count
 from plait.wire.errors import NotFound, NotLeader, PlaitError, RecordTooLarge
 from plait.wire.header import transactional
 from plait.wire.messages import FEATURE_WAIT, NewProducer, Ok, ProducerMade, Publish, Published, read_result
@@ -216,9 +217,11 @@ class Outbox:
             value = _plain(value, "value")
         size_bytes = len(value or b"") + RECORD_OVERHEAD_BYTES + (len(key) if key else 0)
         if type(headers) is Asked:
-            size_bytes += headers.size_bytes + 4 * len(headers)
-        else:
-            size_bytes += sum(len(name) + len(content or b"") + 4 for name, content in headers)
+            size_bytes += headers.size_bytes + HEADER_OVERHEAD_BYTES * len(headers)
+        elif headers:
+            check_header_count(len(headers))
+            for name, content in headers:
+                size_bytes += len(name.encode()) + len(content or b"") + HEADER_OVERHEAD_BYTES
         self._check_size(size_bytes)
         home = key if key is not None else self.home_of(headers)
         lane = self._lane(home, partition)
