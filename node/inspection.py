@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 import structlog
 import trio
 
+from cluster.features import ACCOUNTING_FEATURE
 from node.opening import BATCH_OPEN_BYTES, open_aside, open_here
 from plait.wire.batch import BatchHeader, BatchLimits, check_records, open_body
 from plait.wire.checks import BATCH_HEADERS_MAX
@@ -38,12 +39,17 @@ DECOMPRESSED_BYTES = 16 << 20
 """Decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
 
 
-def check_batch(batch: Buffer, header: BatchHeader, limits: BatchLimits, open_bytes: int) -> BatchHeader:
+def check_batch(
+    batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int, open_bytes: int
+) -> BatchHeader:
     """Check that every record of a published batch can be delivered: a `work` function for `Inspection.look`.
 
-    Raises BatchInvalid or RecordTooLarge.
+    `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
     """
-    body = open_body(batch, header, min(open_bytes, max(DECOMPRESSED_BYTES, limits.max_batch_bytes)))
+    max_bytes = DECOMPRESSED_BYTES
+    if features >= ACCOUNTING_FEATURE:  # older nodes cannot read a larger batch
+        max_bytes = max(max_bytes, limits.max_batch_bytes)
+    body = open_body(batch, header, min(open_bytes, max_bytes))
     max_headers = INLINE_HEADERS_MAX if open_bytes < BATCH_OPEN_BYTES else BATCH_HEADERS_MAX
     check_records(body, header, limits.max_record_bytes, max_headers)
     return header

@@ -97,9 +97,9 @@ def too_large(what: str, size_bytes: int, limit_bytes: int) -> RecordTooLarge:
 
 
 def check_header_count(count: int) -> None:
-    """Raises RecordTooLarge if a record may not be published with that many headers."""
+    """Raises BatchInvalid if a record may not be published with that many headers."""
     if count > RECORD_HEADERS_MAX:
-        raise RecordTooLarge(
+        raise BatchInvalid(
             f"the record has {count} headers, the limit is {RECORD_HEADERS_MAX}; it was not stored: "
             "move the data into its value"
         )
@@ -138,7 +138,6 @@ def check_records(
 def _measure_headers(packed: bytes) -> tuple[int, int]:
     """(count, size in bytes). The count is checked first, because decoding takes time for each header."""
     count, _ = read_varint(packed, 0)
-    if count <= len(packed):  # otherwise the record is malformed, which read_headers reports
-        check_header_count(count)
+    check_header_count(count)
     size_bytes = sum(len(name.encode()) + len(value or b"") for name, value in read_headers(packed))
     return count, size_bytes + count * HEADER_OVERHEAD_BYTES

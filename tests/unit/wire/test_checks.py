@@ -196,7 +196,7 @@ def test_empty_headers_count_towards_the_record_size():
 
 def test_the_header_count_is_checked_before_headers_are_decoded():
     count = RECORD_HEADERS_MAX + 1
-    with pytest.raises(RecordTooLarge, match=f"{count} headers"):
+    with pytest.raises(BatchInvalid, match=f"{count} headers"):
         check(with_records(record(*SOUND[:-1], varint(count), b"\xff\xff" * count)))
 
 
