@@ -13,6 +13,7 @@ from cyclopts import Parameter
 from plait import Client, Consumer, Queue
 from plait.cli import exits
 from plait.cli.consume import Printer
+from plait.cli.escaping import escape
 from plait.cli.options import Options, duration_ms
 from plait.cli.output import Progress, print_json
 from plait.cli.session import usage, with_client
@@ -150,7 +151,7 @@ def redrive(
         if options.json:
             print_json(asdict(found))
         else:
-            print("\n".join(_told(name, found)))
+            print("\n".join(map(escape, _told(name, found))))
 
     return with_client(options, work)
 
@@ -185,7 +186,7 @@ def _refusal(question: str) -> int | None:
     """Ask whoever sits there; the exit code if it is not to be done."""
     if not sys.stdin.isatty():
         return usage("this cannot be undone: say --yes")
-    sys.stderr.write(f"{question} [y/N] ")
+    sys.stderr.write(f"{escape(question)} [y/N] ")
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() in ("y", "yes"):
         return None

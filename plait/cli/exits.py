@@ -13,6 +13,8 @@ from __future__ import annotations
 import os
 import sys
 
+from plait.cli.escaping import escape
+
 DONE = 0
 FAILED = 1
 USAGE = 2
@@ -26,7 +28,7 @@ CODES_OF_ERRORS = {"unavailable": UNREACHABLE, "timed_out": TIMED_OUT}
 
 def complain(message: str) -> None:
     """One line on standard error."""
-    print(f"plait: {message}", file=sys.stderr)
+    print(f"plait: {escape(message)}", file=sys.stderr)
 
 
 def of_error(code: str) -> int:

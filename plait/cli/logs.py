@@ -14,6 +14,8 @@ from typing import Any, TextIO
 import msgspec
 import structlog
 
+from plait.cli.escaping import escape, escape_json
+
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 SAME_LINES_MAX = 100
 """Lines with the same event in SAME_WINDOW_S; the next one that is written says how many were left out."""
@@ -91,13 +93,28 @@ def set_up(form: str, level: str) -> None:
         console = structlog.dev.ConsoleRenderer(
             colors=colors, exception_formatter=plain, pad_event_to=28, timestamp_key="time"
         )
-        processors += [structlog.processors.add_log_level, console]
+        processors += [
+            structlog.processors.add_log_level,
+            structlog.processors.format_exc_info,
+            _escape_fields,
+            console,
+        ]
     structlog.configure(
         processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
         logger_factory=lambda *names: _Named(sys.stderr, str(names[0]) if names else "plait"),
         cache_logger_on_first_use=True,
     )
+
+
+def _escape_fields(_: Any, method: str, event: Event) -> Event:
+    """Escape strings; the renderer applies `repr` to all other values."""
+    for name, value in event.items():
+        if name == "exception":  # indented, so that no line of an error message can pass for an event
+            event[name] = "\n".join(f"  {escape(line)}" for line in str(value).split("\n"))
+        elif isinstance(value, str):
+            event[name] = escape(value)
+    return event
 
 
 def _json_fields(logger: Any, method: str, event: Event) -> Event:
@@ -108,4 +125,4 @@ def _json_fields(logger: Any, method: str, event: Event) -> Event:
 
 
 def _json_line(_: Any, method: str, event: Event) -> str:
-    return msgspec.json.encode(event, enc_hook=str).decode()
+    return escape_json(msgspec.json.encode(event, enc_hook=str)).decode()

@@ -247,7 +247,10 @@ def time_of(milliseconds: int | None) -> str | None:
     """Milliseconds since 1970 as people read them, and as `moment` takes them."""
     if milliseconds is None:
         return None
-    when = datetime.fromtimestamp(milliseconds / 1_000, UTC)
+    try:
+        when = datetime.fromtimestamp(milliseconds / 1_000, UTC)
+    except (ValueError, OverflowError, OSError):  # a producer's timestamp can be after the year 9999
+        return str(milliseconds)
     return when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

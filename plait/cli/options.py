@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -82,7 +83,11 @@ def header_pair(text: str) -> tuple[str, bytes]:
     name, equals, value = text.partition("=")
     if not equals or not name:
         raise ValueError(f"a header is written name=value, not {text!r}")
-    return name, value.encode()
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        raise ValueError(f"a header name must be UTF-8, got {os.fsencode(name)!r}") from None
+    return name, os.fsencode(value)
 
 
 def position(text: str | None) -> Position | None:

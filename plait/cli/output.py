@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, TextIO
 
 import msgspec
+
+from plait.cli.escaping import escape, escape_json
 
 RIGHT = "right"
 LEFT = "left"
 
 
-def print_json(value: Any) -> None:
+def print_json(value: Any, file: TextIO | None = None) -> None:
     """One JSON document on one line."""
-    sys.stdout.write(msgspec.json.encode(value, enc_hook=str).decode() + "\n")
+    print(escape_json(msgspec.json.encode(value, enc_hook=str)).decode(), file=file)
 
 
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:
@@ -25,6 +27,7 @@ def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title
     texts = [[shown(row.get(column)) for column in columns] for row in rows]
     sides = [RIGHT if rows and all(_is_number(row.get(column)) for row in rows) else LEFT for column in columns]
     heads = [column.replace("_", " ") for column in columns]
+    title = escape(title)
     if sys.stdout.isatty():
         _print_rich(texts, heads, sides, title)
     else:
@@ -49,14 +52,13 @@ def _print_rich(texts: Sequence[Sequence[str]], heads: Sequence[str], sides: Seq
     from rich import box
     from rich.console import Console
     from rich.table import Table
-    from rich.text import Text
 
     table = Table(title=title or None, box=box.SIMPLE_HEAD, title_justify="left", pad_edge=False)
     for head, side in zip(heads, sides, strict=True):
         table.add_column(head, justify=side, overflow="fold")
     for line in texts:
-        table.add_row(*(Text(text) for text in line))  # Text: a name with [brackets] is no mark-up
-    Console().print(table)
+        table.add_row(*line)
+    Console(markup=False, emoji=False).print(table)
 
 
 def shown(value: Any) -> str:
@@ -69,7 +71,7 @@ def shown(value: Any) -> str:
         return f"{value:,}"
     if isinstance(value, float):
         return f"{value:,.2f}"
-    return str(value)
+    return escape(str(value))
 
 
 def _is_number(value: Any) -> bool:
@@ -89,9 +91,9 @@ class Progress:
         from rich.progress import Progress as Bar
 
         done = DownloadColumn() if unit == "bytes" else MofNCompleteColumn()
-        columns = (TextColumn("{task.description}"), BarColumn(), done, TimeElapsedColumn())
+        columns = (TextColumn("{task.description}", markup=False), BarColumn(), done, TimeElapsedColumn())
         self._bar = Bar(*columns, console=Console(stderr=True), transient=True)
-        self._task = self._bar.add_task(label, total=total)
+        self._task = self._bar.add_task(escape(label), total=total)
         self._bar.start()
 
     def advance(self, count: int) -> None:

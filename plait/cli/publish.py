@@ -11,14 +11,17 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from plait import BadRequest, Client, Message, Producer, Queue, Topic
+from plait.cli import exits
 from plait.cli.asking import Wishes
-from plait.cli.lines import LineInvalid, Lines, message_of
+from plait.cli.lines import LineInvalid, Lines, parse_line
 from plait.cli.options import NOT_GIVEN, Options, Size, flags_given, header_pair
 from plait.cli.output import Progress, print_json
 from plait.cli.session import usage, with_client
 from plait.client.outbox import BATCH_BYTES
 
 STANDARD_INPUT = "-"
+FIELD_WARNINGS_MAX = 20
+"""Unknown NDJSON fields that `plait publish` names in warnings."""
 
 
 def publish(
@@ -72,8 +75,8 @@ def publish(
         return usage(str(error))
     except BadRequest as error:
         return usage(error.message)
-    key_bytes = None if key is None else key.encode()
-    value = None if tombstone else (message or "").encode()
+    key_bytes = None if key is None else os.fsencode(key)
+    value = None if tombstone else os.fsencode(message or "")
     pattern = None if ndjson else Message(value, key=key_bytes, headers=headers)
     file = File(descriptor, pattern, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
 
@@ -128,11 +131,12 @@ async def _one(to: Queue | Topic, message: Message, partition: int | None, optio
 
 async def _many(to: Queue | Topic, file: File, options: Options) -> None:
     begun = time.perf_counter()
-    try:
-        async with to.producer(batch_bytes=file.batch_bytes) as producer:
+    async with to.producer(batch_bytes=file.batch_bytes) as producer:
+        try:
             count = await _stream(producer, file)
-    except LineInvalid as error:
-        raise BadRequest(f"{error}; the lines before it were published")
+        except LineInvalid as error:
+            await producer.flush()  # raises if the broker refused an earlier line
+            raise BadRequest(f"{error}; the lines before it were published")
     seconds = time.perf_counter() - begun
     if options.json:
         print_json({"published": count, "seconds": round(seconds, 3)})
@@ -152,6 +156,7 @@ async def _stream(producer: Producer, file: File) -> int:
     """Send every line. Returns how many messages there were."""
     lines, pattern, partition = Lines(file.descriptor), file.pattern, file.partition
     number = count = 0
+    warned: set[str] = set()
     with Progress("publishing", _size(file.descriptor), unit="bytes") as progress:
         while (portion := await lines.next()) is not None:
             for line in portion:
@@ -160,11 +165,27 @@ async def _stream(producer: Producer, file: File) -> int:
                     await producer.send(line, pattern.key, pattern.headers or None, None, partition)
                     count += 1
                 elif line.strip():
-                    await _send(producer, message_of(line, number), partition)
+                    message, unknown = parse_line(line, number)
+                    _warn_unknown(unknown, number, warned)
+                    await _send(producer, message, partition)
                     count += 1
             progress.advance(sum(map(len, portion)) + len(portion))
         await producer.flush()
     return count
+
+
+def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
+    for name in names:
+        if name in warned or len(warned) > FIELD_WARNINGS_MAX:
+            continue
+        warned.add(name)
+        if len(warned) > FIELD_WARNINGS_MAX:
+            exits.complain("warning: further unknown fields are not listed")
+        else:
+            exits.complain(
+                f"warning: unknown field {name!r:.80} (first on line {number}) is not published; "
+                "move it into value or headers, or leave out --ndjson to publish whole lines"
+            )
 
 
 async def _send(producer: Producer, message: Message, partition: int | None) -> None:

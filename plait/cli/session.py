@@ -6,12 +6,12 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 
-import msgspec
 import trio
 
 from plait import Client, PlaitError, connect
 from plait.cli import exits
 from plait.cli.options import Options
+from plait.cli.output import print_json
 
 NAME = "plait command line"
 
@@ -96,7 +96,7 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 
 def _end(options: Options, exit_code: int, code: str, message: str) -> int:
     if options.json:
-        sys.stderr.write(msgspec.json.encode({"error": code, "message": message}).decode() + "\n")
+        print_json({"error": code, "message": message}, sys.stderr)
     else:
         exits.complain(f"{message} [{code}]")
     return exit_code

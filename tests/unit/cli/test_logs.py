@@ -83,3 +83,17 @@ def test_events_that_are_never_the_same_take_no_memory() -> None:
     for number in range(3 * EVENTS_MAX):
         floods.admits(str(number), 0.0)
     assert len(floods._counts) <= EVENTS_MAX
+
+
+@pytest.mark.parametrize("form", ["console", "json"])
+def test_client_text_cannot_control_the_terminal_or_forge_events(
+    form: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    logs.set_up(form, "info")
+    text = "a\x1b[2J\x9b\u202e"
+    error = ValueError(f"{text}\nforged")
+    structlog.get_logger("plait.test").error("failed", client=text, clients=[text], exc_info=error)
+    first, *others = capsys.readouterr().err.rstrip().split("\n")
+    assert first.isprintable()
+    assert "[2J" in first
+    assert all(line.isprintable() and line.startswith("  ") for line in others)
