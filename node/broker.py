@@ -226,7 +226,7 @@ class Broker:
                 )
         except PlaitError as error:
             return rejected(error)
-        check = partial(check_batch, batch, header, limits)
+        check = partial(check_batch, batch, header, limits, self._metadata.catalogue.features)
         checked = self._inspection.look(client, len(batch), header.count, check)
         if checked.error is not None:
             return rejected(checked.error)

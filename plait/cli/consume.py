@@ -17,6 +17,7 @@ from cyclopts import Parameter
 from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscription, Topic, WrongKind
 from plait.cli import exits
 from plait.cli.asking import Beside
+from plait.cli.escaping import escape_bytes
 from plait.cli.lines import json_of
 from plait.cli.options import Options, flags_given, position
 from plait.cli.session import usage, with_client
@@ -98,10 +99,12 @@ class Printer:
         self.left = max_records
         self._as_json = as_json
         self._out = sys.stdout.buffer
+        self._escapes = not as_json and self._out.isatty()
 
     def write(self, message: Received) -> None:
         """Print one message; it has left this process when this returns. Raises BrokenPipeError."""
-        self._out.write((json_of(message) if self._as_json else message.value) + b"\n")
+        line = json_of(message) if self._as_json else message.value
+        self._out.write((escape_bytes(line).encode() if self._escapes else line) + b"\n")
         self._out.flush()
         if self.left is not None:
             self.left -= 1
