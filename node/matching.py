@@ -30,6 +30,8 @@ BATCH_RECORDS = 5
 """A batch takes as long as so many records, beside those that it has."""
 RECORD_BYTES = 2_000
 """Opened bytes that take as long as a record."""
+RECORD_HEADER_BYTES = 128
+"""Encoded headers that count as one more record."""
 MATCHERS_KEPT = 1_024
 """Filters that stay compiled."""
 Place = tuple[int, int]
@@ -92,6 +94,8 @@ async def places_in(
         for place, record in enumerate(placed_records(body, header)):
             if matcher.matches(record):
                 found.append((place, record.offset))
+            if extra := len(record.packed_headers) // RECORD_HEADER_BYTES:
+                await turns.looked_at(extra)
             if place % SLICE_RECORDS == SLICE_RECORDS - 1:
                 await turns.looked_at(SLICE_RECORDS)
         await turns.looked_at(header.count % SLICE_RECORDS)

@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, NamedTuple
 
+import trio
+
 from node.recordstate import OVERFLOW, REASONS, GivenUp, RecordState
 from node.source import RecordSource
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
@@ -37,6 +39,8 @@ MOVE_BYTES = 1 << 20
 """Bytes from which a batch of dead letters is not filled up any more; one large record may exceed it."""
 # What a batch holds follows from these two and the log, and nothing else: one that is sent again after a crash is
 # known by its first and last sequence number.
+YIELD_HEADERS_MIN = 32
+"""Headers of a dead letter from which the event loop gets a turn after it is packed."""
 EPOCHS = 1 << 15
 """Epochs of an outbox count up to here and begin again at 0: by then nobody remembers the first ones."""
 SEQUENCES = 1 << 31
@@ -263,6 +267,8 @@ async def pack_head(
                 return builder.build() if goes else b"", (head.first, first - 1)
             if told is not None:
                 builder.append(record.value, record.key, told, timestamp_ms=record.timestamp_ms)
+                if len(told) >= YIELD_HEADERS_MIN:
+                    await trio.lowlevel.checkpoint()
             first = record.offset + 1
             if builder.size_bytes >= MOVE_BYTES:
                 break
@@ -283,7 +289,7 @@ def _at_hand(source: RecordSource, first: int, last: int) -> tuple[Iterable[Reco
 
 
 def _legible(run: RecordRun) -> Iterator[Record]:
-    """The records of a run, all of which can be packed: a topic takes compressed batches unopened, and one record
+    """The records of a run, all of which can be packed: older brokers stored batches unchecked, and one record
     that nobody can read must not hold up those behind it."""
     at = positions(run.body)
     for place in range(run.count):

@@ -46,8 +46,8 @@ class PeerSettings:
     """Payload from which on a bulk frame is not filled up any more."""
     asks_max: int = 4_096
     """Questions to one node that may be unanswered; also of one node to this one."""
-    ask_bytes: int = 64 * MEBIBYTE
-    """Their payload together, and that of the answers that wait; a single larger one may be alone."""
+    ask_bytes: int = 80 * MEBIBYTE
+    """Their total payload, and that of waiting responses. The largest record must fit beside other requests."""
     payload_bytes_max: int = 72 * MEBIBYTE
     """Largest payload of a question or an answer: the largest record and what is around it."""
     campaigns_max: int = 256

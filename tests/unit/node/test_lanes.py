@@ -11,6 +11,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from cluster.catalogue import Catalogue
+from cluster.features import FEATURES
 from cluster.limits import NodePressure
 from cluster.settings import QueueSettings
 from node import inspection
@@ -154,7 +155,7 @@ async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_a
     """It may have sent that again by way of another node, and more behind it."""
     node = Node(nursery)
     topic = node.queue.partition.topic
-    catalogue = SimpleNamespace(topic=lambda name: topic)
+    catalogue = SimpleNamespace(topic=lambda name: topic, features=FEATURES)
     metadata = SimpleNamespace(cluster_id="", node_id=1, incarnation=1, catalogue=catalogue)
     unused = SimpleNamespace(clock=None)
     broker = Broker(
