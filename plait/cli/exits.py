@@ -26,9 +26,10 @@ CODES_OF_ERRORS = {"unavailable": UNREACHABLE, "timed_out": TIMED_OUT}
 """Exit codes of the errors (by stable code) that do not mean that the broker answered."""
 
 
-def complain(message: str) -> None:
-    """One line on standard error."""
-    print(f"plait: {escape(message)}", file=sys.stderr)
+def complain(message: str, *, multiline: bool = False) -> None:
+    """One line on standard error; `multiline` keeps line breaks, for quoting a log."""
+    lines = message.split("\n") if multiline else [message]
+    print("plait:", "\n".join(map(escape, lines)), file=sys.stderr)
 
 
 def of_error(code: str) -> int:

@@ -18,6 +18,7 @@ from plait.cli.options import NOT_GIVEN, Options, Size, flags_given, header_pair
 from plait.cli.output import Progress, print_json
 from plait.cli.session import usage, with_client
 from plait.client.outbox import BATCH_BYTES
+from plait.wire.errors import BatchInvalid, RecordTooLarge
 
 STANDARD_INPUT = "-"
 FIELD_WARNINGS_MAX = 20
@@ -161,14 +162,17 @@ async def _stream(producer: Producer, file: File) -> int:
         while (portion := await lines.next()) is not None:
             for line in portion:
                 number += 1
-                if pattern is not None:
-                    await producer.send(line, pattern.key, pattern.headers or None, None, partition)
-                    count += 1
-                elif line.strip():
-                    message, unknown = parse_line(line, number)
-                    _warn_unknown(unknown, number, warned)
-                    await _send(producer, message, partition)
-                    count += 1
+                try:
+                    if pattern is not None:
+                        await producer.send(line, pattern.key, pattern.headers or None, None, partition)
+                        count += 1
+                    elif line.strip():
+                        message, unknown = parse_line(line, number)
+                        _warn_unknown(unknown, number, warned)
+                        await _send(producer, message, partition)
+                        count += 1
+                except (RecordTooLarge, BatchInvalid) as error:
+                    raise type(error)(f"stopped at line {number}: {error.message}") from None
             progress.advance(sum(map(len, portion)) + len(portion))
         await producer.flush()
     return count

@@ -83,6 +83,8 @@ def _grouped(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
     for cause in causes:
         if isinstance(cause, PlaitError):
             return _end(options, exits.of_error(cause.code), cause.code, cause.message)
+        if isinstance(cause, UnicodeEncodeError):
+            return usage(f"{cause.object!a:.80} is not valid {cause.encoding} text; check the locale's encoding")
     raise group
 
 

@@ -125,7 +125,8 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
             await node.broker.publish("old", 0, builder.build(), "c").wait()
     with BrokerProcess(tmp_path) as broker:
         async with plait.connect(broker.address) as client:
-            async with (await client.topic("old")).subscribe("copy", from_="beginning", shared=True) as consumer:
+            topic = await client.topic("old")
+            async with topic.subscribe("copy", from_="beginning", shared=True) as consumer:
                 message = await anext(consumer)
     (record,) = iterate(builder.build())
     assert (message.value, message.header_items) == (record.value, list(record.headers))

@@ -70,6 +70,6 @@ def _measure(folder: Path, sizes: Sizes, profile: Path | None, parts: list[str],
             if part in parts:
                 figures.extend(suite.parts[part]())
     except (BrokerFailed, LoadFailed) as error:
-        exits.complain(f"the measurement failed: {error}")
+        exits.complain(f"the measurement failed: {error}", multiline=True)
         return exits.FAILED
     return exits.DONE

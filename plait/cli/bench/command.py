@@ -77,7 +77,7 @@ def bench(
                 figures.append(figure)
         suite.close()
     except (BrokerFailed, LoadFailed) as error:
-        exits.complain(f"the measurement failed: {error}\nthe broker said:\n{suite.broker_said()}")
+        exits.complain(f"the measurement failed: {error}\nthe broker said:\n{suite.broker_said()}", multiline=True)
         return exits.FAILED
     finally:
         suite.kill()

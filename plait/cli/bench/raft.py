@@ -108,7 +108,7 @@ def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
         failed = next((cause for cause in causes if isinstance(cause, NodeFailed | OSError)), None)
         if failed is None:
             raise
-        exits.complain(f"the measurement failed: {failed}")
+        exits.complain(f"the measurement failed: {failed}", multiline=True)
         return exits.FAILED
     return exits.DONE
 
