@@ -214,6 +214,8 @@ def setting_of(text: str) -> tuple[str, Any]:
         return key, round(float(duration[1]) * DURATION_MS[duration[2]])
     if key.endswith("_bytes") and value != "none":
         return key, parse_size(value)
+    if key == "dead_letter" and value != "none":  # a queue may be named 007 or yes
+        return key, value
     return key, value_of(value)
 
 
