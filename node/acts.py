@@ -20,6 +20,7 @@ from node.discard_counts import DEAD_LETTER_CYCLE, OVERFLOW, PURGED, UNDECODABLE
 from node.discarding import discard
 from node.entries import Command
 from node.ranges import Range
+from node.recordstate import Loss
 from node.redrive import Order
 from node.shared import LeaseItem, Settled
 from node.trail import GONE
@@ -115,31 +116,41 @@ def _surplus(
     return state.shared[subscription].older(state.surplus_records(*keeps), before), before
 
 
-def due_step(state: PartitionState, _: int, stamp: int, runs: int) -> bool:
+def due_step(state: PartitionState, _: int, stamp: int, *step: Any) -> bool:
     """Command.DUE_STEP."""
+    loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
-        runs -= shared.due_runs(stamp, runs)[1]
+        runs -= shared.due_runs(stamp, runs, loss)[1]
     return runs <= 0
 
 
-def consumer_gone_step(state: PartitionState, _: int, stamp: int, consumer: str, runs: int) -> bool:
+def consumer_gone_step(state: PartitionState, _: int, stamp: int, consumer: str, *step: Any) -> bool:
     """Command.CONSUMER_GONE_STEP."""
+    loss, runs = _loss_and_runs(step)
     state.usage.leave(stamp, consumer)
     for shared in _in_order(state):
-        runs -= shared.give_up_leases(stamp, consumer, runs)
+        runs -= shared.give_up_leases(stamp, consumer, runs, loss)
     return runs <= 0
 
 
-def node_restarted_step(state: PartitionState, _: int, stamp: int, node: int, incarnation: int, runs: int) -> bool:
+def node_restarted_step(
+    state: PartitionState, _: int, stamp: int, node: int, incarnation: int, *step: Any
+) -> bool:
     """Command.NODE_RESTARTED_STEP."""
+    loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
         for consumer in shared.consumers():
             if is_of(consumer, node, incarnation):
-                runs -= shared.give_up_leases(stamp, consumer, runs)
+                runs -= shared.give_up_leases(stamp, consumer, runs, loss)
     if runs > 0:
         for consumer in [each for each in state.usage.consumers if is_of(each, node, incarnation)]:
             state.usage.leave(stamp, consumer)
     return runs <= 0
+
+
+def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
+    """The last arguments of a step. Entries from before feature level 6 have no loss."""
+    return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
 
 
 def is_of(consumer: str, node: int, incarnation: int) -> bool:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from node.consumers import NOTHING_DELIVERED, Consumer, Delivered
+from node.recordstate import CRASHED, Loss
 from plait.wire.errors import PlaitError
 from replication.actor import Promise
 from replication.machine import Range
@@ -65,6 +66,7 @@ class ConsumersGone:
     promise: Promise[None] = field(default_factory=Promise)
     cancelled: bool = False
     """Their clients have said so: they do not come back."""
+    loss: Loss = CRASHED
 
 
 @dataclass(slots=True)

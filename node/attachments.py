@@ -6,15 +6,18 @@ CONSUME ──> Attachment ── one Attending a partition ──> wherever tha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from cluster.catalogue import Catalogue
 from cluster.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, check_features
 from cluster.settings import LEASE_MS_MAX
 from node.attending import Attending
+from node.consumers import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.entries import Command
 from node.questions import ApplyCommand, SettleLeases
+from node.recordstate import Blame, Loss
 from node.routes import Routes
 from node.shared import Settled
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
@@ -46,6 +49,11 @@ class Attachment:
         """Of a topic's shared subscription; 0: it consumes a queue."""
         self.departed: Callable[[bool], Promise[None]] | None = None
         """Called when it is over: whether its owner has said so. Who waits for the end waits for this, too."""
+        self.on_timeout: Callable[[], bool] = lambda: False
+        """Called when a lease has timed out. If it returns True, nothing more is leased until `alive`."""
+        self._stalled = False
+        self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the one that is isolated
+        self._claims_uncounted = False
         self._routes = routes
         self._attachments = attachments
         self._subscription = subscription
@@ -59,7 +67,7 @@ class Attachment:
     def ended(self, error: PlaitError) -> None:
         """One partition serves it no more: it is over in all of them, and its owner is told, once."""
         if not self._over:
-            self.detach()
+            self.detach(excused=True)
             self._gone(error)
 
     def settle(
@@ -75,6 +83,9 @@ class Attachment:
         if action == "extend" and span_ms > LEASE_MS_MAX:
             error = f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
             return rejected(SettingInvalid(error))
+        if self._suspect is not None and action != "extend":
+            for lease_id, _, _ in items:
+                self._end_isolation((partition, lease_id))
         plain = [list(item) for item in items]
         match action:
             case "ack":
@@ -105,6 +116,7 @@ class Attachment:
             check_features(DEPTH_FEATURE, self._attachments.catalogue.features)
         except PlaitError as refusal:
             return rejected(refusal)
+        self._claims_uncounted |= not counts
         member, plain = self._members[partition], [list(each) for each in ranges]
         command = [
             *(Command.CLAIM, self._subscription, member.consumer_id, member.lease_ms),
@@ -133,17 +145,17 @@ class Attachment:
         for number in range(len(self._members), len(groups)):
             consumer = self._make(number, groups[number], len(groups))
             self._members.append(consumer)
+            consumer.timed_out, consumer.admits = self._timed_out, partial(self._admits, number)
             consumer.come_with(self._members[0])
             if self._attached:
-                consumer.pause(self._paused)
                 consumer.throttle(self._members[0].throttled)
+                consumer.pause(self._is_paused(number))
                 consumer.lost(Unavailable("the partition is new, and nobody was asked yet"))  # so it looks for it
 
     def pause(self) -> None:
         """Lease nothing more to this consumer until `resume`."""
         self._paused = True
-        for consumer in self._members:
-            consumer.pause(True)
+        self._update_paused()
 
     def throttle(self, throttled: bool) -> None:
         """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
@@ -154,16 +166,76 @@ class Attachment:
     def resume(self) -> None:
         """Lease to this consumer again."""
         self._paused = False
-        for consumer in self._members:
-            consumer.pause(False)
+        self._update_paused()
 
-    def detach(self, *, cancelled: bool = False) -> Promise[None]:
-        """End it: what the consumer holds goes back to the queue. `cancelled`: its owner has said so."""
+    def alive(self) -> None:
+        """The client has shown a sign of life since its lease timed out."""
+        self._stalled = False
+        self._update_paused()
+
+    @property
+    def limits_deliveries(self) -> bool:
+        """Whether the queue or subscription has `max_deliveries`."""
+        catalogue, number = self._attachments.catalogue, self.subscription_id
+        source = catalogue.subscriptions.by_id(number) if number else catalogue.topic_by_id(self.topic_id)
+        return source is not None and bool(getattr(source.settings, "max_deliveries", None))
+
+    def _timed_out(self) -> None:
+        self._stalled = self._stalled or self.on_timeout()
+        self._suspect = None
+        self._update_paused()
+
+    def _admits(self, partition: int, leased: LeasedRun) -> bool:
+        """Each leader isolates suspects in its own partition. Let one through, and requeue those of the others."""
+        if len(self._members) == 1 or self._claims_uncounted or not self._members[partition].prefetch:
+            return True
+        member, offset = self._members[partition], leased.run.first_offset
+        if self._suspect is not None and self._suspect[0] != partition:
+            command = [Command.RELEASE.value, self._subscription, [[leased.lease_id, offset, offset]]]
+            self._routes.ask(member.group, SettleLeases(command))
+            return False
+        self._suspect = partition, leased.lease_id
+        member.call_later(leased.isolation_ms, partial(self._end_isolation, self._suspect))
+        self._update_paused()
+        return True
+
+    def _end_isolation(self, suspect: tuple[int, int]) -> None:
+        if self._suspect == suspect:
+            self._suspect = None
+            self._update_paused()
+
+    def _is_paused(self, partition: int) -> bool:
+        return self._paused or self._stalled or (self._suspect is not None and self._suspect[0] != partition)
+
+    def _update_paused(self) -> None:
+        for number, consumer in enumerate(self._members):
+            consumer.pause(self._is_paused(number))
+
+    def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool) -> Loss:
+        blame = Blame.NONE if excused else Blame.SOLE
+        if self._claims_uncounted:  # undoing such a delivery would undo that of the previous holder
+            return Loss(blame)
+        delivered = self._members[partition].delivered
+        if seen is None:
+            return Loss(blame, *delivered)
+        return Loss(Blame.ALL, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
+
+    def detach(
+        self, *, cancelled: bool = False, seen: Mapping[int, Delivered] | None = None, excused: bool = False
+    ) -> Promise[None]:
+        """End the consumer and requeue what it holds.
+
+        `cancelled`: the client asked for it. `seen`: by partition, the last record that the program saw; later
+        ones are requeued uncounted. `excused`: the broker is the cause, so nothing counts toward `max_deliveries`.
+        """
         departed = self.departed if not self._over else None
         self._over = True
         self._attachments.remove(self)
         done: Promise[None] = Promise()
-        ends = [consumer.end(cancelled=cancelled) for consumer in self._members]
+        ends = [
+            consumer.end(cancelled=cancelled, loss=self._loss(number, seen, excused))
+            for number, consumer in enumerate(self._members)
+        ]
         left = len(ends)
 
         def one_done(_: Promise[None]) -> None:

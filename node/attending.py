@@ -20,6 +20,7 @@ from node.asks import Attach, Look
 from node.consumers import NOTHING_DELIVERED, PLAIN_TERMS, Consumer, Delivered, LeasedRun, Terms
 from node.hosting import ATTACH, CHANNEL, DELIVERIES, EVER_MS, OPEN, PAUSE, THROTTLE
 from node.questions import ReturnLeases, post
+from node.recordstate import CRASHED, Loss
 from node.replicas import Replicas
 from node.routes import ANSWER_MS, Routes, nobody, passes, told
 from node.streams import Stream
@@ -66,6 +67,10 @@ class Attending:
         self.delivered: Delivered = NOTHING_DELIVERED
         self.session: _Session | None = None
         """Where it is attached, or about to be, on another node."""
+        self.timed_out: Callable[[], None] = lambda: self.pause(False)
+        """Called after a lease has timed out and the consumer was paused."""
+        self.admits: Callable[[LeasedRun], bool] = lambda leased: True
+        """Whether an isolated suspect may be delivered now."""
         self._attendance = attendance
         self._deliver = deliver
         self._gone = gone
@@ -105,20 +110,24 @@ class Attending:
         elif self.session is not None:
             self.session.throttle(self.number, throttled)
 
-    def end(self, *, cancelled: bool = False) -> Promise[None]:
+    def end(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
         """It consumes no more; resolves when what it holds is given back, or somebody is charged with that.
         `cancelled`: its client has said so."""
         self.over = True
         self._attendance.remove(self)
         self._leave()
-        return self._attendance.depart(self, cancelled)
+        return self._attendance.depart(self, cancelled, loss)
 
     def take(self, runs: list[LeasedRun]) -> None:
         """What it was leased, in order; what it has had already is passed over."""
+        if not runs and not self.over:
+            self.pause(True)
+            self.timed_out()
         fresh = [leased for leased in runs if (leased.lease_id, leased.run.last_offset) > self.delivered]
         if fresh and not self.over:
             self.delivered = fresh[-1].lease_id, fresh[-1].run.last_offset
-            self._deliver(fresh)
+            if admitted := [leased for leased in fresh if not leased.isolation_ms or self.admits(leased)]:
+                self._deliver(admitted)
 
     def lost(self, error: PlaitError) -> None:
         """Whoever served it does not any more."""
@@ -131,6 +140,17 @@ class Attending:
         else:
             self._attendance.remove(self)
             self._gone(error)
+
+    def call_later(self, delay_ms: int, call: Callable[[], None]) -> None:
+        """Call a function after a delay on this node's clock."""
+        clock = self._attendance.clock
+
+        async def wait() -> None:
+            await clock.sleep_until(clock.monotonic_ns() + delay_ms * NS_PER_MS)
+            call()
+
+        if not self._attendance.stopped:
+            self._attendance.tasks.spawn(f"timer {self.consumer_id}", wait)
 
     # inside
 
@@ -262,16 +282,18 @@ class _Session:
         at = 0
         runs: dict[int, list[LeasedRun]] = {}
         for number, *fields in rows:
-            if len(fields) == 2:  # it is over, behind what it was given before
+            if len(fields) in (0, 2):  # a lease timed out, or the consumer is over; earlier runs go first
                 self._give(number, runs.pop(number, []))
                 consumer = self.attending.get(number)
-                if consumer is not None:
+                if consumer is not None and fields:
                     consumer.lost(from_wire(fields[0], fields[1], {}))
+                elif consumer is not None:
+                    consumer.take([])
                 continue
-            lease_id, deliveries, base, base_ms, append_time, first, count, length = fields
+            lease_id, deliveries, base, base_ms, append_time, first, count, length, *isolation = fields
             run = RecordRun(base, base_ms, append_time, first, count, raw[at : at + length])
             at += length
-            runs.setdefault(number, []).append(LeasedRun(lease_id, deliveries, run))
+            runs.setdefault(number, []).append(LeasedRun(lease_id, deliveries, run, *isolation))
         for number, leased in runs.items():
             self._give(number, leased)
 
@@ -349,7 +371,7 @@ class Attendance:
         if session is not None:
             session.attending.pop(consumer.number, None)
 
-    def depart(self, consumer: Attending, cancelled: bool) -> Promise[None]:
+    def depart(self, consumer: Attending, cancelled: bool, loss: Loss) -> Promise[None]:
         """Have what it holds given back, by whoever leads; if nobody is found, later."""
         done: Promise[None] = Promise()
 
@@ -358,7 +380,7 @@ class Attendance:
                 self._departed(consumer.group, [consumer.consumer_id])
             done.resolve(None)
 
-        self._routes.ask(consumer.group, ReturnLeases([consumer.consumer_id], cancelled)).then(answered)
+        self._routes.ask(consumer.group, ReturnLeases([consumer.consumer_id], cancelled, loss)).then(answered)
         return done
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:

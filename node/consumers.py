@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
+from node.isolation import Isolation, isolation_ms
 from node.leases import LeaseChooser
 from node.portions import ENTRY_RANGES_MAX
 from node.shared import LeaseItem, SharedSubscription
@@ -42,6 +43,8 @@ class LeasedRun(NamedTuple):
     lease_id: int
     deliveries: int
     run: RecordRun
+    isolation_ms: int = 0
+    """Of a suspect that is leased alone: how long the consumer should get nothing from other partitions."""
 
 
 UNPLACED = -1
@@ -74,6 +77,7 @@ class Consumer:
     """Records that it may hold unacknowledged."""
     lease_ms: int
     deliver: Callable[[list[LeasedRun]], None]
+    """Called with an empty list when a lease of this consumer has timed out."""
     gone: Callable[[PlaitError], None]
     terms: Terms = PLAIN_TERMS
     reserved: int = 0
@@ -82,6 +86,7 @@ class Consumer:
     throttled: bool = False
     """Its client's prefetch buffer is full: it gets no new leases."""
     detached: bool = False
+    isolation: Isolation = field(default_factory=Isolation)
 
     @property
     def rank(self) -> tuple[int, int, list[int]]:
@@ -157,6 +162,11 @@ class Consumers:
         self._under_way: dict[Grant, None] = {}  # chosen, and neither leased nor given up
         self._ranges_left = 0  # that this turn may still lease
         self._last_came_ms = 0
+        self._timed_out: dict[str, Consumer] = {}
+        self.now_ms = 0
+        """Log time of this turn."""
+        self.retry_ms: int | None = None
+        """The log time at which isolation stops holding a consumer back."""
         self.redelivered_records = 0
         """Records that were handed out not for the first time."""
 
@@ -177,6 +187,7 @@ class Consumers:
         line = self._lines.get(consumer.subscription)
         if line is None:
             line = self._lines[consumer.subscription] = _Line(shared, LeaseChooser(shared))
+            shared.on_timeout = self._note_timeout
         name = consumer.consumer_id
         before = line.consumers.get(name)
         if before is not None:
@@ -201,6 +212,17 @@ class Consumers:
         if line is not None and line.consumers.get(consumer.consumer_id) is consumer:
             del line.consumers[consumer.consumer_id]
             self._held_back.pop(consumer.consumer_id, None)
+
+    def _note_timeout(self, consumer_id: str) -> None:
+        if (consumer := self.find(consumer_id)) is not None:
+            self._timed_out[consumer_id] = consumer
+
+    def report_timeouts(self, *, enabled: bool) -> None:
+        """Notify the consumers whose leases have timed out, so that they are paused before the next `choose`."""
+        while self._timed_out:
+            _, consumer = self._timed_out.popitem()
+            if enabled and not consumer.detached:
+                consumer.deliver([])
 
     def go_on(self) -> None:
         """Consumers that were paused may be so no more: they get what was leased to them meanwhile."""
@@ -341,6 +363,8 @@ class Consumers:
         """Share out what is available among consumers with that much credit each; how much is left."""
         for place, (consumer, credit) in enumerate(ready):
             left = min(credit, -(-available // (len(ready) - place)), most)
+            if left > 0 and line.shared.suspects and not (left := self._isolate(line, consumer, left)):
+                continue
             given = False
             while left > 0 and (ranges := line.chooser.choose(left, proposed_next, self._ranges_left)):
                 self._ranges_left -= sum(line.shared.costs(*each) for each in ranges)
@@ -356,6 +380,21 @@ class Consumers:
             del line.consumers[consumer.consumer_id]
             line.consumers[consumer.consumer_id] = consumer
         return available
+
+    def _isolate(self, line: _Line, consumer: Consumer, wanted: int) -> int:
+        """How many of `wanted` records the consumer may get while there are suspects."""
+        held = consumer.reserved + line.shared.leased_by(consumer.consumer_id)
+        isolation = consumer.isolation
+        allowed = isolation.limit(self.now_ms, wanted, held, *line.shared.next_suspect(wanted, ENTRY_RANGES_MAX))
+        if not allowed:
+            self.retry_ms = min(self.retry_ms or isolation.retry_ms, isolation.retry_ms)
+        return allowed
+
+    def _isolation_ms(self, consumer: Consumer, offset: int) -> int:
+        shared = self._lines[consumer.subscription].shared
+        if not shared.suspects or consumer.reserved + shared.leased_by(consumer.consumer_id) != 1:
+            return 0
+        return sum(isolation_ms(state.suspicion) for _, _, state in shared.runs(offset, offset))
 
     def _credit(self, line: _Line, consumer: Consumer) -> int:
         return consumer.prefetch - consumer.reserved - line.shared.leased_by(consumer.consumer_id)
@@ -414,8 +453,9 @@ class Consumers:
     def _open(self, consumer: Consumer, ready: list[LeasedRun]) -> bool:
         """Take the consumer's parcels from the front, as far as they are at hand; whether they are all taken."""
         while self._parcels and (parcel := self._parcels[0]).consumer_id == consumer.consumer_id:
+            alone_ms = self._isolation_ms(consumer, parcel.first)
             runs, parcel.first = self._source.runs(parcel.first, parcel.last)
-            ready.extend(LeasedRun(parcel.lease_id, parcel.deliveries, run) for run in runs)
+            ready.extend(LeasedRun(parcel.lease_id, parcel.deliveries, run, alone_ms) for run in runs)
             if parcel.first <= parcel.last:
                 return False
             self._parcels.popleft()

@@ -138,7 +138,9 @@ class Command(IntEnum):
     CONSUMER_GONE_STEP = 66
     """consumer, runs"""
     NODE_RESTARTED_STEP = 67
-    """node, incarnation, runs"""
+    """node, incarnation, runs. From ACCOUNTING_FEATURE on, all three have a `Loss` before `runs`"""
+    RELEASE = 68
+    """subscription, [[lease_id, first, last], ...]: as RETURN, and the delivery is not counted"""
 
     LETTERS_DROPPED = 70
     """subscription, first, last: these offsets, the first of the outbox, go nowhere, as they would go round"""
@@ -152,6 +154,7 @@ class Command(IntEnum):
 
 COMMANDS_SINCE: dict[int, int] = {
     Command.REJECT: SPECIALS_FEATURE,
+    Command.RELEASE: ACCOUNTING_FEATURE,
     Command.BEGIN_TRANSACTION: DEPTH_FEATURE,
     Command.TAKE_IN_TRANSACTION: DEPTH_FEATURE,
     Command.END_TRANSACTION: DEPTH_FEATURE,

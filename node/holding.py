@@ -79,8 +79,7 @@ class Holding(Window):
             return [], lost
         for low, high, state in held:
             self._leave(low, high, state)
-            held_now = RecordState(HELD, state.deliveries, state.first_delivery_ms, consumer=state.consumer)
-            self._enter(low, high, held_now)
+            self._enter(low, high, state.moved(HELD, consumer=state.consumer))
         return tidy((low, high) for low, high, _ in held), []
 
     def _without_unseen(self, granted: list[Leased]) -> list[Leased]:

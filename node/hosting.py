@@ -163,6 +163,8 @@ class Session(Actor):
         self._hosted_max = max(HOSTED_LOOKED_AT, 2 * len(self._hosted))
 
     def _deliver(self, number: int, runs: list[LeasedRun]) -> None:
+        if not runs:  # a lease timed out; the consumer's node resumes it
+            self.pause(number, True)
         self._waiting_bytes += sum(len(leased.run.body) for leased in runs)
         self._items.append((number, runs))
         if not self._crowded:
@@ -186,7 +188,9 @@ class Session(Actor):
         bodies: list[Buffer] = []
         size_bytes = 0
         for number, what in self._take():
-            if isinstance(what, PlaitError):
+            if what is None:
+                rows.append([number])
+            elif isinstance(what, PlaitError):
                 rows.append([number, what.code, what.message[:MESSAGE_CHARACTERS]])
             else:
                 run = what.run
@@ -203,6 +207,8 @@ class Session(Actor):
                         len(run.body),
                     ]
                 )
+                if what.isolation_ms:  # suspects exist only from feature level 6 on
+                    rows[-1].append(what.isolation_ms)
                 bodies.append(run.body)
                 size_bytes += len(run.body)
         self._waiting_bytes -= size_bytes
@@ -212,7 +218,7 @@ class Session(Actor):
         asked = self._peers.ask(self._node, DELIVERIES, head, bodies, DELIVERY_MS)
         asked.then(partial(self._taken, size_bytes))
 
-    def _take(self) -> Iterator[tuple[int, LeasedRun | PlaitError]]:
+    def _take(self) -> Iterator[tuple[int, LeasedRun | PlaitError | None]]:
         """What fits into one delivery, from the front; a rest stays there."""
         runs = size_bytes = 0
         while self._items and runs < DELIVERY_RUNS and size_bytes < DELIVERY_BYTES:
@@ -221,6 +227,9 @@ class Session(Actor):
                 runs += 8  # for its message
                 yield number, what
                 continue
+            if not what:
+                runs += 1
+                yield number, None
             for at, leased in enumerate(what):
                 if runs >= DELIVERY_RUNS or size_bytes >= DELIVERY_BYTES:
                     self._items.appendleft((number, what[at:]))

@@ -23,7 +23,7 @@ import trio
 
 from cluster.admission import PartitionAdmission
 from cluster.cluster_settings import limits_of
-from cluster.features import DEPTH_FEATURE, FIRST_FEATURE, check_features
+from cluster.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, FIRST_FEATURE, check_features
 from cluster.outcomes import Evict
 from cluster.rates import NS_PER_MS
 from cluster.settings import QueueSettings
@@ -56,6 +56,7 @@ from node.movers import Movers
 from node.portions import Waiter, in_entries
 from node.publishing import Publish, Publishing, unknown
 from node.readers import Fetch, Locate, Readers
+from node.recordstate import CRASHED, EXCUSED, Blame, Loss
 from node.serving import Serving, configuring, evicting, returning, trimming
 from node.shared import SharedSubscription
 from node.source import RecordSource
@@ -338,7 +339,9 @@ class Partition(Actor):
             return
         if command is None and consumer.consumer_id in self.consumers.soft.holders():
             self._tenure.expect(consumer)
-            command = [Command.DUE]  # any command has the log know what it holds, and that is told from the log
+            command = (
+                self._due_command()
+            )  # any command has the log know what it holds, and that is told from the log
         if command is None:
             self._admit(message, shared)
         else:
@@ -353,7 +356,7 @@ class Partition(Actor):
 
     def _admit(self, message: Attach, shared: SharedSubscription) -> None:
         if self._serving.single and message.consumer.terms.since_ms == UNPLACED:
-            self._have([Command.DUE], _ignore)  # so that later leaders place others behind it
+            self._have(self._due_command(), _ignore)  # so that later leaders place others behind it
         shared.gaps = self.state.compacted
         self.consumers.add(message.consumer, shared, message.delivered, self.publishing.stamp_ms)
         if self.state.subscribed:
@@ -376,7 +379,7 @@ class Partition(Actor):
         self._leave(message.consumers)
         if message.cancelled:
             self._tenure.cancelled(message.consumers, message.promise)
-        gone = [[Command.CONSUMER_GONE, consumer] for consumer in left]
+        gone = [self._with_loss([Command.CONSUMER_GONE, consumer], message.loss) for consumer in left]
         have_all(self._commands, gone, message.promise.answer, self._context.features())
 
     def _return_leases_of_the_gone(self) -> None:
@@ -384,7 +387,21 @@ class Partition(Actor):
         commands, self._gone_hold = returning(self.state, self.consumers, self._context.whereabouts.newest_start)
         self._release_due |= self._gone_hold
         for command in commands:
-            self._have(command, self._gone_returned)
+            self._have(self._with_loss(command, EXCUSED), self._gone_returned)
+
+    def _with_loss(self, command: list[Any], loss: Loss) -> list[Any]:
+        """Add to a command that ends leases how they count, once all nodes can read that."""
+        if self._context.features() < ACCOUNTING_FEATURE:
+            return command
+        if loss.blame == Blame.SOLE and len(self.topic.groups) > 1:
+            loss = loss._replace(blame=Blame.SOLE_SUSPECT)
+        return [*command, list(loss)]
+
+    def _due_command(self) -> list[Any]:
+        """A timeout is excused if the consumer could not reach a leader to extend its lease."""
+        timeouts = (shared.first_timeout(self.publishing.stamp_ms) for shared in self.state.shared.values())
+        cut_off = any(each is not None and self.consumers.find(each.consumer) is None for each in timeouts)
+        return self._with_loss([Command.DUE], EXCUSED if cut_off else CRASHED)
 
     def _gone_returned(self, result: Any) -> None:
         if isinstance(result, PlaitError):  # too much was under way: once more, with the next housekeeping
@@ -420,6 +437,7 @@ class Partition(Actor):
             publishing.proposals.clear()
 
     def _grant(self) -> None:
+        self.consumers.report_timeouts(enabled=self._context.features() >= ACCOUNTING_FEATURE)
         leases, softly = self._serving.grant(self.consumers, self.publishing, self.state, self.topic.settings)
         self._commands += leases
         if softly:
@@ -521,7 +539,7 @@ class Partition(Actor):
             for shared in self.state.shared.values()
         ):
             self._due_proposed = True
-            self._have([Command.DUE], self._due_done)
+            self._have(self._due_command(), self._due_done)
             for shared in self.state.shared.values():
                 shared.foresee(stamp, FIRST_RUNS)
         if (command := self._tenure.count(stamp, self.consumers.ids)) is not None:
@@ -571,7 +589,7 @@ class Partition(Actor):
             self._house_ns(),
             self._serving.next_ns if self.consumers else None,
         ]
-        dues_ms = [self._tenure.next_ms(), self.consumers.soft.due_ms]
+        dues_ms = [self._tenure.next_ms(), self.consumers.soft.due_ms, self.consumers.retry_ms]
         if not self._due_proposed:
             dues_ms += [shared.next_deadline_ms() for shared in self.state.shared.values()]
         deadlines += [self._stamps.monotonic_ns_at(due_ms) + NS_PER_MS for due_ms in dues_ms if due_ms is not None]

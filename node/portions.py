@@ -21,7 +21,9 @@ ENTRY_RANGES_MAX = 100
 """What the ranges that the commands of one log entry name may cost together, so that it is applied in less than
 5 ms; more go into further entries."""
 
-SETTLING = frozenset({Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.EXTEND, Command.REJECT})
+SETTLING = frozenset(
+    {Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.RELEASE, Command.EXTEND, Command.REJECT}
+)
 """Commands whose third item is what they settle; in portions they do the same."""
 
 STEPS = frozenset(

@@ -18,6 +18,7 @@ from node.coordinator import Coordinator
 from node.describe import Figures, figures_of
 from node.partition import Partition
 from node.readers import Fetch, Fetched, Locate, Located
+from node.recordstate import CRASHED, Loss
 from node.shared import Settled
 from plait.wire.errors import NotLeader, Overloaded, PlaitError, StorageDamaged
 from plait.wire.frames import decode_plain, encode_plain
@@ -299,19 +300,21 @@ class ReturnLeases(Done):
     consumers: list[str]
     cancelled: bool = False
     """Their clients have said so."""
+    loss: Loss = CRASHED
 
     def here(self, place: Place, group: int, promise: Promise[None]) -> None:
-        post(place, group, ConsumersGone(self.consumers, promise, self.cancelled), promise)
+        post(place, group, ConsumersGone(self.consumers, promise, self.cancelled, self.loss), promise)
 
     def words(self) -> list[Any]:
-        return [self.cancelled]  # older nodes do not look at it
+        return [self.cancelled, *map(int, self.loss)]  # older nodes ignore the fields that they do not know
 
     def payload(self) -> Sequence[Buffer]:
         return [encode_plain(self.consumers)]
 
     @classmethod
     def read(cls, words: list[Any], payload: memoryview) -> ReturnLeases:
-        return cls([str(each) for each in decode_plain(bytes(payload))], bool(words and words[0]))
+        loss = Loss(*words[1:4]) if words[1:] else CRASHED
+        return cls([str(each) for each in decode_plain(bytes(payload))], bool(words and words[0]), loss)
 
 
 PLAIN_QUESTIONS: tuple[type[Question[Any]], ...] = (

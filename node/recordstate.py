@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import NamedTuple
 
 NEVER_MS = 1 << 62
@@ -35,6 +36,50 @@ class RecordState(NamedTuple):
     """Who holds it; of one that a transaction holds, who has acknowledged it there."""
     leased_ms: int = 0
     """Stamp of this lease. On its way to another queue: until when it was delayed, if it was and may come back."""
+    excused: int = 0
+    """Deliveries that do not count toward `max_deliveries`: they were not lost through this record's fault."""
+    suspicion: int = 0
+    """Leases lost in a row to a crash or a timeout. Above 0 the record is a suspect (node/isolation.py)."""
+
+    def moved(
+        self, kind: int, until_ms: int = NEVER_MS, lease_id: int = -1, consumer: str = "", leased_ms: int = 0
+    ) -> RecordState:
+        """Another state with the same delivery history."""
+        history = self.deliveries, self.first_delivery_ms
+        return RecordState(kind, *history, until_ms, lease_id, consumer, leased_ms, self.excused, self.suspicion)
+
+    def to_snapshot(self) -> list[int | str]:
+        """Its fields, without those of feature level 6 while they are unused."""
+        return list(self if self.excused or self.suspicion else self[:-2])
+
+
+SUSPICION_MAX = 5
+"""Leases that a record may lose in a row together with others; further losses count toward `max_deliveries`."""
+
+
+class Blame(IntEnum):
+    """Which lost leases count toward `max_deliveries`."""
+
+    ALL = 0
+    """The consumer closed without settling. Also every loss logged before feature level 6."""
+    NONE = 1
+    """The broker ended the leases."""
+    SOLE = 2
+    """The consumer crashed or timed out: a record counts if the consumer held no other."""
+    SOLE_SUSPECT = 3
+    """As SOLE, with several partitions: only a suspect is known to have been alone in all of them."""
+
+
+class Loss(NamedTuple):
+    """How leases ended without being settled."""
+
+    blame: int = Blame.ALL
+    seen_lease_id: int = 1 << 62
+    seen_offset: int = 0
+    """With `seen_lease_id`, the last record that the program may have seen. Later deliveries are undone."""
+
+
+COUNTED, EXCUSED, CRASHED = Loss(Blame.ALL), Loss(Blame.NONE), Loss(Blame.SOLE)
 
 
 UNDELIVERED = RecordState(RETURNED, 0, 0)
@@ -96,22 +141,18 @@ def returned(state: RecordState, stamp_ms: int, delay_ms: int = 0, count_deliver
     """What a leased or delayed record becomes when it comes back."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1
     since_ms = state.first_delivery_ms if deliveries else 0
-    if delay_ms > 0:
-        return RecordState(DELAYED, deliveries, since_ms, min(stamp_ms + delay_ms, NEVER_MS))
-    return RecordState(RETURNED, deliveries, since_ms)
+    kind, until_ms = (DELAYED, min(stamp_ms + delay_ms, NEVER_MS)) if delay_ms > 0 else (RETURNED, NEVER_MS)
+    return RecordState(kind, deliveries, since_ms, until_ms, excused=state.excused, suspicion=state.suspicion)
 
 
 def leaving(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
     """What a record becomes that is on its way to another queue. `until_ms`: it was delayed, and may come back."""
-    since_ms, delayed_ms = state.first_delivery_ms, until_ms if until_ms < NEVER_MS else 0
-    return RecordState(DEAD_LETTER_PENDING, state.deliveries, since_ms, leased_ms=delayed_ms)
+    return state.moved(DEAD_LETTER_PENDING, leased_ms=until_ms if until_ms < NEVER_MS else 0)
 
 
 def staying(state: RecordState) -> RecordState:
     """What a record becomes again that goes nowhere after all."""
-    if state.leased_ms:
-        return RecordState(DELAYED, state.deliveries, state.first_delivery_ms, state.leased_ms)
-    return RecordState(RETURNED, state.deliveries, state.first_delivery_ms)
+    return state.moved(DELAYED, state.leased_ms) if state.leased_ms else state.moved(RETURNED)
 
 
 def pending(first: int, last: int, state: RecordState, stamp_ms: int) -> Pending:

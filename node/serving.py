@@ -158,6 +158,7 @@ class Serving:
         self, consumers: Consumers, publishing: Publishing, state: PartitionState, settings: Settings
     ) -> tuple[list[Waiting], list[SoftLease]]:
         """Choose what to lease now: the commands for it, or what needs none once this replica is known to lead."""
+        consumers.now_ms, consumers.retry_ms = publishing.stamp_ms, None
         if not consumers or not (room := self.room()):
             return [], []
         softly = self.soft and consumers.soft.is_open

@@ -30,6 +30,7 @@ from node.holding import Holding
 from node.outstanding import Lease
 from node.ranges import Range, extend, subtract, tidy
 from node.recordstate import (
+    COUNTED,
     DEAD_LETTER_PENDING,
     DELAYED,
     EXPIRED,
@@ -42,6 +43,7 @@ from node.recordstate import (
     RETURNED,
     SCHEDULED,
     UNDELIVERED,
+    Loss,
     RecordState,
     leaving,
     staying,
@@ -112,13 +114,14 @@ class SharedSubscription(Holding):
         until_ms = min(stamp_ms + lease_ms, NEVER_MS)
         granted: list[tuple[int, int, int]] = []
         before: RecordState | None = None
+        terms = until_ms, lease_id, consumer, stamp_ms
         for first, last in tidy((first, last) for first, last in ranges):
             if first < self.end:
                 for low, high, state in self._leasable(stamp_ms, first, min(last, self.end - 1)):
                     if state is not before:  # neighbours mostly share one
                         deliveries, before = state.deliveries + 1, state
                         since_ms = state.first_delivery_ms if state.deliveries else stamp_ms
-                        leased = RecordState(LEASED, deliveries, since_ms, until_ms, lease_id, consumer, stamp_ms)
+                        leased = RecordState(LEASED, deliveries, since_ms, *terms, state.excused, state.suspicion)
                     self._leave(low, high, state)
                     self._enter(low, high, leased)
                     granted.append((low, high, leased.deliveries))
@@ -172,12 +175,10 @@ class SharedSubscription(Holding):
         for first, last, state in self._idle(stamp_ms - idle_ms, consumer, ranges, limit):
             self.trail.note(CLAIMED, first, last, state)
             deliveries = state.deliveries + counts
-            if 0 < self.rules.max_deliveries < deliveries:
+            if 0 < self.rules.max_deliveries < deliveries - state.excused:
                 self._come_back(first, last, state, stamp_ms)
                 continue
-            leased = RecordState(
-                LEASED, deliveries, state.first_delivery_ms, until_ms, lease_id, consumer, stamp_ms
-            )
+            leased = state.moved(LEASED, until_ms, lease_id, consumer, stamp_ms)._replace(deliveries=deliveries)
             can = self._specials.leasable(stamp_ms, first, last) if self._specials else [(first, last)]
             for low, high in subtract([(first, last)], can):
                 self._come_back(low, high, state, stamp_ms)
@@ -295,6 +296,9 @@ class SharedSubscription(Holding):
 
         def back(first: int, last: int, state: RecordState) -> None:
             self.trail.note(SENT_BACK, first, last, state, stamp_ms + delay_ms if delay_ms else 0)
+            if state.suspicion and count_delivery:  # its consumer survived it
+                self.suspects -= last - first + 1
+                state = state._replace(suspicion=0)
             self._come_back(first, last, state, stamp_ms, delay_ms, count_delivery)
 
         settled = self._settle(items, back)
@@ -330,7 +334,7 @@ class SharedSubscription(Holding):
             pass  # records that ask for something may cost more than one each
         return count
 
-    def give_up_leases(self, stamp_ms: int, consumer: str, most: int) -> int:
+    def give_up_leases(self, stamp_ms: int, consumer: str, most: int, loss: Loss = COUNTED) -> int:
         """What a consumer holds comes back, by lease and offset, until that has cost `most`; what it has cost."""
         done = 0
         for lease_id in self._leases.of(consumer, max(0, most)):  # each costs something
@@ -338,7 +342,7 @@ class SharedSubscription(Holding):
             for low, high, state in self._of_lease(lease, most - done):
                 high, cost = self._portion(low, high, most - done)
                 self.trail.note(CONSUMER_GONE, low, high, state)
-                self._come_back(low, high, state, stamp_ms)
+                self._lose(low, high, state, stamp_ms, loss)
                 done += cost
                 if done >= most:
                     lease.begins_at(high + 1)
@@ -367,15 +371,20 @@ class SharedSubscription(Holding):
         """
         return self.due_runs(stamp_ms, DUE_RUNS_MAX)[0]
 
-    def due_runs(self, stamp_ms: int, most: int) -> tuple[int, int]:
+    def due_runs(self, stamp_ms: int, most: int, loss: Loss = COUNTED) -> tuple[int, int]:
         """The same until it has cost `most`: (records, what it has cost). Costs are the same on all replicas."""
-        records, done = self._bring_back(stamp_ms, most)
+        records, done = self._bring_back(stamp_ms, most, loss)
         if self._specials:
             for bring in (self._bring_scheduled, self._bring_expired):
                 more, cost = bring(stamp_ms, most - done)
                 records, done = records + more, done + cost
         self._lower_end()
         return records, done
+
+    def first_timeout(self, stamp_ms: int) -> RecordState | None:
+        """The state of the run that `due` requeues first, if it is leased."""
+        run = self._first_due(stamp_ms)
+        return run[2] if run is not None and run[2].kind == LEASED else None
 
     def foresee(self, stamp_ms: int, most: int) -> None:
         """The leader proposes a `due` of that time that brings so many runs: what is scheduled until then can be
@@ -384,7 +393,7 @@ class SharedSubscription(Holding):
         for first, last in islice(self._specials.schedule.coming(stamp_ms), most):
             self._offer(first, last)
 
-    def _bring_back(self, stamp_ms: int, most: int) -> tuple[int, int]:
+    def _bring_back(self, stamp_ms: int, most: int, loss: Loss) -> tuple[int, int]:
         """What was delivered before."""
         records = done = 0
         while done < most and (run := self._first_due(stamp_ms)) is not None:
@@ -392,7 +401,11 @@ class SharedSubscription(Holding):
             last, cost = self._portion(first, last, most - done)
             if state.kind == LEASED:
                 self.trail.note(LEASE_ENDED, first, last, state)
-            self._come_back(first, last, state, stamp_ms)
+                self._lose(first, last, state, stamp_ms, loss)
+                if self.on_timeout is not None:
+                    self.on_timeout(state.consumer)
+            else:
+                self._come_back(first, last, state, stamp_ms)
             records, done = records + last - first + 1, done + cost
         return records, done
 
@@ -486,6 +499,7 @@ class SharedSubscription(Holding):
         self._specials, self.end = specials, max(before, self.end)
         self._runs.fill(kept)
         finished(self._derived())
+        self.lost_several.intersection_update(self.consumers())
         return count - self.backlog_records(self.end)
 
     def free(self, first: int, last: int) -> list[Range]:
@@ -604,4 +618,5 @@ class SharedSubscription(Holding):
         self.end = offset
         self._runs.clear()
         self._specials.clear()
+        self.lost_several.clear()
         self._forget_derived()

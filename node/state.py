@@ -206,6 +206,9 @@ class PartitionState:
             "compacted": self.compacted.snapshot(),
             "discards": self.discards.snapshot(),
             "heeded": self.heeded_version,
+            "lost_several": {
+                name: sorted(each.lost_several) for name, each in sorted(self.shared.items()) if each.lost_several
+            },
             "redrive": self.redrive.snapshot(),
             "subscribed": {name: self.subscribed[name].snapshot() for name in sorted(self.subscribed)},
             "transactions": self.transactions.snapshot(),
@@ -252,6 +255,7 @@ class PartitionState:
             until = subscribed[name][-1] if name in subscribed else NO_FILTER
             state.shared[name] = yield from SharedSubscription.restored(held, until)
             state.shared[name].trail.since_ms = log_time_ms
+            state.shared[name].lost_several = set(parts.get("lost_several", {}).get(name, ()))
         state.subscribed = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup)
         yield from state.transactions.restore(parts.get("transactions", []))
@@ -315,6 +319,10 @@ class PartitionState:
             case [Command.RETURN, subscription, items, delay_ms]:
                 return self._settle(
                     stamp, subscription, items, lambda shared: shared.return_(stamp, items, delay_ms)
+                )
+            case [Command.RELEASE, subscription, items]:
+                return self._settle(
+                    stamp, subscription, items, lambda shared: shared.return_(stamp, items, count_delivery=False)
                 )
             case [Command.EXTEND, subscription, items, lease_ms]:
                 return self._settle(

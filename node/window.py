@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Protocol, Self
 
 from node import recordstate
@@ -32,8 +32,11 @@ from node.recordstate import (
     LEASED,
     NEVER_MS,
     RETURNED,
+    SUSPICION_MAX,
     UNDELIVERED,
+    Blame,
     GivenUp,
+    Loss,
     Pending,
     RecordState,
     Rules,
@@ -91,9 +94,12 @@ class Window:
         "end",
         "gaps",
         "given_up_now",
+        "lost_several",
+        "on_timeout",
         "promised",
         "ready",
         "rules",
+        "suspects",
         "trail",
         "unseen",
         "until",
@@ -120,6 +126,11 @@ class Window:
         self.gaps: Gaps | None = None
         """Of a topic's subscription: what compaction has taken, and whoever leases it has to pass over. Soft: only
         the leader's chooser looks at it."""
+        self.lost_several: set[str] = set()
+        """Consumers that lost one of several leases and still hold others, the last of which was not alone
+        either. Replicated: in the partition's snapshot."""
+        self.on_timeout: Callable[[str], None] | None = None
+        """Called with the consumer whose lease has timed out. Soft: set by the leader."""
         self._specials = Specials()
         self._runs: RunMap[RecordState] = RunMap()
         # Soft, as `ready` is: what the leader's chooser has promised to consumers and not released (leases.py).
@@ -130,6 +141,7 @@ class Window:
 
     def _forget_derived(self) -> None:
         self._records = [0] * KINDS  # records per kind of exception
+        self.suspects = 0  # records with a suspicion, in any state
         self._leases = LeaseIndex()
         self._free_from = 0  # nothing before it is returned or delayed: where to look for the oldest that is
         self._due = SortedNumbers()  # when and where a run begins that has a deadline, as one number each
@@ -141,6 +153,8 @@ class Window:
         self._forget_derived()
         for number, (first, last, state) in enumerate(self._runs):
             self._records[state.kind] += last - first + 1
+            if state.suspicion:
+                self.suspects += last - first + 1
             for low, high in self._pieces(first, last):
                 if state.kind == RETURNED:
                     self._offer(low, high)
@@ -267,6 +281,22 @@ class Window:
             if state.kind == RETURNED:
                 extend(found, low, high)
         return found
+
+    def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
+        """How many records, up to `limit`, can be leased before the next suspect, and its suspicion (0: none was
+        found within `runs_max` runs)."""
+        before = 0
+        for first, last in self.ready:
+            for low, high, state in self._runs.runs_from(first):
+                if low > last:
+                    break
+                if state.suspicion:
+                    return before, state.suspicion
+                before += min(high, last) - max(low, first) + 1
+                runs_max -= 1
+                if before >= limit or runs_max <= 0:
+                    return min(before, limit), 0
+        return limit, 0
 
     def would_lease(self, stamp_ms: int, ranges: Iterable[Range]) -> list[tuple[int, int, int]]:
         """What of these could be leased now: (first, last, deliveries by then), in order."""
@@ -483,10 +513,32 @@ class Window:
         """Records that were leased or delayed can be leased again, or later; or never more."""
         self._leave(first, last, state)
         most = self.rules.max_deliveries
-        if most and counts and state.kind != DELAYED and state.deliveries >= most:
+        if most and counts and state.kind != DELAYED and state.deliveries - state.excused >= most:
             self._give_up(first, last, state, DELIVERIES)
             return
         self._enter(first, last, returned(state, stamp_ms, delay_ms, counts))
+
+    def _lose(self, first: int, last: int, state: RecordState, stamp_ms: int, loss: Loss) -> None:
+        """Requeue leased records that were not settled. Only those to blame move toward `max_deliveries`."""
+        if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
+            unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
+            self._come_back(unseen, last, state, stamp_ms, counts=False)
+            self._lower_end()
+            if unseen == first:
+                return
+            last = unseen - 1
+        if loss.blame == Blame.ALL or not self.rules.max_deliveries:
+            self._come_back(first, last, state, stamp_ms)
+            return
+        if self.leased_by(state.consumer) > 1:
+            self.lost_several.add(state.consumer)
+        alone = state.consumer not in self.lost_several and (loss.blame == Blame.SOLE or state.suspicion > 0)
+        suspected = loss.blame != Blame.NONE
+        counts = suspected and (alone or state.suspicion >= SUSPICION_MAX)
+        if suspected and not state.suspicion:
+            self.suspects += last - first + 1
+        state = state._replace(excused=state.excused + (not counts), suspicion=state.suspicion + suspected)
+        self._come_back(first, last, state, stamp_ms)
 
     def _give_up(self, first: int, last: int, state: RecordState, why: int) -> None:
         """Records that are in no state any more are done, or become dead letters."""
@@ -529,6 +581,8 @@ class Window:
     def _leave(self, first: int, last: int, state: RecordState) -> None:
         """Records stop being in a state; what they become is said next."""
         self._records[state.kind] -= last - first + 1
+        if state.suspicion:
+            self.suspects -= last - first + 1
         self._expect_no_more(first, last, state.until_ms)
         if state.kind in FREE and self._specials.expiry.records:
             self._specials.expiry.hide(first, last)
@@ -537,6 +591,8 @@ class Window:
                 self._specials.expiry.again(last + 1, last + 1)
         if state.kind == LEASED:
             self._leases.settle(state.lease_id, last - first + 1)
+            if self.lost_several and not self.leased_by(state.consumer):
+                self.lost_several.discard(state.consumer)
         elif state.kind == RETURNED:
             if not self._specials:
                 self.ready.remove(first, last)
@@ -547,6 +603,8 @@ class Window:
     def _enter(self, first: int, last: int, state: RecordState) -> None:
         """Records are in a state from now on. A lease's records are counted by `lease` itself."""
         self._records[state.kind] += last - first + 1
+        if state.suspicion:
+            self.suspects += last - first + 1
         self._runs.assign(first, last, state)
         if state.kind in FREE:
             self._free_from = min(self._free_from, first)
@@ -606,5 +664,5 @@ def _snapshot(end: int, runs: FrozenRuns[RecordState], more: list[Any]) -> Steps
         specials, rules = more
         more = [(yield from specials), rules]
     if runs.count > SNAPSHOT_RUNS_MAX:
-        return [SNAPSHOT_FORMAT, end, (yield from pack_rows(states)), packed, *more]
-    return [2 if more else 1, end, [list(state) for state in states], unpack(packed).tolist(), *more]
+        return [SNAPSHOT_FORMAT, end, (yield from pack_rows(map(RecordState.to_snapshot, states))), packed, *more]
+    return [2 if more else 1, end, [state.to_snapshot() for state in states], unpack(packed).tolist(), *more]

@@ -14,6 +14,7 @@ goes in a stream (`Producer.send`, `ack_soon`) is handed over in batches, and it
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
@@ -247,15 +248,19 @@ class Consumer(_Block[AsyncConsumer]):
     def __init__(self, portal: BlockingPortal, inner: AsyncConsumer) -> None:
         super().__init__(portal, inner)
         self._inbox: _Inbox[Callable[[], None]] = _Inbox(portal, _run)
-        self._here: deque[AsyncLeased] = deque()
 
     def __iter__(self) -> Iterator[Leased]:
         return self
 
     def __next__(self) -> Leased:
-        if not self._here:
-            self._here.extend(_or_stop(self._portal, self._inner))
-        return Leased(self._here.popleft(), self)
+        attachment = self._inner._attachment
+        message = attachment.take(time.monotonic()) if attachment is not None else None  # asyncio's clock
+        if message is None and (message := self._portal.call(self._next)) is None:
+            raise StopIteration
+        return Leased(message, self)
+
+    async def _next(self) -> AsyncLeased | None:
+        return await anext(self._inner, None)
 
     @_words_of(AsyncConsumer.flush)
     def flush(self) -> None:
@@ -264,14 +269,12 @@ class Consumer(_Block[AsyncConsumer]):
 
     @_words_of(AsyncConsumer.aclose)
     def close(self) -> None:
-        self._here.clear()
         self._inbox.wait()
         self._portal.call(self._inner.aclose)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._here.clear()
         self._inbox.wait()
         super().__exit__(kind, error, traceback)
 

@@ -31,14 +31,14 @@ DELIVER_BYTES = 1024 * 1024
 """Bytes of records from which a DELIVER frame is not filled up any more; one large run may exceed it."""
 
 
-CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive": boolean}
+CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive": boolean, "probe": boolean}
 """The options of CONSUME, and what each may be."""
 
 
 class _Consumer:
     """One tag: attaching as long as `attachment` is None and it is not `over`."""
 
-    __slots__ = ("_consumers", "attachment", "over", "promise", "tag")
+    __slots__ = ("_consumers", "attachment", "over", "probe", "promise", "tag")
 
     def __init__(self, consumers: Consumers, tag: int) -> None:
         self._consumers = consumers
@@ -46,6 +46,8 @@ class _Consumer:
         self.promise: Promise[Attachment] | None = None
         self.attachment: Attachment | None = None
         self.over = False
+        self.probe = False
+        """The client answers an empty DELIVER when its program is ready for more."""
 
     def attached(self, promise: Promise[Attachment]) -> None:
         """The broker has decided."""
@@ -57,6 +59,7 @@ class _Consumer:
             attachment.detach()
         else:
             self.attachment = attachment
+            attachment.on_timeout = lambda: self._consumers.stall(self, attachment)
             if self._consumers.paused:
                 attachment.pause()
 
@@ -70,12 +73,14 @@ class _Consumer:
         if not self.over:
             self._consumers.gone(self, error)
 
-    def detach(self, *, cancelled: bool = False) -> Promise[None] | None:
-        """End it; None where it is not attached yet (it will be detached as soon as it is). `cancelled`: the
-        client has said so."""
+    def detach(
+        self, *, cancelled: bool = False, seen: dict[int, tuple[int, int]] | None = None, excused: bool = False
+    ) -> Promise[None] | None:
+        """End it; None where it is not attached yet (it will be detached as soon as it is). For the
+        arguments see `Attachment.detach`."""
         self.over = True
         if self.attachment is not None:
-            return self.attachment.detach(cancelled=cancelled)
+            return self.attachment.detach(cancelled=cancelled, seen=seen, excused=excused)
         if self.promise is not None:
             self.promise.abandon()
         return None
@@ -84,13 +89,14 @@ class _Consumer:
 class Consumers:
     """All consumers of one connection."""
 
-    __slots__ = ("_by_tag", "_client", "_deliver_bytes_max", "_session", "paused")
+    __slots__ = ("_by_tag", "_client", "_deliver_bytes_max", "_session", "_stalled", "paused")
 
     def __init__(self, session: Session, client: str, max_frame_bytes: int) -> None:
         self._session = session
         self._client = client
         self._deliver_bytes_max = max_frame_bytes - FRAME_BYTES_MARGIN
         self._by_tag: dict[int, _Consumer] = {}
+        self._stalled: dict[_Consumer, Attachment] = {}
         self.paused = False
 
     def consume(self, request: messages.Consume) -> None:
@@ -107,10 +113,12 @@ class Consumers:
             raise BadRequest(f"CONSUME: prefetch must be at most {limits.prefetch_records_max}; nothing was done")
         session = self._session
         consumer = _Consumer(self, request.tag)
+        options = dict(_options(request.options))
+        consumer.probe = options.pop("probe", False)
         promise = session.broker.attach(
             session.namespace.full(request.name),
             session.namespace.full(request.subscription) if request.subscription else "",
-            ConsumerOptions(request.prefetch, request.lease_ms, self._client, **_options(request.options)),
+            ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options),
             consumer.deliver,
             consumer.gone,
         )
@@ -166,7 +174,8 @@ class Consumers:
         """End a consumer, and answer when its leases are returned. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
-        promise = consumer.detach(cancelled=True)
+        seen = None if request.seen is None else {each[0]: (each[1], each[2]) for each in request.seen}
+        promise = consumer.detach(cancelled=True, seen=seen)
         if promise is None:
             self._session.outbox.append(messages.ok(request.correlation))
         else:
@@ -192,8 +201,29 @@ class Consumers:
         except Exception as defect:  # as in `deliver`
             self._session.fail(defect)
 
+    def stall(self, consumer: _Consumer, attachment: Attachment) -> bool:
+        """A lease has timed out: whether the consumer gets nothing more until `heard` sees a sign of life.
+
+        A client that cannot be probed may be silent until its next PING, so it waits only if messages are at risk.
+        """
+        if consumer.probe:
+            self._session.outbox.append(messages.deliver(consumer.tag, 0, []))
+        elif not attachment.limits_deliveries:
+            return False
+        self._stalled[consumer] = attachment
+        return True
+
+    def heard(self, request: messages.Request) -> None:
+        """Resume stalled consumers: after their own SETTLE or CLAIM, or any request if they cannot be probed."""
+        for consumer in list(self._stalled) if self._stalled else ():
+            if not consumer.probe or (
+                isinstance(request, messages.Settle | Claim) and request.tag == consumer.tag
+            ):
+                self._stalled.pop(consumer).alive()
+
     def forget(self, consumer: _Consumer) -> None:
         """The tag is free again."""
+        self._stalled.pop(consumer, None)
         if self._by_tag.get(consumer.tag) is consumer:
             del self._by_tag[consumer.tag]
 
@@ -211,11 +241,11 @@ class Consumers:
             if consumer.attachment is not None:
                 consumer.attachment.resume()
 
-    def detach_all(self) -> None:
-        """The client is gone: return what it holds."""
+    def detach_all(self, *, excused: bool = False) -> None:
+        """Requeue what the client holds. `excused`: the broker is shutting down."""
         consumers, self._by_tag = self._by_tag, {}
         for consumer in consumers.values():
-            consumer.detach()
+            consumer.detach(excused=excused)
 
     def _find(self, tag: int) -> _Consumer:
         consumer = self._by_tag.get(tag)

@@ -28,7 +28,7 @@ from plait.client.subscription import AUTO_COMMIT_S
 PREFETCH_RECORDS = 500
 """Messages of a queue that are on lease at a time."""
 PEEK_RECORDS_MAX = 10_000
-"""Messages that --no-ack can show without --max: all are on lease until the end."""
+"""Messages that --no-ack shows without --max."""
 QUIET_S = 0.25
 """Without a message for so long, the queue is asked whether any are left."""
 
@@ -58,7 +58,7 @@ def consume(
     max_
         Stop after so many messages, and wait until there are that many.
     no_ack
-        Look without taking: the messages of a queue go back, a subscription stays where it was.
+        Look without taking: messages are not leased or counted as delivered, and a subscription does not move.
     """
     try:
         start = position(reading.from_) or "beginning"
@@ -123,8 +123,7 @@ class Printer:
 
 
 def _prefetch(printer: Printer, ack: bool) -> int:
-    most = PREFETCH_RECORDS if ack else PEEK_RECORDS_MAX
-    return most if printer.left is None else min(most, printer.left)
+    return min(PREFETCH_RECORDS, printer.left or PREFETCH_RECORDS) if ack else 0
 
 
 async def _from_queue(queue: Queue, printer: Printer, beside: Beside, endless: bool, ack: bool) -> None:
@@ -137,7 +136,10 @@ async def _from_queue(queue: Queue, printer: Printer, beside: Beside, endless: b
     consumer = queue.consume(
         prefetch=_prefetch(printer, ack), priority=beside.priority, exclusive=beside.exclusive
     )
-    await _from_consumer(consumer, is_left, printer, endless, ack)
+    if ack:
+        await _from_consumer(consumer, is_left, printer, endless)
+    elif endless or await is_left():
+        await _browse(consumer, queue, printer, endless)
 
 
 async def _from_shared(
@@ -145,7 +147,32 @@ async def _from_shared(
 ) -> None:
     given = {key: value for key, value in made.items() if value is not None}
     consumer = topic.subscribe(name, shared=True, prefetch=_prefetch(printer, ack), **given)
-    await _from_consumer(consumer, partial(_is_ready, topic.shared_subscription(name)), printer, endless, ack)
+    subscription = topic.shared_subscription(name)
+    if ack:
+        await _from_consumer(consumer, partial(_is_ready, subscription), printer, endless)
+    else:
+        await _browse(consumer, subscription, printer, endless)
+
+
+async def _browse(consumer: Consumer, where: Looking, printer: Printer, endless: bool) -> None:
+    """Print each ready message once, without leasing it. The consumer has no prefetch: it only keeps the queue or
+    subscription in use."""
+    printed: set[tuple[int, int]] = set()
+    limit, after = printer.left or PEEK_RECORDS_MAX, None
+    async with consumer:
+        while True:
+            page = await where.peek(min(limit, PREFETCH_RECORDS), order="delivery", after=after)
+            for message in page:
+                if (message.partition, message.offset) not in printed:
+                    printed.add((message.partition, message.offset))
+                    printer.write(message)
+                    if len(printed) == limit:
+                        return
+            if (after := page.after) is None:
+                with trio.move_on_after(QUIET_S):
+                    await anext(consumer)  # raises if the consumer was refused
+                if not endless:
+                    return
 
 
 async def _is_ready(where: Looking) -> bool:
@@ -157,7 +184,7 @@ async def _is_ready(where: Looking) -> bool:
 
 
 async def _from_consumer(
-    consumer: Consumer, is_left: Callable[[], Awaitable[bool]], printer: Printer, endless: bool, ack: bool
+    consumer: Consumer, is_left: Callable[[], Awaitable[bool]], printer: Printer, endless: bool
 ) -> None:
     """`is_left`: whether there is something that nobody holds."""
     async with consumer:
@@ -167,8 +194,7 @@ async def _from_consumer(
                 message = await anext(consumer)
             if message is not None:
                 printer.write(message)
-                if ack:
-                    message.ack_soon()
+                message.ack_soon()
             elif not endless:
                 await consumer.flush()
                 if not await is_left():

@@ -14,6 +14,8 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from itertools import islice, repeat
 from types import TracebackType
 from typing import Any
@@ -31,7 +33,8 @@ from plait.client.messages import Leased
 from plait.client.partitions import partitions_now
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
-from plait.wire.messages import Cancel, Consume, Deliver, Ok, Settle, Settled, read_result
+from plait.wire.kinds import FEATURE_SEEN
+from plait.wire.messages import Cancel, Consume, Deliver, Ok, Ping, Settle, Settled, read_result
 from plait.wire.requests import Request
 
 PREFETCH_RECORDS = 100
@@ -40,6 +43,8 @@ TURN_RECORDS_MAX = 128
 """Messages handed out before other tasks, and the acknowledgements on their way, have a turn."""
 EXTENSIONS_PER_LEASE = 3
 """How often a lease is extended within its own time: two may be lost on the way."""
+TICK_MIN_S = 0.01
+"""Shortest interval at which a consumer checks that its event loop runs."""
 CANCEL_S = 5.0
 """Longest that leaving a consumer's block waits for the broker's word."""
 
@@ -71,7 +76,15 @@ class Attachment:
         self.book.namespace = connection.namespace
         self.error: PlaitError | None = None
         """Why nothing more comes."""
+        self._ready: deque[Leased] = deque()  # the next messages, all of one lease
         self.current: Iterator[Leased] = iter(())
+        """The rest of that lease's run, not decoded yet."""
+        self._seen: dict[int, tuple[int, int]] = {}  # by partition: (lease id, offset) last handed out
+        self.failed = False
+        """The program left the consumer's block with an exception."""
+        self._awake_s = anyio.current_time()  # what is read from now on did not wait in the socket before this
+        self._verifying = False
+        self._probed = False
         self.failure: PlaitError | None = None
         """What went wrong with settlements that nobody waits for."""
         self.closed = False
@@ -92,8 +105,28 @@ class Attachment:
             self.came_up()
         if auto_extend:
             self._extend_again()
+        self._tick()
 
     # towards the program
+
+    def take(self, now_s: float) -> Leased | None:
+        """Hand out the next decoded message if its lease is valid. May be called from another thread."""
+        try:
+            if self._ready[0].lease.valid_until_s <= now_s:
+                return None
+            message = self._ready.popleft()
+        except IndexError:
+            return None
+        self._seen[message.partition] = message.lease.lease_id, message.offset
+        return message
+
+    def poll(self) -> Leased | None:
+        """As `take`, decoding more messages as needed."""
+        while not self._ready:
+            self._ready.extend(islice(self.current, TURN_RECORDS_MAX))
+            if not self._ready and not self.next_run():
+                return None
+        return self.take(anyio.current_time())
 
     def next_run(self) -> bool:
         """Make the next run of messages current."""
@@ -109,7 +142,13 @@ class Attachment:
         error = self.error or self.connection.down_too_long
         if error is not None or self.closed:
             raise error or closed_error()
-        self._flow.clear()
+        if not self._runs:
+            self._flow.clear()
+        if self._attached and self._ready:
+            self._verify()
+        elif self._attached and self._probed:
+            self._probed = False
+            self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), _ignore)
         self._wake = anyio.Event()
         await self._wake.wait()
 
@@ -139,7 +178,7 @@ class Attachment:
                 self._collect()
                 if not self.closed:
                     self.closed = True  # nobody else cancels while this waits
-                    self.connection.post(Cancel(0, self.tag), lambda _: answer.resolve(None))
+                    self.connection.post(self._cancel_request(), lambda _: answer.resolve(None))
                     await answer.settled()
                 for settling in list(self._settling):
                     await settling.answer.settled()
@@ -162,8 +201,9 @@ class Attachment:
                 self._close()
                 return
             self._attached = True
+            options = {**self.options, "probe": True} if self._broker_knows_seen else self.options
             self.connection.post(
-                Consume(0, self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, self.options),
+                Consume(0, self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, options),
                 self._consume_answered,
             )
 
@@ -183,11 +223,15 @@ class Attachment:
         if self._abandoned or self.error is not None:
             return  # CANCEL will give them back
         now_s = anyio.current_time()
+        if not deliver.runs:  # a lease has timed out, and the broker waits for a sign of life
+            self._probed = True
+            self.book.distrust()
         for each in deliver.runs:
             run = each.run
             lease = self.book.grant(
                 deliver.partition, each.lease_id, run.first_offset, run.count, each.deliveries, now_s
             )
+            lease.valid_until_s = self._awake_s + self.lease_ms / 1000
             self._runs.append((lease, run))
             self._flow.add(len(run.body))
         self._notify()
@@ -278,18 +322,83 @@ class Attachment:
             self.book.renew(anyio.current_time(), older_s / 2, self.lease_ms)
             self.connection.timers.call_later(older_s, self._extend_again)
 
+    # lease validity
+
+    def _tick(self) -> None:
+        if not self.closed:
+            self._awake_s = anyio.current_time()
+            interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
+            self.connection.timers.call_later(
+                interval_s, partial(self._check_awake, self._awake_s + 2 * interval_s)
+            )
+
+    def _check_awake(self, late_s: float) -> None:
+        """After the event loop was blocked, deliveries may be old until a round trip has emptied the socket."""
+        if anyio.current_time() > late_s and self.connection.up and not self.closed:
+            self.connection.post(Ping(0), lambda _: self._tick())
+        else:
+            self._tick()
+
+    def _verify(self) -> None:
+        """Extend the lease of the next messages to learn which of them this consumer still holds."""
+        for message in list(self._ready)[:1] if not self._verifying else ():
+            self._verifying, lease = True, message.lease
+            ranges = [(lease.lease_id, message.offset, lease.last)]
+            self.connection.post(
+                Settle(0, self.tag, lease.partition, "extend", self.lease_ms, ranges),
+                partial(self._verified, lease, anyio.current_time() + self.lease_ms / 1000),
+            )
+
+    def _verified(self, lease: Lease, until_s: float, reply: Reply) -> None:
+        if not isinstance(reply, Ok):
+            self.connection.timers.call_later(self._backoff.next_s(), self._end_verifying)
+            return
+        lost = {offset for first, last in read_result(Settled, reply).lost for offset in range(first, last + 1)}
+        for message in self._take_current() if lost else ():
+            if message.lease is lease and message.offset in lost:
+                self.book.taken(lease, message.offset)
+            else:
+                self._ready.append(message)
+        lease.valid_until_s = until_s
+        self._end_verifying()
+
+    def _end_verifying(self) -> None:
+        self._verifying = False
+        self._notify()
+
+    def _take_current(self) -> list[Leased]:
+        """Remove the rest of the current run, one by one since another thread may be in `take`."""
+        messages = []
+        with suppress(IndexError):
+            while True:
+                messages.append(self._ready.popleft())
+        return [*messages, *self.current]
+
     # the end
+
+    @property
+    def _broker_knows_seen(self) -> bool:
+        return self.connection.welcome is not None and self.connection.welcome.has(FEATURE_SEEN)
+
+    def _cancel_request(self) -> Cancel:
+        """Without `seen` the broker assumes a crash, and finds the cause among the messages by isolating them."""
+        self.drop_runs()
+        if not self._broker_knows_seen or (self.failed and self.book.open_records > 1):
+            return Cancel(0, self.tag)
+        return Cancel(0, self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
 
     def drop_runs(self) -> None:
         """Hand out nothing more of what is here. The broker has it back with CANCEL."""
         for lease, run in self._runs:
             self.book.release(lease, run.count)
         self._runs.clear()
-        for message in self.current:
+        for message in self._take_current():
             self.book.release(message.lease, 1)
         self.current = iter(())
 
     def _forget_leases(self) -> None:
+        self._ready.clear()
+        self._seen.clear()
         for settling in self.book.forget():
             self._fail(settling, _never_sent())
 
@@ -303,7 +412,7 @@ class Attachment:
             self.closed = True
             self._collect()
             if self.connection.up:
-                self.connection.post(Cancel(0, self.tag), _ignore)
+                self.connection.post(self._cancel_request(), _ignore)
             self._close()
 
     def _close(self) -> None:
@@ -330,6 +439,7 @@ class Consumer:
 
     With `async with queue.consume() as consumer:` what is not settled at the end of the block goes back to the
     queue at once. A consumer that is simply dropped does the same once the messages in your hands are settled.
+    Prefetched messages that you never saw go back without counting as delivered.
     """
 
     def __init__(self, attach: Callable[[], Attachment], prefetch: int, partitions: int = 1) -> None:
@@ -397,7 +507,7 @@ class Consumer:
 
     def take_ready(self, limit: int) -> list[Leased]:
         """Messages that are here already, at most so many."""
-        return list(islice(self._attachment.current, limit)) if self._attachment is not None else []
+        return list(islice(iter(self._attachment.poll, None), limit)) if self._attachment is not None else []
 
     def __aiter__(self) -> Consumer:
         return self
@@ -405,12 +515,8 @@ class Consumer:
     async def __anext__(self) -> Leased:
         self._left -= 1
         attachment = self._attachment
-        if self._left > 0 and attachment is not None:
-            for message in attachment.current:
-                return message
-            while attachment.next_run():
-                for message in attachment.current:
-                    return message
+        if self._left > 0 and attachment is not None and (message := attachment.poll()) is not None:
+            return message
         return await self._next()
 
     async def __aenter__(self) -> Consumer:
@@ -420,6 +526,8 @@ class Consumer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        if self._attachment is not None:
+            self._attachment.failed = error is not None
         if error is None or isinstance(error, Exception):
             await self.aclose()
         elif self._attachment is not None:
@@ -435,10 +543,9 @@ class Consumer:
         assert attachment is not None, "started"
         await checkpoint()
         while not self._closed:
-            for message in attachment.current:
+            if (message := attachment.poll()) is not None:
                 return message
-            if not attachment.next_run():
-                await attachment.wait()
+            await attachment.wait()
         raise StopAsyncIteration
 
 

@@ -34,6 +34,7 @@ class Lease:
         "open_records",
         "partition",
         "renewed_s",
+        "valid_until_s",
     )
 
     def __init__(
@@ -51,12 +52,24 @@ class Lease:
         """Those that were settled before the first one was."""
         self.renewed_s = now_s
         self.life = book.life
+        self.valid_until_s = 0.0
+        """Until then the lease cannot have timed out; later, it is verified before use."""
 
 
 class Settling:
     """Settlements of one kind that travel together, and the broker's answer to them."""
 
-    __slots__ = ("_frames_open", "_items", "action", "answer", "lost", "partition", "span_ms", "unwatched")
+    __slots__ = (
+        "_frames_open",
+        "_items",
+        "action",
+        "answer",
+        "lost",
+        "partition",
+        "renews",
+        "span_ms",
+        "unwatched",
+    )
 
     def __init__(self, partition: int, action: str, span_ms: int = 0) -> None:
         self.partition = partition
@@ -65,6 +78,8 @@ class Settling:
         self.unwatched = False
         """Somebody settled without waiting: what goes wrong is reported by the consumer's `flush`."""
         self.lost: list[Range] = []
+        self.renews: list[tuple[Lease, float]] = []
+        """Leases that this extends, each with the time until which it is valid if none of it was lost."""
         self.answer: Answer[None] = Answer()
         self._items: list[list[int]] = []
         self._frames_open = 0
@@ -98,6 +113,9 @@ class Settling:
         self.lost += lost
         self._frames_open -= 1
         if not self._frames_open:
+            for lease, until_s in self.renews:
+                intact = not any(first <= lease.last and lease.first <= last for first, last in self.lost)
+                lease.valid_until_s = until_s if intact else 0.0
             self.answer.resolve(None)
 
     async def confirmed(self, offset: int) -> None:
@@ -245,6 +263,12 @@ class LeaseBook:
                 lease.renewed_s = now_s
                 settling = self._open(lease.partition, "extend", span_ms)
                 settling.add(lease.lease_id, lease.first, lease.last)
+                settling.renews.append((lease, now_s + span_ms / 1000))
+
+    def distrust(self) -> None:
+        """Some lease has timed out, and the broker does not say which."""
+        for lease in self._leases:
+            lease.valid_until_s = 0.0
 
     def collect(self) -> list[Settling]:
         """What is to be sent now."""

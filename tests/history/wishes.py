@@ -40,6 +40,8 @@ class Wishes(Book):
     """Told of each that has become a dead letter since it has expired: its offset, and when that was."""
     _letter_places: dict[bytes, tuple[str, int, int]] = field(default_factory=dict)
     """Where each dead letter was that is done with."""
+    nacked: dict[tuple[int, int], list[int]] = field(default_factory=dict)
+    """The deliveries of each message that ended with a confirmed nack: these always count."""
     _letter_deliveries: dict[tuple[int, int], int] = field(default_factory=dict)
     """By its place in this queue, how often each had been delivered: these may wait in clients still."""
 
@@ -83,7 +85,7 @@ class Wishes(Book):
                 self._tell(f"{value[:40]!r} was given up as expired, and never expires")
         deliveries = _number(message, "deliveries")
         self._letter_deliveries[0, _number(message, "offset")] = deliveries  # the queue has one partition
-        if why == "max-deliveries" and deliveries != DELIVERIES_MAX:
+        if why == "max-deliveries" and deliveries < DELIVERIES_MAX:
             self._tell(f"{value[:40]!r} was given up after {deliveries} deliveries")
         if message.delivery != Delivery(priority=asked.priority, group=asked.group):
             self._tell(f"{value[:40]!r} asks for {message.delivery} as a dead letter")
@@ -95,7 +97,7 @@ class Wishes(Book):
     def handed(self, place: tuple[int, int], deliveries: int, consumer: str) -> None:
         """See Book."""
         super(Wishes, self).handed(place, deliveries, consumer)
-        if deliveries > DELIVERIES_MAX:
+        if sum(each < deliveries for each in self.nacked.get(place, ())) >= DELIVERIES_MAX:
             self._tell(f"{place} is handed out for the {deliveries}th time")
         if deliveries > self._letter_deliveries.get(place, deliveries):
             self._tell(f"{place} is a dead letter, and is handed out behind that")
@@ -256,9 +258,11 @@ class Taker(Program):
         try:
             if _is_bad(message.value):
                 await message.nack()
+                book.nacked.setdefault(place, []).append(message.deliveries)
                 self.world.events.reached("bad message returned")
             elif draw < 0.1:
                 await message.nack(self.random.choice((0, 0.4)))
+                book.nacked.setdefault(place, []).append(message.deliveries)
             elif draw < 0.2:
                 book.rejected[message.value] = None
                 await message.reject()

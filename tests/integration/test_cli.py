@@ -511,7 +511,10 @@ def test_a_queue_is_purged_helped_out_and_given_back_its_dead_letters(plait: Com
     plait.run("queue", "create", "graves")
     plait.run("queue", "create", "acts", "--dead-letter", "graves", "--max-deliveries", "1")
     plait.run("publish", "acts", "one")
-    plait.run("consume", "acts", "--no-ack")
+    for _ in range(2):
+        assert plait.run("consume", "acts", "--no-ack") == "one\n"
+    with connect(plait.server) as client:
+        next(client.queue("acts").consume()).nack()
     assert "done, 1 messages moved" in plait.run("queue", "redrive", "graves")
     assert plait.json("queue", "redrive", "graves", "--status") == {
         "state": "done",

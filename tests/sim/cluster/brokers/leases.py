@@ -53,12 +53,24 @@ class LeaseChecker:
     _over: dict[tuple[str, int], int] = field(default_factory=dict)
     """By partition and producer, the epoch of its last transaction that has ended there."""
 
+    _seen: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """By ended consumer, the (lease id, offset) after which its deliveries are undone."""
+    _released: set[tuple[str, int]] = field(default_factory=set)
     _begins: dict[str, int] = field(default_factory=dict)
     """By partition, where the topic's subscription was set to."""
 
     def ended(self, consumer: str) -> None:
         """A consumer was told that it is over, or has said so."""
         self._ended[consumer] = None
+
+    def saw(self, consumer: str, lease_id: int, offset: int) -> None:
+        """The log says that a consumer's program saw nothing after this message."""
+        self._seen[consumer] = min((lease_id, offset), self._seen.get(consumer, (lease_id, offset)))
+
+    def released(self, partition: str, lease_id: int, first: int, last: int) -> None:
+        """The log says that a lease was requeued uncounted."""
+        self._released.add((partition, lease_id))
+        self.returned(partition, lease_id, first, last)
 
     def died(self, node: int, incarnation: int) -> None:
         """A node's process is dead, and its consumers with it."""
@@ -190,7 +202,9 @@ class LeaseChecker:
             return
         if (partition, offset) in self._kept:
             self.broken(f"{where} is leased to {held.consumer}; {self._kept[partition, offset]} has it")
-        if former.deliveries >= held.deliveries:
+        place = former.lease_id, offset
+        undone = place > self._seen.get(former.consumer, place) or (partition, former.lease_id) in self._released
+        if former.deliveries - undone >= held.deliveries:
             self.broken(f"{where} is leased with delivery {held.deliveries} behind {former.deliveries}")
         if stamp_ms < former.until_ms and not self._may_be_over(partition, offset, former):
             self.broken(f"{where} is leased to {held.consumer} while {former.consumer} holds it")

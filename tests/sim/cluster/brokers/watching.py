@@ -242,6 +242,11 @@ def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
             Command.CONSUMER_GONE_STEP,
         ):  # only the node whose client it was says so
             leases.ended(arguments[0])
+            if len(arguments) == 3:
+                leases.saw(arguments[0], *arguments[1][1:])
+        elif command == Command.RELEASE:
+            for item in arguments[1]:
+                leases.released(partition, *item)
         elif command == Command.ACK:
             for item in arguments[1]:
                 leases.acknowledged(partition, stamp_ms, *item)

@@ -145,7 +145,7 @@ class ScriptedAttachment:
     def resume(self) -> None:
         self.resumed += 1
 
-    def detach(self, *, cancelled: bool = False) -> Promise[None]:
+    def detach(self, **how: Any) -> Promise[None]:
         self.detached += 1
         return self._broker.ask("detach")
 
