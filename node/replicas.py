@@ -300,7 +300,7 @@ class Replicas:
             held, topic = self._held.get(each), self._catalogue.topic_by_id(each)
             if held is not None and topic is not None:
                 for partition in held.partitions.values():
-                    if partition.topic.settings != topic.settings:
+                    if (partition.topic.settings, partition.topic.groups) != (topic.settings, topic.groups):
                         partition.change(topic)
 
     async def _fit(self, held: _Held, number: int, group_id: int) -> None:

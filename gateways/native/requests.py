@@ -16,6 +16,7 @@ from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, UnsupportedVersion
 from plait.wire.filters import filter_from
+from plait.wire.kinds import FEATURE_SEEN
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
         "max_record_bytes": broker.limits.max_record_bytes,
         "max_batch_bytes": broker.limits.max_batch_bytes,
         "features": [
+            FEATURE_SEEN,
             messages.FEATURE_NEAREST,
             messages.FEATURE_WAIT,
             messages.FEATURE_SEEK,

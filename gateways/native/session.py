@@ -25,7 +25,7 @@ from gateways.native.outbox import Outbox
 from gateways.native.publishing import Publishing
 from gateways.native.requests import HANDLERS
 from plait.wire import Buffer, messages
-from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError
+from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.frames import FrameReader
 from replication.actor import Promise
 
@@ -179,6 +179,7 @@ class Session:
         self.counters.failed(error.code)
         self.outbox.append(connection_error(self.namespace.error(error)))
         self.closing = True
+        self.consumers.detach_all(excused=isinstance(error, Unavailable))
         self.close()
         self._driver.session_closing()
 
@@ -312,6 +313,7 @@ class Session:
                 raise BadRequest("the first request must be HELLO; nothing was done, the connection ends")
             if payload and kind != messages.PUBLISH:
                 raise BadRequest(f"a request of kind {kind} has no payload; nothing was done")
+            self.consumers.heard(request)
             HANDLERS[kind](self, request, payload)
         except PlaitError as error:
             if not self.established:

@@ -675,6 +675,8 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         assert self._client is not None, "left without being entered"
+        for receiver in self._client._connection.receivers.values():
+            receiver.failed = error is not None
         try:
             if error is None or isinstance(error, Exception):
                 await self._client.aclose()

@@ -89,6 +89,8 @@ class Listener(Protocol):
 class Receiver(Protocol):
     """Who deliveries of one tag are for."""
 
+    failed: bool
+
     def delivered(self, deliver: Deliver) -> None: ...
 
     def gone(self, error: PlaitError) -> None: ...
