@@ -320,7 +320,11 @@ class Cancel(Request):
     """Ends the deliveries of a tag; its leases are returned."""
 
     KIND = CANCEL
+    UNSAID = None
     tag: int
+    seen: Sequence[tuple[int, int, int]] | None = None
+    """(partition, lease id, offset) of the last record that the program saw in each partition; later deliveries
+    are not counted. None: unknown."""
 
 
 @dataclass(slots=True)
@@ -436,7 +440,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("CONSUME", Consume, TAG, NAME, NAME, U31, U31, mapping()),
     request("SETTLE", Settle, TAG, U31, choice("ack", "return", "extend", "reject"), U31, LEASED),
     request("FLOW", Flow, TAG, boolean),
-    request("CANCEL", Cancel, TAG),
+    request("CANCEL", Cancel, TAG, tuples("partition lease_id offset", POSITIONS_MAX)),
     request("SUBSCRIPTIONS", Subscriptions, NAME),
     request("JOIN", Join, NAME, NAME, NAME, texts(JOIN_TOPICS_MAX), U31),
     request("HEARTBEAT", Heartbeat, NAME, NAME, U63, U63, U31),
