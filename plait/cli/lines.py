@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import trio
 
-from plait import Leased, Message, Received
+from plait import Leased, Message, Peeked, Received
 from plait.cli.escaping import escape_json
 from plait.wire.builder import check_timestamp
 
@@ -118,7 +118,7 @@ def fields_of(message: Received) -> dict[str, Any]:
     if headers := message.header_items:  # not as a dict, because a name may repeat
         members = (msgspec.json.encode({name: _header(value)})[1:-1] for name, value in headers)
         found["headers"] = msgspec.Raw(b"{%b}" % b",".join(members))
-    if isinstance(message, Leased):
+    if isinstance(message, Leased | Peeked):
         found["deliveries"] = message.deliveries
     return found
 
