@@ -176,11 +176,14 @@ class Node:
     async def _open(self) -> None:
         environment, settings = self._environment, self._settings
         health = self.health
+        read = partial(environment.tasks.offload, "identity", partial(read_identity, environment.disk))
+        await read()  # refuses a newer format before the store writes anything
         self.store = health.store = await Store.open(environment, settings.storage)
+        found = await read()  # again, now that the directory is locked
+        self._check_storage(found)
         environment.tasks.spawn("storage", self.store.run)
         environment.tasks.spawn("host", self.host.run)
         health.stage = MEETING
-        found = await environment.tasks.offload("identity", partial(read_identity, environment.disk))
         if settings.secret:
             self._key = await environment.tasks.offload("secret", partial(ClusterKey, settings.secret))
         identity = found or await self._begin()
@@ -206,6 +209,16 @@ class Node:
         environment.tasks.spawn("watch", self.watch.run)
         self.peers.on_forgotten = self._forgotten
         health.stage = SERVING
+
+    def _check_storage(self, identity: NodeIdentity | None) -> None:
+        """Raise StorageDamaged if a single broker may have lost whole groups, which it would recreate empty."""
+        if identity is None or {*identity.addresses, *(self._settings.initial or ())} - {identity.node_id}:
+            return
+        if self.store.forgot is not None:
+            raise StorageDamaged(
+                f"{self.store.forgot}, so acknowledged messages may be lost. "
+                "Restore the file (see docs/storage.md)"
+            )
 
     # who this is
 

@@ -40,6 +40,7 @@ from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import Message, SnapshotOffer, TimeoutNow
 from replication.raft.output import Standing
+from replication.raft.progress import Pace
 from replication.raft.quorum import has_quorum
 from replication.raft.settings import RaftSettings
 from replication.replica_log import ReplicaLog
@@ -173,6 +174,7 @@ class Group(Actor):
             self.fence(self._log.damage.error(self.group).message)
             return
         self._log.on_damage = self._damaged
+        self._log.fail_over = self._fail_over
         self._log.attach(self)
         self.post(_TICK)
 
@@ -688,9 +690,36 @@ class Group(Actor):
         else:
             self.post((self._found_damage,), always=True)
 
+    async def _fail_over(self) -> None:
+        """Hold a read that hit damage until leadership has moved, then raise NotLeader to have it retried.
+
+        Returns if no other replica can serve it. Failing at once would make a consumer attach here again and
+        again, using up deliveries.
+        """
+        core, clock = self.core, self.host.clock
+        if core is None or self._is_alone():
+            return
+        deadline_ns = clock.monotonic_ns() + 2 * self._settings.election_ms * 1_000_000
+        while core.role is Role.LEADER and not self._ended() and clock.monotonic_ns() < deadline_ns:
+            if not _has_healthy_follower(core):
+                return
+            await clock.sleep_until(clock.monotonic_ns() + self._settings.beat_ms * 1_000_000)
+        raise NotLeader(f"{self.name} is being repaired on this node; nothing was read; try again", leader=0)
+
     def _found_damage(self, core: RaftCore, now_ns: int) -> None:
         if self._log.damage is not None:  # not truncated since
             core.found_damage(now_ns)
+
+
+def _has_healthy_follower(core: RaftCore) -> bool:
+    """Whether a voter can take over. One that needs a snapshot cannot get it from a damaged leader."""
+    return any(
+        progress.replica in core.membership.voters
+        and progress.pace in (Pace.PROBE, Pace.REPLICATE)
+        and not progress.damaged
+        and progress.node not in core.down
+        for progress in core.progress.values()
+    )
 
 
 def _not_written(error: Exception) -> str:

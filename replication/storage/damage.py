@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from plait.wire.errors import StorageDamaged
+from replication.storage.format import FORMAT_VERSION
 
 INDEX_UNKNOWN = (1 << 63) - 1
 """Last index of a damaged range whose end nobody knows."""
@@ -29,7 +30,9 @@ DamageKind = Literal["none", "repairable", "lost"]
 
 class StorageFailed(Exception):
     """A write or sync of this node's disk failed. Nothing is acknowledged any more and nothing is tried again:
-    the kernel may have dropped the pages (fsyncgate). The node ends; a restart syncs, reads and recovers."""
+    the kernel may have dropped the pages (fsyncgate). The node ends; a restart syncs, reads and recovers.
+
+    Also raised for a data directory that cannot be opened."""
 
 
 class StorageLocked(Exception):
@@ -91,6 +94,22 @@ class Damage:
             file=self.file,
             position=self.position,
         )
+
+
+def incomplete(file: str, problem: str) -> StorageFailed:
+    """Build the error for a data directory that has lost data of unknown groups."""
+    return StorageFailed(
+        f"{file} {problem}, so acknowledged messages may be lost. Restore the file, "
+        "or replace this node if it is part of a cluster (see docs/storage.md)"
+    )
+
+
+def newer_format(file: str, version: int) -> StorageFailed:
+    """Build the error for a file written by a newer version."""
+    return StorageFailed(
+        f"{file} has storage format {version}, but this version of Plait reads only format {FORMAT_VERSION}. "
+        "Nothing was changed. Use a newer version of Plait"
+    )
 
 
 def kind_of(damages: Sequence[Damage]) -> DamageKind:

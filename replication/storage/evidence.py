@@ -24,6 +24,8 @@ class UnreadableFile:
     groups: dict[int, None]
     snapshot: int = 0
     """Its number, if it is a snapshot file."""
+    segment: int = 0
+    """Its number, if it is a segment file."""
 
 
 class Evidence:
@@ -34,10 +36,10 @@ class Evidence:
         self._since = 0
         self.files: list[UnreadableFile] = []
 
-    def found(self, segments: Iterable[str], snapshots: Mapping[int, str], logs: Iterable[GroupLog]) -> None:
+    def found(self, segments: Mapping[int, str], snapshots: Mapping[int, str], logs: Iterable[GroupLog]) -> None:
         """These files were found unreadable; the logs are as they were put together from the others."""
         self._since = self._snapshot_files.covered
-        self.files = [UnreadableFile(name, {}) for name in segments]
+        self.files = [UnreadableFile(name, {}, segment=number) for number, name in segments.items()]
         self.files += [UnreadableFile(name, {}, number) for number, name in snapshots.items()]
         by_name = {file.name: file for file in self.files}
         for log in logs:

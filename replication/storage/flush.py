@@ -10,7 +10,7 @@ removes the segments. What was consumed by now is never written a second time.
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
@@ -62,6 +62,8 @@ class Captured:
     rotten: Damage | None = None
     """Set when the state of the row before turned out to be."""
     parts: list[Part] = field(default_factory=list)
+    live_version: int = 0
+    """The log's `live_version` at the capture."""
 
 
 def needed(entry: Entry, keep_above: int, live: Sequence[Range] | None) -> bool:
@@ -84,6 +86,7 @@ class Flusher:
         installs: Installs,
         touched: dict[int, dict[int, GroupLog]],
         free_space: Callable[[], bool],
+        save_manifest: Callable[[], Awaitable[None]],
     ) -> None:
         self._environment = environment
         self._settings = settings
@@ -93,6 +96,7 @@ class Flusher:
         self._installs = installs
         self._touched = touched
         self._free_space = free_space
+        self._save_manifest = save_manifest
         self._work = trio.Event()
         self.rested = trio.Event()
         """Set when nothing waits."""
@@ -188,7 +192,15 @@ class Flusher:
     def _capture_log(self, log: GroupLog, through: int, *, anew: bool = True) -> Captured:
         """`anew`: with a new snapshot, if there can be one."""
         if log.deleted:
-            return Captured(log, SnapshotRow(log.group, log.hard_state, deleted=True), b"", [], 0, ())
+            return Captured(
+                log,
+                SnapshotRow(log.group, log.hard_state, deleted=True),
+                b"",
+                [],
+                0,
+                (),
+                live_version=log.live_version,
+            )
         if log.install is not None and log.install.due(through):
             install = log.install
             entries = install.captured(through)
@@ -218,7 +230,7 @@ class Flusher:
         if old is None and state is None:
             state = b""
         live = _live(log, checkpoint)
-        return Captured(log, row, state, entries, row.index, live)
+        return Captured(log, row, state, entries, row.index, live, live_version=log.live_version)
 
     # ---- segments
 
@@ -329,7 +341,8 @@ class Flusher:
                 log.install_parts(item.parts)  # also where the log was deleted since: a crash may undo that
                 if item.rotten is not None:
                     log.damaged(item.rotten)
-            if item.live is not None or item.install is not None:
+            outdated = item.live_version != log.live_version  # by a purge or acks during the flush
+            if item.install is not None or (item.live is not None and not outdated):
                 log.live = item.live
             log.cuts = [cut for cut in log.cuts if self._hides(log, cut, through)]
             log.tail.release(through)
@@ -337,8 +350,11 @@ class Flusher:
                 item.install.taken_effect()
             await turns.pause()
         self._segment_files.fresh.clear()
+        self._segment_files.changed = True  # the janitor skipped the fresh files
         for number in [number for number in self._touched if number <= through]:
             del self._touched[number]
+        self._snapshot_files.retired = old
+        await self._save_manifest()
         await self._environment.tasks.offload(LANE, partial(self._snapshot_files.unlink, old))
         self._snapshot_files.forgotten(old)
 

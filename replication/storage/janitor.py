@@ -12,7 +12,7 @@ have died since, however much room the rest takes: all that is written is a smal
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -80,6 +80,7 @@ class Janitor:
         space: Space,
         logs: Callable[[], list[GroupLog]],
         fail: Callable[[OSError], Exception],
+        save_manifest: Callable[[], Awaitable[None]],
     ) -> None:
         self._environment = environment
         self._settings = settings
@@ -87,6 +88,7 @@ class Janitor:
         self._space = space
         self._logs = logs
         self._fail = fail
+        self._save_manifest = save_manifest
         self._damaged: dict[int, None] = {}  # files that are never rewritten: what is left in them is evidence
         self._needs: dict[
             int, int
@@ -100,16 +102,21 @@ class Janitor:
         self._files.changed = False
         try:
             live_bytes = await self._survey()
-            self.compaction.removed += await self._files.remove_retired()
+            await self._remove_retired()
             chosen = self._choose(live_bytes)
             if chosen:
                 await self._rewrite(chosen)
-                self.compaction.removed += await self._files.remove_retired()
+                await self._remove_retired()
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise self._fail(error)
 
     # ---- what is dead
+
+    async def _remove_retired(self) -> None:
+        if retired := set(self._files.retired):
+            await self._save_manifest()
+            self.compaction.removed += await self._files.remove_retired(retired)
 
     async def _survey(self) -> dict[int, int]:
         """Let go of dead parts and retire files without living ones; about how many bytes live in the others."""

@@ -9,6 +9,7 @@ unreadable, the number of the write-ahead log's file stands in, which rises by a
 from __future__ import annotations
 
 import errno
+from contextlib import closing
 from struct import Struct
 
 from replication.crc import crc32c
@@ -46,6 +47,14 @@ def begin_life(disk: Disk, log_file: int) -> tuple[int, int]:
     finally:
         file.close()
     return life, former
+
+
+def read_life(disk: Disk) -> int:
+    """Return how often the directory was opened, or 0 if unknown (blocking). Raises OSError."""
+    if NAME not in disk.list(""):
+        return 0
+    with closing(disk.open(NAME)) as file:
+        return max(_read(file, 0), _read(file, SECTOR_BYTES))
 
 
 def _encode(life: int) -> bytes:

@@ -8,7 +8,7 @@ All state is in memory and changes on the loop only; what is in segment files is
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
@@ -92,6 +92,8 @@ class GroupLog:
         self.damages: list[Damage] = []
         self.on_damage: Callable[[Damage], None] | None = None
         """Called when damage is found while running, by a read or by the scrub."""
+        self.fail_over: Callable[[], Awaitable[None]] | None = None
+        """Awaited when `read_marks` hits damage. Raises a retriable error if another replica can serve it."""
         self.deleted = False
         self.repaired: tuple[int, ...] = ()
         """Segment files that cannot be read, from which nothing is missing: an install has brought it."""
@@ -101,6 +103,8 @@ class GroupLog:
         self.cuts: list[Cut] = []
         self.live: Sequence[Range] | None = None
         """Marks still needed, as last heard from the source; None: nobody said, so all are."""
+        self.live_version = 0
+        """Counts the calls of `retain`."""
         self.source: Source | None = None
         self.condense: Condense | None = None
         """What makes entries smaller of which few marks are live. Called in threads, for entries that the snapshot
@@ -230,6 +234,7 @@ class GroupLog:
         Threads read the sequence: it must not be changed afterwards.
         """
         self.live = live
+        self.live_version += 1
         self._segments.changed = True
 
     # ---- reading
@@ -274,7 +279,15 @@ class GroupLog:
         return self.tail.from_mark(mark, max_bytes)
 
     async def read_marks(self, mark: int, max_bytes: int) -> list[Entry]:
-        """As `cached_marks`, from wherever they are. Raises StorageDamaged."""
+        """As `cached_marks`, from wherever they are. Raises StorageDamaged, or the error of `fail_over`."""
+        try:
+            return await self._find_marks(mark, max_bytes)
+        except StorageDamaged:
+            if self.fail_over is not None:
+                await self.fail_over()
+            raise
+
+    async def _find_marks(self, mark: int, max_bytes: int) -> list[Entry]:
         behind = 0
         while True:
             stretch = self.stretches.of_mark(mark, behind)

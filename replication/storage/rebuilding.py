@@ -69,7 +69,7 @@ class LogBuilder:
         self.deleted: dict[int, None] = {}
         self.touched: dict[int, dict[int, GroupLog]] = {}
         """By file, the logs that have something in it."""
-        self.forgot = False
+        self.forgot: Damage | None = None
         """Records were lost of which nobody knows whose they were: whole groups may be missing."""
         self._found = found
         self._snapshot_files = snapshot_files
@@ -106,7 +106,8 @@ class LogBuilder:
 
     def _rows(self) -> None:
         unreadable = max(self._snapshot_files.unreadable, default=0)
-        self.forgot = bool(unreadable)
+        damage = Damage(snapshots.file_name(unreadable), 0, "the directory of a snapshot file is damaged")
+        self.forgot = damage if unreadable else None
         for group, row in self._snapshot_files.newest.items():
             if row.deleted:
                 self.deleted[group] = None
@@ -114,8 +115,7 @@ class LogBuilder:
             log = self.logs[group] = self._new_log(group)
             restore_row(log, row)
             if row.number < unreadable:  # that file, or an older one of its kind, may have had a newer one
-                what = "the directory of a snapshot file is damaged"
-                self._doubt(log, Damage(snapshots.file_name(unreadable), 0, what))
+                self._doubt(log, damage)
 
     def _segments(self) -> None:
         parts: dict[int, dict[tuple[int, ...], Part]] = {}
@@ -183,7 +183,9 @@ class LogBuilder:
             index = item[1][0].index
             gap = restore_entries(log, file.number, item[1])
         if gap is not None:
-            log.damaged(Damage(name, 0, "entries are missing", *gap, lost=False))
+            doubts = self._doubts.get(log.group)
+            place = (doubts[-1].damage.file, doubts[-1].damage.position) if doubts else (name, 0)
+            log.damaged(Damage(*place, "entries are missing", *gap, lost=False))
         for doubt in self._doubts.get(log.group, ()):
             if doubt.entry_index is None:
                 doubt.entry_index = index
@@ -219,7 +221,7 @@ class LogBuilder:
         self._doubts.setdefault(log.group, []).append(Doubt(damage))
 
     def _doubt_everyone(self, damage: Damage) -> None:
-        self.forgot = True
+        self.forgot = self.forgot or damage
         for log in self.logs.values():
             self._doubt(log, damage)
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from replication.environment import Disk, File
 from replication.machine import Range
 from replication.storage import snapshots, wal
-from replication.storage.damage import Damage
+from replication.storage.damage import Damage, incomplete
 from replication.storage.format import (
     ECHO_BLOCKS,
     FIRST_BLOCK,
@@ -28,6 +28,7 @@ from replication.storage.format import (
     encode_entries,
     encode_note,
 )
+from replication.storage.manifest import Manifest
 from replication.storage.scan import BadPayload, Block, Scan, scan_file
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import FOLDER as SEGMENT_FOLDER
@@ -110,8 +111,10 @@ class Found:
 # ---- the disk
 
 
-def read_disk(disk: Disk, snapshot_files: SnapshotFiles, segment_files: SegmentFiles) -> Found:
-    """Read everything that opening needs (blocking). Raises OSError."""
+def read_disk(
+    disk: Disk, snapshot_files: SnapshotFiles, segment_files: SegmentFiles, manifest: Manifest | None
+) -> Found:
+    """Read everything that opening needs (blocking). Raises OSError, or StorageFailed if the WAL's end is lost."""
     for folder in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER):
         disk.make_folder(folder)
     disk.sync_folder("")
@@ -122,12 +125,18 @@ def read_disk(disk: Disk, snapshot_files: SnapshotFiles, segment_files: SegmentF
             elif name.endswith(AGAIN):
                 disk.rename(f"{folder}/{name}", f"{folder}/{name.removesuffix(AGAIN)}")
         disk.sync_folder(folder)  # names that the last process had not synced are certain from here on
-    numbers = _numbers(disk, SNAPSHOT_FOLDER, ".snap")
+    numbers = file_numbers(disk, SNAPSHOT_FOLDER, ".snap")
     for number in numbers:
         snapshot_files.load(number)
     if numbers:
         _name_again(disk, SNAPSHOT_FOLDER, [snapshots.file_name(numbers[-1])])
     found = _read_log(disk, snapshot_files)
+    if manifest is not None:
+        last_seq = found.last.seq if found.last is not None else found.continues.previous_seq
+        if last_seq < manifest.synced_seq:
+            problem = f"ends at block {last_seq}, but block {manifest.synced_seq} was synced"
+            raise incomplete(wal.file_name(manifest.wal_number), problem)
+        _mark_missing_segments(disk, manifest)
     _read_segments(disk, segment_files, snapshot_files.covered, found)
     return found
 
@@ -155,20 +164,23 @@ def _name_again(disk: Disk, folder: str, names: list[str]) -> None:
     disk.sync_folder(folder)
 
 
-def _numbers(disk: Disk, folder: str, suffix: str) -> list[int]:
+def file_numbers(disk: Disk, folder: str, suffix: str) -> list[int]:
+    """Return the sorted numbers of the files with that suffix (blocking)."""
     names = (name.removesuffix(suffix) for name in disk.list(folder) if name.endswith(suffix))
     return sorted(int(name) for name in names if name.isdigit())
 
 
 def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> Found:
     covered = snapshot_files.covered
-    numbers = _numbers(disk, wal.FOLDER, ".wal")
+    numbers = file_numbers(disk, wal.FOLDER, ".wal")
     for number in numbers:
         if number <= covered:
             set_aside(disk, number, keep=bool(snapshot_files.unreadable))
     numbers = [number for number in numbers if number > covered]
     found = Found(continues=FileHeader(max([covered, *numbers]) + 1, 0, 0, 0, 0))
     chain = _chain([_LogContent(disk, number) for number in numbers], covered, found)
+    if chain and chain[-1].header is None:
+        raise incomplete(chain[-1].name, "has no readable header")
     for at, content in enumerate(chain):
         _take_file(content, chain[at + 1] if at + 1 < len(chain) else None, found)
     return found
@@ -195,7 +207,8 @@ def _chain(contents: list[_LogContent], covered: int, found: Found) -> list[_Log
 
 
 def _report_missing(content: _LogContent, found: Found) -> None:
-    damage = Damage(content.name, 0, "a write-ahead log file is missing before this one")
+    assert content.header is not None, "the header names the missing file"
+    damage = Damage(wal.file_name(content.header.previous_number), 0, "a write-ahead log file is missing")
     found.lost.append((content.number - 1, damage))
 
 
@@ -277,14 +290,23 @@ def _read_all(file: File, size_bytes: int, unreadable: list[Range]) -> bytes:
         return b"".join(parts)
 
 
+def _mark_missing_segments(disk: Disk, manifest: Manifest) -> None:
+    """Create an empty file for each missing segment, which is then reported and repaired as an unreadable one."""
+    present = {*file_numbers(disk, SEGMENT_FOLDER, ".seg"), *file_numbers(disk, SEGMENT_FOLDER, ".seg" + ASIDE)}
+    for number in manifest.segments:
+        if number not in present:
+            disk.create(segment_name(number)).close()
+            disk.sync_folder(SEGMENT_FOLDER)
+
+
 def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, found: Found) -> None:
     unflushed = {file.number for file in found.files}
-    segment_files.last_number = max(_numbers(disk, SEGMENT_FOLDER, ".seg" + ASIDE), default=0)
+    segment_files.last_number = max(file_numbers(disk, SEGMENT_FOLDER, ".seg" + ASIDE), default=0)
     orphans: list[int] = []
-    for number in _numbers(disk, SEGMENT_FOLDER, ".seg"):
+    for number in file_numbers(disk, SEGMENT_FOLDER, ".seg"):
         file = segment_files.load(number)
         if file is None:
-            what = "the directory of a segment file is damaged"
+            what = "a segment file is missing or unreadable"
             damage = Damage(segment_name(number), 0, what, lost=False, segment=number)
             found.lost_segments.append((number, damage))
             continue

@@ -6,7 +6,7 @@ All reading goes through one lane, piece by piece, so that caches and open files
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import partial
 
 from plait.wire.errors import NotFound
@@ -129,9 +129,9 @@ class SegmentFiles:
         """No log needs the file any more."""
         self.retired[number] = self.files.pop(number)
 
-    async def remove_retired(self) -> int:
-        """Unlink what is retired and not being read; how many files went. Raises OSError."""
-        gone = [number for number, file in self.retired.items() if not file.pins]
+    async def remove_retired(self, numbers: Collection[int]) -> int:
+        """Delete these retired files, except those being read; return how many were deleted. Raises OSError."""
+        gone = [number for number, file in self.retired.items() if number in numbers and not file.pins]
         if gone:
             await self._tasks.offload(LANE, partial(self._remove, gone))
             for number in gone:

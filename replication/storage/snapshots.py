@@ -104,6 +104,8 @@ class SnapshotFiles:
         self.sizes: dict[int, int] = {}
         self.unreadable: dict[int, None] = {}
         """Files whose directory is damaged. They are kept."""
+        self.retired: Sequence[int] = ()
+        """Files that the last flush made obsolete. They may not be deleted yet."""
 
     @property
     def covered(self) -> int:

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -17,7 +18,7 @@ import trio
 
 from replication.environment import Environment
 from replication.storage import snapshots
-from replication.storage.damage import StorageFailed, StorageLocked
+from replication.storage.damage import Damage, StorageFailed, StorageLocked
 from replication.storage.evidence import Evidence
 from replication.storage.flush import Flusher
 from replication.storage.format import CREATE, DELETE, encode_note
@@ -25,6 +26,8 @@ from replication.storage.install import Installs
 from replication.storage.janitor import Compaction, Janitor, Scrubber
 from replication.storage.life import begin_life
 from replication.storage.log import GroupLog
+from replication.storage.manifest import Manifest, ManifestWriter
+from replication.storage.preflight import check_directory
 from replication.storage.rebuilding import LogBuilder
 from replication.storage.recovery import Found, finish_disk, read_disk
 from replication.storage.restoring import still_damaged
@@ -90,6 +93,7 @@ class Store:
         self._segment_files = SegmentFiles(environment)
         self._snapshot_files = SnapshotFiles(environment)
         self._evidence = Evidence(self._snapshot_files)
+        self._manifest = ManifestWriter(environment, self._current_manifest)
         self._logs: dict[int, GroupLog] = {}
         self._running = self._closed = False
         self._stopped = trio.Event()
@@ -101,14 +105,15 @@ class Store:
         """How many times this directory was opened, this time included; it only ever rises. 1: it was new."""
         self.empty_at_open = False
         """Nothing was in the directory, and nothing is known to be missing: no promise was ever made from it."""
-        self.forgot = False
+        self.forgot: Damage | None = None
         """Records were lost of which nobody knows whose they were: whole groups may be missing."""
 
     @classmethod
     async def open(cls, environment: Environment, settings: StorageSettings | None = None) -> Store:
         """Recover what is in the data directory. Appends are taken at once, and written when `run` runs.
 
-        Raises StorageLocked if another process has it open, StorageFailed if the disk cannot be read or written.
+        Raises StorageLocked if another process has it open, StorageFailed if the disk cannot be read or written,
+        or the directory is incomplete or of a newer format.
         """
         store = cls(environment, settings or StorageSettings())
         offload = environment.tasks.offload
@@ -121,6 +126,10 @@ class Store:
             store._build(found)
             await store._wal.start(found.first_block(), found.echo)
             await offload("wal", partial(store._finish, found))
+            await store._manifest.save()
+        except StorageFailed:
+            environment.disk.unlock(LOCK)
+            raise
         except OSError as error:
             environment.disk.unlock(LOCK)
             raise StorageFailed(f"the data directory cannot be opened: {error}") from error
@@ -128,13 +137,26 @@ class Store:
         return store
 
     def _read_disk(self) -> Found:
+        manifest = check_directory(self._environment.disk)
         self._space = Space(self._environment.disk, self._settings)
         self._space.look()
-        return read_disk(self._environment.disk, self._snapshot_files, self._segment_files)
+        return read_disk(self._environment.disk, self._snapshot_files, self._segment_files, manifest)
+
+    def _current_manifest(self) -> Manifest:
+        unreadable = {file.segment for file in self._evidence.files if file.segment}
+        return Manifest(
+            self._wal.number,
+            self._wal.allocated_bytes,
+            self._wal.synced_seq,
+            sorted(self._snapshot_files.files.keys() - self._snapshot_files.retired),
+            sorted((self._segment_files.files.keys() - self._segment_files.fresh.keys()) | unreadable),
+        )
 
     def _build(self, found: Found) -> None:
         environment, settings = self._environment, self._settings
-        self._wal = Wal(environment, settings, found.continues, self._on_full, self._space.free)
+        self._wal = Wal(
+            environment, settings, found.continues, self._on_full, self._space.free, self._manifest.save
+        )
         self._installs = Installs(environment, settings, self._segment_files, self._wal)
         self._flusher = Flusher(
             environment,
@@ -145,9 +167,12 @@ class Store:
             self._installs,
             self._touched,
             self._space.free,
+            self._manifest.save,
         )
         files = self._segment_files
-        self._janitor = Janitor(environment, settings, files, self._space, self._with_data, self._wal.fail)
+        self._janitor = Janitor(
+            environment, settings, files, self._space, self._with_data, self._wal.fail, self._manifest.save
+        )
         self._scrubber = Scrubber(environment, settings, self._segment_files, self._logs)
 
     def _finish(self, found: Found) -> None:
@@ -165,7 +190,7 @@ class Store:
         self._recovered = dict.fromkeys(self._flusher.full)
         self.forgot = builder.forgot
         unreadable = {number: snapshots.file_name(number) for number in self._snapshot_files.unreadable}
-        lost_segments = [damage.file for _, damage in found.lost_segments]
+        lost_segments = {number: damage.file for number, damage in found.lost_segments}
         self._evidence.found(lost_segments, unreadable, builder.logs.values())
         nothing = not (builder.logs or builder.deleted or builder.forgot or self._segment_files.files)
         self.life, known = begin_life(self._environment.disk, self._wal.number)
@@ -308,6 +333,9 @@ class Store:
         await self._wal.close()
         if self._running:
             await self._stopped.wait()
+        if self._wal.closed:
+            with suppress(OSError):  # all data is synced, and the next start rewrites the manifest
+                await self._manifest.save()
         await self._segment_files.close()
         await self._environment.tasks.offload("wal", partial(self._environment.disk.unlock, LOCK))
 
@@ -343,6 +371,7 @@ class Store:
             await clock.sleep_until(clock.monotonic_ns() + self._settings.janitor_interval_ms * 1_000_000)
             try:
                 await self._environment.tasks.offload("wal-files", self._space.look)
+                await self._manifest.save()
             except OSError as error:
                 raise self._wal.fail(error)
             await self._janitor.tidy()

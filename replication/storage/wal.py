@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import errno
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
@@ -125,6 +125,7 @@ class Wal:
         continues: FileHeader,
         on_full: Callable[[int], None],
         free_space: Callable[[], bool],
+        save_manifest: Callable[[], Awaitable[None]],
     ) -> None:
         """`continues` is the header of the first file to write; its salt is drawn anew.
 
@@ -136,6 +137,7 @@ class Wal:
         self._echo: Echo = ()
         self._on_full = on_full
         self._free_space = free_space
+        self._save_manifest = save_manifest
         self._pending: deque[Append] = deque()
         self._wake = trio.Event()
         self._ended = trio.Event()
@@ -160,6 +162,10 @@ class Wal:
         self.failed: StorageFailed | None = None
         self.no_room = False
         """True while there is no room on the disk for the next file."""
+        self.allocated_bytes = 0
+        """Size of the current file when it was begun."""
+        self.synced_seq = 0
+        """The last block with records that this process has synced."""
         self.bytes_written = 0
         self.blocks_written = 0
         self.sync_ns = 0
@@ -310,6 +316,7 @@ class Wal:
         try:
             if table:
                 await self._write_block(batch, table, payloads, groups)
+                self.synced_seq = self._seq
         except OSError:
             self._pending.extendleft(reversed(batch))  # they are told first
             raise
@@ -393,6 +400,7 @@ class Wal:
         if not self._rotation_due():
             size_bytes += self._echo_bytes() + self._pending[0].size_bytes
         await self._open_next(FIRST_BLOCK + align(size_bytes), None)
+        await self._save_manifest()  # before anything in the new file is acknowledged
         if old is not None:
             await self._environment.tasks.offload("wal", old.close)
         return full
@@ -411,7 +419,7 @@ class Wal:
         parts = self._first_parts(first) if first is not None else []
         start = partial(self._start_file, header, least_bytes, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)
-        self._header = header
+        self._header, self.allocated_bytes = header, self._size_bytes
         self._sealed = True  # the header vouches for everything before, and the file's name for its first block
 
     def _first_parts(self, first: FirstBlock) -> list[Buffer]:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
+from plait.wire.errors import StorageDamaged
 from replication.storage import snapshots
 from replication.storage.log import GroupLog
 from replication.storage.store import StorageSettings
 from tests.integration.clusters import NODES, Cluster, patiently, running_cluster, until
-from tests.integration.nodes import batch_of
+from tests.integration.nodes import batch_of, consume
 from tests.integration.test_node import read_all
 
 SMALL = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
@@ -21,9 +24,9 @@ def value_of(number: int) -> bytes:
     return (b"%d " % number).ljust(RECORD_BYTES, b"%d" % (number % 10))
 
 
-async def fill(cluster: Cluster) -> int:
+async def fill(cluster: Cluster, kind: str = "topic") -> int:
     """Publish until every node has segments and a snapshot; a node that does not lead."""
-    await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+    await patiently(lambda: cluster.node(1).broker.create(kind, "events", {}))
     leader = await cluster.leader("events")
     for number in range(RECORDS):
         await leader.broker.publish("events", 0, batch_of(value_of(number)), "c").wait()
@@ -75,6 +78,57 @@ async def test_a_snapshot_that_has_rotted_is_brought_back_by_the_others(tmp_path
         await cluster.start(rotten_id)
         await until(lambda: cluster.has(rotten_id, "events") and brought(cluster, rotten_id))
         await mended(cluster, rotten_id)
+
+
+async def test_missing_segment_is_repaired_from_replicas(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, SMALL) as cluster:
+        node_id = await fill(cluster)
+        await cluster.node(node_id).store.flush()
+        await cluster.kill(node_id)
+        min((cluster.folder / f"node-{node_id}").rglob("*.seg")).unlink()
+        await cluster.start(node_id)
+        await until(lambda: cluster.has(node_id, "events") and brought(cluster, node_id))
+        await mended(cluster, node_id)
+
+
+async def corrupt_first_record(cluster: Cluster, node_id: int) -> None:
+    await cluster.node(node_id).store.flush()
+    path = min((cluster.folder / f"node-{node_id}").rglob("*.seg"))
+    rot(path, path.read_bytes().index(value_of(0)))
+
+
+@pytest.mark.parametrize("kind", ["topic", "queue"])
+async def test_readers_do_not_see_damage_on_the_leader(tmp_path: Path, kind: str) -> None:
+    async with running_cluster(tmp_path, SMALL) as cluster:
+        await fill(cluster, kind)
+        leader = await cluster.leader("events")
+        await corrupt_first_record(cluster, leader.node_id)
+        expected = [value_of(number) for number in range(RECORDS)]
+        if kind == "topic":
+            assert await read_all(leader.broker, "events") == expected
+        else:
+            inbox, _ = await consume(leader.broker, "events")
+            await until(lambda: len(set(inbox.values)) == RECORDS or inbox.error is not None)
+            assert inbox.error is None
+            assert set(inbox.values) == set(expected)
+
+
+async def test_nearest_read_on_a_damaged_follower_goes_to_the_leader(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, SMALL) as cluster:
+        node_id = await fill(cluster)
+        await corrupt_first_record(cluster, node_id)
+        fetched = await cluster.node(node_id).broker.fetch("events", 0, 0, 1, 0, nearest=True).wait()
+        assert value_of(0) in bytes(fetched.batches[0])
+        await mended(cluster, node_id)
+
+
+async def test_damage_on_every_replica_is_reported(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, SMALL) as cluster:
+        await fill(cluster)
+        for node_id in NODES:
+            await corrupt_first_record(cluster, node_id)
+        with pytest.raises(StorageDamaged):
+            await patiently(lambda: cluster.node(1).broker.fetch("events", 0, 0, 1, 0))
 
 
 async def mended(cluster: Cluster, node_id: int) -> None:

@@ -306,3 +306,18 @@ async def test_a_round_during_a_flush_takes_nothing_that_the_flush_has_just_writ
         for log in logs:
             assert len(await replayed(log)) == log.last_index
         nursery.cancel_scope.cancel()
+
+
+async def test_purge_during_a_flush_frees_its_segment(autojump_clock: MockClock) -> None:
+    disk, source = new_disk(), Source()
+    async with opened(disk) as store:
+        log = store.create(1)
+        log.attach(source)
+        await append(log, batches(1, 1, 40_000))
+        source.index, source.live = 1, [(0, 100)]
+        disk.before = lambda operation: log.retain(()) if operation.name.endswith(".seg") else None
+        await append(log, batches(2, 2, 40_000))
+        await store.flush()
+        await store.tidy()
+        assert store.statistics().segment_files_removed == 1
+        assert disk.list("segments") == []

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from replication.storage.store import Store
+from replication.storage.store import StorageFailed, Store
 from tests.sim.crash import Survival
 from tests.sim.disk import CrashHere, SimDisk
 from tests.sim.environment import sim_environment
@@ -38,17 +38,16 @@ async def test_a_deleted_group_is_something_too(autojump_clock: MockClock) -> No
         assert not store.empty_at_open
 
 
-async def test_a_directory_from_which_something_was_taken_is_not_empty(autojump_clock: MockClock) -> None:
+async def test_a_directory_from_which_something_was_taken_is_refused(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         await append(store.create(1), [batch(1)])
     disk = killed(disk)
     for name in disk.names():
-        if name.startswith("wal"):
+        if name.startswith(("wal", "manifest")):
             disk.unlink(name)
-    async with opened(disk) as store:
-        assert store.groups() == []
-        assert not store.empty_at_open
+    with pytest.RaisesGroup(pytest.RaisesExc(StorageFailed, match="wal is missing")):
+        await life_of(disk)
 
 
 @pytest.mark.parametrize("copies", [(0,), (4_096,), (0, 4_096)])

@@ -1,0 +1,106 @@
+"""The manifest lists the files that a data directory must contain, so that recovery notices a missing one.
+
+    magic | storage format | body size | body (CBOR) | CRC-32C
+
+A file is listed after it is durable and unlisted before it is deleted, so a crash never looks like a loss. The
+manifest holds no data: it is overwritten in place, and rebuilt from the directory if it is torn or absent.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+from functools import partial
+from struct import Struct
+from typing import NamedTuple
+
+import cbor2
+import trio
+
+from replication.crc import crc32c
+from replication.environment import Disk, Environment
+from replication.storage.damage import newer_format
+from replication.storage.format import FORMAT_VERSION, align
+
+NAME = "manifest"
+MAGIC = b"PLAITMAN"
+_HEADER = Struct("<8sII")
+_CRC = Struct("<I")
+
+
+class Manifest(NamedTuple):
+    """What was durable when the manifest was written."""
+
+    wal_number: int
+    """The newest WAL file. Each WAL file's header names the one before it."""
+    wal_size_bytes: int
+    """The preallocated size of that file."""
+    synced_seq: int
+    """The last synced WAL block with records."""
+    snapshots: list[int]
+    segments: list[int]
+
+
+class ManifestWriter:
+    """Keeps the manifest on disk up to date."""
+
+    def __init__(self, environment: Environment, current: Callable[[], Manifest]) -> None:
+        self._environment = environment
+        self._current = current
+        self._saved: Manifest | None = None
+        self._lock = trio.Lock()
+
+    async def save(self) -> None:
+        """Write and sync the current manifest if it has changed. Raises OSError."""
+        async with self._lock:
+            manifest = self._current()
+            if manifest != self._saved:
+                self._saved = None
+                if await self._environment.tasks.offload(NAME, partial(_write, self._environment.disk, manifest)):
+                    self._saved = manifest
+
+
+def read_manifest(disk: Disk) -> Manifest | None:
+    """Read the manifest (blocking); None if it is absent or damaged. Raises StorageFailed for a newer format."""
+    try:
+        file = disk.open(NAME)
+        try:
+            data = file.pread(file.size(), 0)
+        finally:
+            file.close()
+    except OSError:
+        return None
+    if len(data) < _HEADER.size:
+        return None
+    magic, version, size_bytes = _HEADER.unpack_from(data)
+    end = _HEADER.size + size_bytes
+    if magic != MAGIC or data[end : end + _CRC.size] != _CRC.pack(crc32c(data[:end])):
+        return None
+    if version > FORMAT_VERSION:
+        raise newer_format(NAME, version)
+    return Manifest(*cbor2.loads(data[_HEADER.size : end]))
+
+
+def _write(disk: Disk, manifest: Manifest) -> bool:
+    """Return False if the disk is full. The outdated manifest is then removed, so files can still be deleted."""
+    body = cbor2.dumps(list(manifest))
+    data = _HEADER.pack(MAGIC, FORMAT_VERSION, len(body)) + body
+    data += _CRC.pack(crc32c(data))
+    exists = NAME in disk.list("")
+    try:
+        file = disk.open(NAME) if exists else disk.create(NAME, align(len(data)))
+        try:
+            file.pwrite([data], 0)
+            file.sync()
+        finally:
+            file.close()
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        if exists:
+            disk.unlink(NAME)
+            disk.sync_folder("")
+        return False
+    if not exists:
+        disk.sync_folder("")
+    return True
