@@ -17,7 +17,7 @@ import structlog
 
 from cluster.features import DEPTH_FEATURE, check_features
 from cluster.names import check_subscription_name
-from cluster.settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings, record_limit_bytes
+from cluster.settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings, record_limit_bytes, settings_from
 from cluster.topics import Topic
 from node.acting import Acting
 from node.acting_questions import ApplyAgain
@@ -76,7 +76,7 @@ OWNER_LOOK_MS = 20
 
 
 class TopicMissing(NotFound):
-    """This node's catalogue has no topic or queue of that name."""
+    """This node's catalogue lacks the topic, queue or partition, possibly because it is behind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,6 +302,11 @@ class Broker:
             return rejected(error)
         return self._routes.ask_nearest(group, question)
 
+    def partition_count(self, topic_id: int) -> int:
+        """Return the number of partitions in this node's catalogue; 0 if it does not have the topic."""
+        topic = self._metadata.catalogue.topic_by_id(topic_id)
+        return len(topic.groups) if topic is not None else 0
+
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
         """The offset of "start", "end", or of the first record with at least that timestamp in ms."""
 
@@ -329,7 +334,7 @@ class Broker:
             coordinator = coordinator_of(self._metadata.catalogue, subscription)
             for number, offset in positions:
                 if not 0 <= number < len(topic.groups):
-                    raise NotFound(f"{name} has no partition {number}; no position was stored")
+                    raise TopicMissing(f"{topic.name} has no partition {number}; no position was stored")
                 if offset < 0:
                     raise NotFound(f"there is no offset {offset}; no position was stored")
             known = known_seek(sought, topic.topic_id, self._metadata.catalogue.features)
@@ -450,7 +455,11 @@ class Broker:
             raise Unavailable(f"{topic.name} is being deleted, as nobody used it; nothing was done; try again")
 
     async def _resize(self, name: str, partitions: int, replicas: int) -> dict[str, Any]:
-        self._find(name)
+        await self._metadata.confirm()
+        topic = self._find(name)
+        if topic.kind == "topic" and partitions > len(topic.groups):
+            settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
+            await self.shared.prepare_partitions(topic, partitions)
         topic = await self._metadata.resize(name, partitions, replicas)
         await self._replicas.opened(topic)
         return describe_topic(topic, self._figures(topic))
@@ -553,11 +562,11 @@ class Broker:
         return await ask().wait()
 
     def _find(self, name: str, kind: str = "") -> Topic:
-        topic = self._metadata.catalogue.topic(name)
+        topic = self._metadata.resolve(name)
         if topic is None or topic.internal:
             raise TopicMissing(f"there is no topic or queue {name!r}; nothing was done: create it first")
         if kind and topic.kind != kind:
-            raise WrongKind(f"{name} is a {topic.kind}; this needs a {kind}; nothing was done")
+            raise WrongKind(f"{topic.name} is a {topic.kind}; this needs a {kind}; nothing was done")
         return topic
 
     def _ask(self, name: str, partition: int, question: Question[T], kind: str = "") -> Promise[T]:
@@ -571,7 +580,9 @@ class Broker:
         topic = self._find(name, kind)
         count = len(topic.groups)
         if not 0 <= partition < count:
-            raise NotFound(f"{name} has the partitions 0 to {count - 1}, not {partition}; nothing was done")
+            # a reader with a pinned name may have learned of the partition from a node that is ahead of this one
+            error = NotFound if name == topic.name else TopicMissing
+            raise error(f"{topic.name} has the partitions 0 to {count - 1}, not {partition}; nothing was done")
         return topic.groups[partition]
 
     def _batch_limits(self, topic: Topic) -> BatchLimits:

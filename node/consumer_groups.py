@@ -137,7 +137,7 @@ class ConsumerGroups:
             raise LimitReached(
                 f"a member reads 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}; it did not join"
             )
-        if any(self._metadata.catalogue.topic(name) is None for name in topics):
+        if any(self._metadata.resolve(name) is None for name in topics):
             await self._metadata.confirm()
         found = [self._find(name) for name in topics]
         sizes = [(topic.topic_id, len(topic.groups)) for topic in found]
@@ -151,7 +151,7 @@ class ConsumerGroups:
             return rejected(error)
 
     def _find(self, name: str) -> Topic:
-        topic = self._metadata.catalogue.topic(name)
+        topic = self._metadata.resolve(name)
         if topic is None or topic.internal:
             raise NotFound(f"there is no topic {name!r}; nothing was done: create it first")
         if topic.kind != "topic":

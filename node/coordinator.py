@@ -44,7 +44,7 @@ from node.offsets import (
 )
 from node.seek_waits import SEEK_WAIT_MS_MAX, Position, SeekWaits
 from node.staging import CoordinatedTransactions
-from plait.wire.errors import PlaitError
+from plait.wire.errors import NotFound, PlaitError
 from replication.actor import Actor, Host, Promise
 from replication.group import Group
 from replication.machine import Become, NewerVersion, Steps, settled
@@ -315,6 +315,10 @@ class Coordinator(Actor):
         except PlaitError as error:
             promise.reject(error)
             return
+        group = self.state.groups.group(key[0])
+        if group is not None and not group.members[key[1]].topics:
+            promise.reject(NotFound(f"the topic that group {key[0]} was reading was deleted; subscribe again"))
+            return
         self._hear(key)
         self._compare_topics(key[0])
         if acknowledged == assigned.generation and self.state.groups.owes_acknowledgement(*key):
@@ -429,6 +433,7 @@ class Coordinator(Actor):
         """Whoever leads forgets a topic that is gone; what is not done now is done by the next leader."""
         if self.replica.ready:
             self.replica.submit(encode_command(ForgetTopic(topic_id))).then(_ignore)
+            self._seek_waits.topic_deleted(topic_id)
 
     def forget_deleted(self) -> None:
         """Forget all topics that are gone."""

@@ -10,6 +10,7 @@ import heapq
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from hashlib import sha256
 from typing import Any
 
 import structlog
@@ -40,6 +41,7 @@ from node.commanded import CommandedReplica
 from node.forwarding import Forwarding
 from node.whereabouts import Whereabouts
 from plait.wire.errors import OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
+from plait.wire.pinning import parse_pinned
 from replication.actor import Host, Promise
 from replication.environment import Environment
 from replication.machine import Become
@@ -199,7 +201,20 @@ class Metadata:
                 self._block = block
             given = self._block.first
             self._block = ProducerBlock(given + 1, self._block.last)
-        return given, PRODUCER_EPOCH
+        return _producer_id_base(self.cluster_id) + given, PRODUCER_EPOCH
+
+    def resolve(self, name: str) -> Topic | None:
+        """Look up a plain or pinned name in this node's catalogue, which may be behind.
+
+        Raises NotFound for a pinned name whose topic was deleted or belongs to another cluster.
+        """
+        pinned = parse_pinned(name)
+        if pinned is None:
+            return self.catalogue.topic(name)
+        if pinned.cluster_id != self.cluster_id or self.catalogue.topic_is_deleted(pinned.topic_id):
+            raise pinned.gone(self.cluster_id)
+        topic = self.catalogue.topic(pinned.name)
+        return topic if topic is not None and topic.topic_id == pinned.topic_id else None
 
     async def confirm(self) -> None:
         """Return when this node's catalogue shows everything that was done before this was called.
@@ -309,3 +324,13 @@ class Metadata:
 
 def _ignore(_: Promise[int]) -> None:
     """Nobody reads."""
+
+
+def _producer_id_base(cluster_id: str) -> int:
+    """Return the start of a cluster's range of producer ids.
+
+    A producer can outlive its cluster. If the next cluster issued the same id, it would drop one producer's
+    batches as duplicates of the other's. The range is above the ids that older nodes issue, and below 2**53 so
+    that ids are exact in JSON.
+    """
+    return (1 << 48) + (int.from_bytes(sha256(cluster_id.encode()).digest()) % (1 << 52))

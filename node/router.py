@@ -36,7 +36,7 @@ class Router:
         if header.producer_id >= 0:
             return header.producer_id % count
         chooser = self._choosers.get(topic.topic_id)
-        if chooser is None:
+        if chooser is None or chooser.partitions != count:
             chooser = self._choosers[topic.topic_id] = PartitionChooser(count, start=self._node_id)
         return chooser.choose(None, header.size_bytes)
 

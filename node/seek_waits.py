@@ -66,6 +66,11 @@ class SeekWaits:
         for number in list(self._by_place.get(place, ())):
             self._answer(number)
 
+    def topic_deleted(self, topic_id: int) -> None:
+        """Answer all readers of a topic, so that they resolve its name again."""
+        for place in [place for place in self._by_place if place[1] == topic_id]:
+            self.sought(place)
+
     def due(self, now_ns: int) -> None:
         """Answer those whose time is over."""
         for number in self._ends.due(now_ns):

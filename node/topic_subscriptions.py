@@ -11,6 +11,7 @@ only leaves, and the subscription goes when they are out (node/vanishing.py).
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -24,19 +25,19 @@ from cluster.subscription_settings import settings_as_given, subscription_settin
 from cluster.subscriptions import Subscription
 from cluster.topics import Topic
 from node.attachments import Attachment
-from node.coordinators import coordinator_of
+from node.coordinators import coordinator_groups, coordinator_of
 from node.discard_log import check_dead_letter
 from node.filtered_reading import FetchFrom, fetch_filtered
-from node.group_questions import PositionOf, PositionsOf, SetPosition
+from node.group_questions import CommitTo, PositionOf, PositionsOf, SetPosition
 from node.last_letters import LastLetters
 from node.metadata import Metadata
-from node.offsets import NEVER_SOUGHT, known_seek
+from node.offsets import ANY_SEEK, NEVER_SOUGHT, known_seek
 from node.questions import Find
 from node.readers import Fetched
 from node.routes import Routes
 from node.seek_waits import Position
 from node.subscription_questions import SeekTo, SubscribeTo
-from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, WrongKind
+from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
 from plait.wire.filters import Filter
 from replication.actor import Promise
 from replication.environment import Clock, Tasks
@@ -95,6 +96,26 @@ class TopicSubscriptions:
         """Where a stream subscription is; if its last seek is `known`, as soon as there is another one, or
         `wait_ms` is over."""
         return self._while_asked("position", self._position(topic, name, known, wait_ms))
+
+    async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
+        """Commit offset 0 for each stream subscription in the partitions that a resize is about to add.
+
+        Without a committed offset, a reader that starts at "end" could skip their first records. This runs before
+        the resize so that it cannot overwrite a reader's commit. It is best effort: a group with members refuses
+        it, and the SDK also detects added partitions itself.
+        """
+        added, listing = range(len(topic.groups), partitions), PositionsOf("", topic.topic_id)
+        coordinators = coordinator_groups(self._metadata.catalogue)
+        commits = []
+        for coordinator, listed in [(each, self._routes.ask(each, listing)) for each in coordinators]:
+            with suppress(PlaitError):
+                for name, stored in (await listed.wait()).items():
+                    if starts := [(number, 0) for number in added if number not in stored]:
+                        commit = CommitTo(name, topic.topic_id, starts, ANY_SEEK)
+                        commits.append(self._routes.ask(coordinator, commit))
+        for committed in commits:
+            with suppress(PlaitError):
+                await committed.wait()
 
     def find(self, topic: Topic, name: str) -> Subscription:
         """What the catalogue of this node has. Raises SubscriptionMissing, WrongKind."""
@@ -174,6 +195,9 @@ class TopicSubscriptions:
         await self._set(topic, subscription, [])
 
     async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
+        if known > 0 and self._metadata.resolve(name) is None:
+            # retriable, so that a reader without a pinned name is still watching if the topic is recreated
+            raise Unavailable(f"there is no topic {name!r} at present; try again")
         topic = await self._topic(name)
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._metadata.catalogue, subscription)
@@ -183,11 +207,14 @@ class TopicSubscriptions:
             stored = await self._routes.ask(coordinator, PositionsOf(subscription, topic.topic_id)).wait()
             return Position(0, list(stored[subscription].items()))
         try:
-            known = known_seek(known, topic.topic_id, self._metadata.catalogue.features)
+            last_seek, recreated = known_seek(known, topic.topic_id, self._metadata.catalogue.features), False
         except StaleGeneration:
-            known = UNKNOWN_SEEK
-        question = PositionOf(subscription, topic.topic_id, known, wait_ms)
+            last_seek, recreated = UNKNOWN_SEEK, True
+        question = PositionOf(subscription, topic.topic_id, last_seek, wait_ms)
         found = await self._routes.ask(coordinator, question).wait()
+        if recreated or found.sought < last_seek:  # the reader's offsets are of a deleted topic: rewind it
+            offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(found.offsets)
+            found = found._replace(offsets=list(offsets.items()))
         return found._replace(sought=found.sought or NEVER_SOUGHT + topic.topic_id)
 
     async def _set(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
@@ -220,9 +247,9 @@ class TopicSubscriptions:
         return positions
 
     async def _topic(self, name: str) -> Topic:
-        if self._metadata.catalogue.topic(name) is None:
+        if self._metadata.resolve(name) is None:
             await self._metadata.confirm()
-        topic = self._metadata.catalogue.topic(name)
+        topic = self._metadata.resolve(name)
         if topic is None or topic.internal:
             raise NotFound(f"there is no topic {name!r}; nothing was done: create it first")
         if topic.kind != "topic":

@@ -242,10 +242,10 @@ class BrokerTransactions:
         return coordinator_of(self._metadata.catalogue, name)
 
     async def _find(self, name: str) -> Topic:
-        topic = self._metadata.catalogue.topic(name)
+        topic = self._metadata.resolve(name)
         if topic is None:  # this node may be behind
             await self._metadata.confirm()
-            topic = self._metadata.catalogue.topic(name)
+            topic = self._metadata.resolve(name)
         if topic is None or topic.internal:
             raise NotFound(f"there is no topic or queue {name!r}; nothing was done: create it first")
         return topic

@@ -604,7 +604,7 @@ class Topic(_Named, HasSubscriptions):
                 nearest,
                 filter,
             )
-        chosen = list(range(self.partitions)) if partitions is None else list(partitions)
+        chosen = None if partitions is None else list(partitions)
         return Subscription(self._connection, self.name, name, chosen, from_, auto_commit_s, nearest, filter)
 
     def read(
@@ -621,7 +621,7 @@ class Topic(_Named, HasSubscriptions):
         With `to_end` the iteration ends at what is the end now; otherwise it waits for what comes. `nearest`: see
         `Reader`. `filter`: only what matches; the broker sends nothing else.
         """
-        chosen = list(range(self.partitions)) if partition is None else [partition]
+        chosen = None if partition is None else [partition]
         return Reader(self._connection, self.name, chosen, from_, to_end, nearest, filter)
 
 

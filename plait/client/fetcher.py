@@ -15,6 +15,7 @@ from typing import Protocol
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply
 from plait.client.messages import Received
+from plait.client.pinning import PinnedTopic
 from plait.wire.batch import Record, iterate, read_header, split
 from plait.wire.errors import OffsetOutOfRange, PlaitError
 from plait.wire.filters import Filter
@@ -84,6 +85,9 @@ class ChunkReader(Protocol):
     def chunk_came(self, fetcher: Fetcher) -> None:
         """There is a chunk to take, or `error` or `done` has changed."""
 
+    def partitions_seen(self, count: int) -> None:
+        """A response reported the topic's partition count (0: it did not)."""
+
     def trimmed(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
         """The position is outside of what is kept: where to go on, or None to fail."""
 
@@ -94,7 +98,7 @@ class Fetcher:
     def __init__(
         self,
         connection: Connection,
-        name: str,
+        topic: PinnedTopic,
         partition: int,
         offset: int,
         reader: ChunkReader,
@@ -109,7 +113,7 @@ class Fetcher:
         self.error: PlaitError | None = None
         self.closed = False
         self._connection = connection
-        self._name = name
+        self._topic = topic
         self._reader = reader
         self._chunks: deque[Chunk] = deque()
         self._ahead_bytes = 0
@@ -138,7 +142,7 @@ class Fetcher:
             self._connection.post(self._fetch(), lambda reply: self._answered(reply, asked))
 
     def _fetch(self) -> Request:
-        how = (self._name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, self._nearest)
+        how = (self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, self._nearest)
         wanted = self._reader.filter
         return Fetch(0, *how) if wanted is None else FetchMatching(0, *how, wanted.plain())
 
@@ -185,6 +189,7 @@ class Fetcher:
 
     def _fetched(self, fetched: Fetched, batches: memoryview) -> None:
         self.end_offset = fetched.end_offset
+        self._reader.partitions_seen(fetched.partitions)
         if fetched.next_offset > self.position:
             if self._chunks and not batches:  # nothing that is wanted: that alone must not pile up
                 self._chunks[-1].next_offset = fetched.next_offset

@@ -15,7 +15,6 @@ from contextlib import suppress
 import anyio
 
 from plait.client.connection import Connection, closed_error
-from plait.client.fetcher import Fetcher
 from plait.client.membership import Membership
 from plait.client.messages import Received
 from plait.client.reader import Fetching, Position, locate
@@ -109,7 +108,7 @@ class GroupSubscription(Subscription):
             connection = self._connection
             fetching = self._fetching = Fetching(connection, self._nearest, self._filter, endless=True)
             weakref.finalize(self, connection.orphaned, fetching.close).atexit = False
-            membership = Membership(connection, self._name, self.name, self._session_s)
+            membership = Membership(connection, self._topic, self.name, self._session_s)
             self._membership = membership
             membership.subscription = weakref.ref(self)
             weakref.finalize(self, connection.orphaned, membership.abandon).atexit = False
@@ -217,12 +216,8 @@ class GroupSubscription(Subscription):
         positions = await self._begin_at(sorted(new))
         if losses != self._losses or self._closed:
             return
-        assert self._fetching is not None, "started"
         for partition, offset in positions.items():
-            self._next[partition] = offset
-            fetcher = Fetcher(self._connection, self._name, partition, offset, self._fetching, None)
-            self._fetching.fetchers[partition] = fetcher
-            fetcher.pump()
+            self._start_partition(partition, offset)
         self._active.update(positions)
         self._partitions = self.assigned
         await _call(self._on_assigned, positions)
@@ -237,8 +232,8 @@ class GroupSubscription(Subscription):
             if partition in known:
                 found[partition] = known[partition]
                 continue
-            wanted = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
-            found[partition] = self._offset_at(await locate(self._connection, self._name, partition, wanted))
+            wanted = self._initial_position(partition, known)
+            found[partition] = self._offset_at(await locate(self._connection, self._topic, partition, wanted))
             if wanted != "beginning":
                 movable[partition] = found[partition]
         if losses == self._losses:
@@ -246,7 +241,7 @@ class GroupSubscription(Subscription):
             for partition in partitions:
                 if partition in known and losses == self._losses:
                     self._committed[partition] = known[partition]
-        return self._seeking.corrected(found)
+        return found
 
     async def _let_go(self, gone: Iterable[int]) -> None:
         losses = self._losses

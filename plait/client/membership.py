@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from plait.client.connection import Connection, closed_error
+from plait.client.pinning import PinnedTopic
 from plait.wire.errors import PlaitError, StaleGeneration
 from plait.wire.messages import Assigned, Heartbeat, Join, Leave, Nothing
 
@@ -36,7 +37,7 @@ DRIFT_SHARE = 0.05
 class Membership:
     """One member. Holds its subscription weakly: one that is dropped without being closed leaves."""
 
-    def __init__(self, connection: Connection, topic: str, group: str, session_s: float) -> None:
+    def __init__(self, connection: Connection, topic: PinnedTopic, group: str, session_s: float) -> None:
         self.member = f"{connection.outside.random.getrandbits(MEMBER_ID_BITS):016x}"
         self.generation = 0
         """The last one that was told."""
@@ -127,6 +128,7 @@ class Membership:
     async def _keep(self) -> None:
         """Join and keep the session, again and again."""
         try:
+            await self._topic.refresh()
             while True:
                 sent_s = anyio.current_time()
                 self._heard(sent_s, await self._connection.request(self._join, Assigned))
@@ -152,7 +154,7 @@ class Membership:
         self._heard(sent_s, told)
 
     def _join(self) -> Join:
-        return Join(0, self._group, self.member, self._connection.name, [self._topic], self._session_ms)
+        return Join(0, self._group, self.member, self._connection.name, [self._topic.wire_name], self._session_ms)
 
     def _heartbeat(self, wait_ms: int) -> Heartbeat:
         known = self.generation if self.alive else 0  # it is to be told again what it may read
@@ -171,7 +173,7 @@ class Membership:
         self._connection.timers.call_at(self.deadline_s, self.look)
         self.alive = True
         self.generation = told.generation
-        partitions = frozenset(told.partitions.get(self._topic, ()))
+        partitions = frozenset(told.partitions.get(self._topic.name, ()))
         if partitions != self.partitions or self.acknowledged != told.generation:
             self.partitions = partitions
             self._news.set()

@@ -190,6 +190,7 @@ class Outbox:
         self._owners: dict[Batch, OpenBatch] = {}
         self._space: Answer[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
+        self._cluster_id = _cluster_of(connection)
         self._asking_identity = False
         self._due: dict[Lane, None] = {}
         self._linger_armed = False
@@ -296,6 +297,11 @@ class Outbox:
 
     def came_up(self) -> None:
         """Send again what is to be sent again, and whatever waited."""
+        if self._cluster_id != _cluster_of(self._connection) and self.options.transaction is None:
+            self._cluster_id, self._identity = _cluster_of(self._connection), None
+            for lane in self._lanes.values():  # the new cluster may issue the same producer id to another client
+                lane.identity = None
+                lane.sequencer.forget_identity()
         self.pump()
 
     def went_down(self) -> None:
@@ -343,7 +349,7 @@ class Outbox:
 
     def _change_over(self, lane: Lane) -> bool:
         """Whether something may be sent now; before that, go over to another connection if it is time to."""
-        if not lane.goal.ready:
+        if not lane.goal.ready or _cluster_of(lane.goal) != self._cluster_id:
             lane.goal = self._connection
         if lane.goal is not lane.via and lane.sequencer.idle:
             lane.via = lane.goal
@@ -499,6 +505,10 @@ class Outbox:
                 limit_bytes=limit,
                 size_bytes=size_bytes,
             )
+
+
+def _cluster_of(connection: Connection) -> str:
+    return connection.welcome.cluster_id if connection.welcome is not None else ""
 
 
 def _wait_ms(via: Connection, batch: Batch) -> int:

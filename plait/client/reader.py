@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from itertools import islice
 from types import TracebackType
@@ -15,7 +15,8 @@ from anyio.lowlevel import checkpoint
 from plait.client.connection import Connection, closed_error
 from plait.client.fetcher import Chunk, Fetcher
 from plait.client.messages import Received
-from plait.wire.errors import BadRequest, OffsetOutOfRange
+from plait.client.pinning import PinnedTopic
+from plait.wire.errors import BadRequest, NotFound, OffsetOutOfRange
 from plait.wire.filters import Filter
 from plait.wire.messages import Locate, Located
 
@@ -42,6 +43,8 @@ class Fetching:
         self._endless = endless
         self.fetchers: dict[int, Fetcher] = {}
         self.skipped_records = 0
+        self.on_partitions: weakref.WeakMethod[Callable[[int], None]] | None = None
+        """Receives the topic's partition count from each response."""
         self._ready: dict[Fetcher, None] = {}
         self._wake: anyio.Event | None = None
         connection.listeners[self] = None
@@ -56,6 +59,15 @@ class Fetching:
     def chunk_came(self, fetcher: Fetcher) -> None:
         self._ready[fetcher] = None
         self._notify()
+
+    def add(self, topic: PinnedTopic, partition: int, offset: int, stop_at: int | None = None) -> None:
+        """Start fetching a partition."""
+        fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, offset, self, stop_at)
+        fetcher.pump()
+
+    def partitions_seen(self, count: int) -> None:
+        if self.on_partitions is not None and (callback := self.on_partitions()) is not None:
+            callback(count)
 
     def trimmed(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
         """Retention has removed the records at the position: go on at the first that is kept, and count."""
@@ -77,6 +89,8 @@ class Fetching:
                 self._ready[fetcher] = None  # behind the others, until it has no more
                 return chunk
             if fetcher.error is not None:
+                if isinstance(fetcher.error, NotFound):  # final: the next call must not wait for ever
+                    self.error = fetcher.error
                 raise fetcher.error
         return None
 
@@ -127,13 +141,16 @@ class Reader:
     come a little later than from the leader, and is never anything that the leader does not have.
 
     With a filter the broker sends only what matches.
+
+    A reader of all partitions also reads those added later, from their beginning (except with `to_end`). It raises
+    NotFound if the topic is deleted, even if another topic has taken its name.
     """
 
     def __init__(
         self,
         connection: Connection,
         name: str,
-        partitions: Sequence[int],
+        partitions: Sequence[int] | None,
         from_: Position | dict[int, Position],
         to_end: bool,
         nearest: bool = False,
@@ -142,7 +159,9 @@ class Reader:
         self._connection = connection
         self._filter = wanted
         self._name = name
-        self._partitions = partitions
+        self._topic = PinnedTopic(connection, name)
+        self._reads_all = partitions is None
+        self._partitions = list(partitions or ())
         self._from = from_
         self._to_end = to_end
         self._nearest = nearest
@@ -163,14 +182,15 @@ class Reader:
             return
         if self._closed:
             raise closed_error()
+        count = await self._topic.refresh()
+        if self._reads_all:
+            self._partitions = list(range(count))
         positions = await self._positions()
         fetching = self._fetching = Fetching(self._connection, self._nearest, self._filter)
         weakref.finalize(self, self._connection.orphaned, fetching.close).atexit = False
+        fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
         for partition, offset in positions.items():
-            stop_at = self._stop_at.get(partition)
-            fetcher = Fetcher(self._connection, self._name, partition, offset, fetching, stop_at)
-            fetching.fetchers[partition] = fetcher
-            fetcher.pump()
+            fetching.add(self._topic, partition, offset, self._stop_at.get(partition))
 
     async def aclose(self) -> None:
         """Stop fetching."""
@@ -228,6 +248,17 @@ class Reader:
                 await self._fetching.wait()
         raise StopAsyncIteration
 
+    def _follow_partitions(self, count: int) -> None:
+        """Start reading the partitions that were added to the topic."""
+        if self._reads_all and not self._to_end and not self._closed:
+            for partition in range(len(self._partitions), count):
+                self._partitions.append(partition)
+                self._start_partition(partition, 0)
+
+    def _start_partition(self, partition: int, offset: int) -> None:
+        assert self._fetching is not None, "started"
+        self._fetching.add(self._topic, partition, offset)
+
     def _chunk_taken(self, chunk: Chunk) -> None:
         """For subscriptions."""
 
@@ -239,18 +270,14 @@ class Reader:
         found = {}
         for partition in self._partitions:
             wanted = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
-            located = await locate(self._connection, self._name, partition, wanted)
-            found[partition] = self._offset_at(located)
+            located = await locate(self._connection, self._topic, partition, wanted)
+            found[partition] = located.offset
             if self._to_end:
                 self._stop_at[partition] = located.end
         return found
 
-    def _offset_at(self, located: Located) -> int:
-        """The offset at which to begin, in one partition."""
-        return located.offset
 
-
-async def locate(connection: Connection, name: str, partition: int, wanted: Position) -> Located:
+async def locate(connection: Connection, name: str | PinnedTopic, partition: int, wanted: Position) -> Located:
     """The offset that a position stands for, with the partition's start and end. Raises PlaitError."""
     at: str | int
     if wanted == "beginning":
@@ -263,7 +290,8 @@ async def locate(connection: Connection, name: str, partition: int, wanted: Posi
         at = "end"
     else:
         raise BadRequest(f'A position is an offset, a datetime, "beginning" or "end", not {wanted!r}.')
-    located = await connection.request(lambda: Locate(0, name, partition, at), Located)
+    topic = PinnedTopic(connection, name) if isinstance(name, str) else name
+    located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
     if type(wanted) is int:
         return Located(wanted, located.start, located.end)
     return located

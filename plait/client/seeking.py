@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply
+from plait.client.pinning import PinnedTopic
 from plait.wire.messages import FEATURE_SEEK, Committed, Ok, Positioned, Positions, read_result
 from plait.wire.subscribing import Position
 
@@ -27,7 +28,7 @@ UNKNOWN = -1
 class Seeking:
     """Of one reader. Has no task: it asks, and the answer's callback asks again."""
 
-    def __init__(self, connection: Connection, topic: str, subscription: Subscription) -> None:
+    def __init__(self, connection: Connection, topic: PinnedTopic, subscription: Subscription) -> None:
         self.sought = UNKNOWN
         """The last seek that the reader knows of."""
         self._moved: dict[int, int] = {}
@@ -45,9 +46,11 @@ class Seeking:
         connection = self._connection
         self._moved.clear()
         if connection.welcome is None or not connection.welcome.has(FEATURE_SEEK):
-            answer = await connection.request(lambda: Committed(0, self._name, self._topic), Positions)
+            answer = await connection.request(lambda: Committed(0, self._name, self._topic.wire_name), Positions)
             return dict(answer.positions)
-        found = await connection.request(lambda: Position(0, self._name, self._topic, UNKNOWN, 0), Positioned)
+        found = await connection.request(
+            lambda: Position(0, self._name, self._topic.wire_name, UNKNOWN, 0), Positioned
+        )
         self._heard(found)
         if not self._asked and not self._closed:
             connection.listeners[self] = None
@@ -80,7 +83,7 @@ class Seeking:
             return
         if welcome.has(FEATURE_SEEK):
             self._asked = True
-            asked = Position(0, self._name, self._topic, self.sought, SEEK_WAIT_MS)
+            asked = Position(0, self._name, self._topic.wire_name, self.sought, SEEK_WAIT_MS)
             self._connection.post(asked, self._answered)
 
     def _answered(self, reply: Reply) -> None:

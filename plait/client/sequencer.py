@@ -133,6 +133,12 @@ class Sequencer:
         self._next_sequence = 0
         self._known = False
 
+    def forget_identity(self) -> None:
+        """Drop the producer id. Batches that are sent or retried from now on get a new one."""
+        self._identity, self._gap = None, False
+        for batch in (*self._under_way, *self._refused, *self._waiting):
+            batch.sequence = None
+
     def add(self, batch: Batch) -> None:
         """Put a batch behind all the others."""
         self._count += 1

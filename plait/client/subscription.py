@@ -5,7 +5,10 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
 from types import TracebackType
+from typing import TypeVar
 
 import anyio
 
@@ -15,10 +18,12 @@ from plait.client.fetcher import Chunk
 from plait.client.messages import Received
 from plait.client.reader import Position, Reader, locate
 from plait.client.seeking import Seeking
-from plait.wire.errors import BadRequest, PlaitError, StaleGeneration
+from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
 from plait.wire.filters import Filter
 from plait.wire.messages import POSITIONS_MAX, Commit, Located, MemberCommit, Nothing
+from plait.wire.transactions import CommitInTransaction
 
+C = TypeVar("C", bound=Commit | MemberCommit | CommitInTransaction)
 AUTO_COMMIT_S = 1.0
 """Default of the time between two commits that the subscription makes by itself."""
 
@@ -33,7 +38,8 @@ class Subscription(Reader):
     A message counts as processed when the loop asks for the next one. Processed positions are committed every
     `auto_commit_s` seconds and when the block is left, so that after a crash at most that much comes again: at
     least once, never skipped. With `auto_commit_s=None` only `commit` commits. Where nothing was committed yet,
-    reading begins at `from_`. Two readers of one name at a time each get all messages.
+    reading begins at `from_`; partitions added later are read from their beginning. Two readers of one name at a
+    time each get all messages.
     """
 
     def __init__(
@@ -41,7 +47,7 @@ class Subscription(Reader):
         connection: Connection,
         topic: str,
         name: str,
-        partitions: Sequence[int],
+        partitions: Sequence[int] | None,
         from_: Position | dict[int, Position],
         auto_commit_s: float | None,
         nearest: bool,
@@ -49,6 +55,7 @@ class Subscription(Reader):
     ) -> None:
         super().__init__(connection, topic, partitions, from_, to_end=False, nearest=nearest, wanted=wanted)
         self.name = name
+        self._manual_partitions = bool(partitions)
         self._auto_commit_s = auto_commit_s
         self._next: dict[int, int] = {}
         """Offset behind the last chunk that was wholly given out, by partition."""
@@ -58,7 +65,7 @@ class Subscription(Reader):
         self._committed: dict[int, int] = {}
         self._timed: Answer[None] | None = None
         """The timer's commit that is not answered: what was sent behind it could be carried out before it."""
-        self._seeking = Seeking(connection, topic, self)
+        self._seeking = Seeking(connection, self._topic, self)
         self._ready_partition = -1
         """Whose messages `take_ready` gave last; -1: they are not to be given out any more."""
 
@@ -89,10 +96,11 @@ class Subscription(Reader):
     async def lag(self) -> dict[int, int]:
         """Records in each partition that this reader has not given out yet."""
         await self.start()
+        self._follow_partitions(await self._topic.refresh())
         positions = self._positions_now(with_current=True)
         lag = {}
         for partition in self._partitions:
-            located = await locate(self._connection, self._name, partition, "end")
+            located = await locate(self._connection, self._topic, partition, "end")
             lag[partition] = max(0, located.end - max(positions.get(partition, 0), located.start))
         return lag
 
@@ -100,10 +108,11 @@ class Subscription(Reader):
         """Go on at another place, in one partition or all; committed by the next commit."""
         await self.start()
         assert self._fetching is not None, "started"
+        self._follow_partitions(await self._topic.refresh())
         for each in self._partitions if partition is None else [partition]:
             if each not in self._fetching.fetchers:
                 raise BadRequest(f"This subscription does not read partition {each} of {self._name!r}.")
-            self._go_on(each, self._offset_at(await locate(self._connection, self._name, each, to)))
+            self._go_on(each, self._offset_at(await locate(self._connection, self._topic, each, to)))
 
     def _go_on(self, partition: int, offset: int) -> None:
         assert self._fetching is not None, "started"
@@ -127,7 +136,7 @@ class Subscription(Reader):
         """Commit what was processed (unless `auto_commit_s` is None) and stop fetching."""
         try:
             if self._auto_commit_s is not None and not self._closed:
-                await self._commit(self._positions_now(with_current=False))
+                await self._commit_on_close(with_current=False)
         finally:
             await self._end()
 
@@ -177,7 +186,7 @@ class Subscription(Reader):
             try:
                 if self._auto_commit_s is not None:
                     self._leave_chunk()
-                    await self._commit(self._positions_now(with_current=True))
+                    await self._commit_on_close(with_current=True)
             finally:
                 await self._end()
         elif isinstance(error, Exception):
@@ -185,6 +194,13 @@ class Subscription(Reader):
                 await self.aclose()
         else:
             await self._end()
+
+    async def _commit_on_close(self, *, with_current: bool) -> None:
+        try:
+            await self._commit(self._positions_now(with_current=with_current))
+        except NotFound as error:
+            if "topic_id" not in error.details:  # otherwise the topic is gone, and no offset is left to save
+                raise
 
     async def _end(self) -> None:
         self._seeking.close()
@@ -222,14 +238,26 @@ class Subscription(Reader):
     async def _positions(self) -> dict[int, int]:
         known = await self._seeking.stored()
         self._committed = {partition: known[partition] for partition in self._partitions if partition in known}
-        fresh = [partition for partition in self._partitions if partition not in known]
-        wanted, self._partitions = self._partitions, fresh
-        try:
-            found = await super()._positions()
-        finally:
-            self._partitions = wanted
-        self._next = self._seeking.corrected({**found, **self._committed})
+        found = dict(self._committed)
+        for partition in self._partitions:
+            if partition not in known:
+                wanted = self._initial_position(partition, known)
+                found[partition] = self._offset_at(await locate(self._connection, self._topic, partition, wanted))
+        self._next = self._seeking.corrected(found)
         return dict(self._next)
+
+    def _initial_position(self, partition: int, committed: dict[int, int]) -> Position:
+        """Choose where to start in a partition that has no committed offset."""
+        if isinstance(self._from, dict):
+            return self._from.get(partition, "beginning")
+        # The first commit covers all partitions, so higher ones are newer than the subscription. That does not
+        # hold for programs that divide the partitions among themselves.
+        added = not self._manual_partitions and partition > max(committed, default=partition)
+        return "beginning" if added else self._from
+
+    def _start_partition(self, partition: int, offset: int) -> None:
+        self._next |= self._seeking.corrected({partition: offset})
+        super()._start_partition(partition, self._next[partition])
 
     def _offset_at(self, located: Located) -> int:
         """The nearest offset that there is: another one would be committed, and nobody could go on there."""
@@ -250,7 +278,7 @@ class Subscription(Reader):
             part = changed[at : at + POSITIONS_MAX]
             request = self._commit_request(part)
             try:
-                await self._connection.request(lambda request=request: request, Nothing)  # type: ignore[misc]  # bound now
+                await self._connection.request(partial(self._pinned, request), Nothing)
             except StaleGeneration as error:
                 if not error.details.get("sought"):
                     raise
@@ -273,10 +301,14 @@ class Subscription(Reader):
                     self._noted(changed)
                 timed.resolve(None)
 
-            self._connection.post(self._commit_request(changed), answered)
+            self._connection.post(self._pinned(self._commit_request(changed)), answered)
 
     def _commit_request(self, positions: list[tuple[int, int]]) -> Commit | MemberCommit:
         return Commit(0, self.name, self._name, positions, self._seeking.sought)
+
+    def _pinned(self, request: C) -> C:
+        """Address a commit to the topic that its offsets came from."""
+        return replace(request, name=self._topic.wire_name)
 
     def _noted(self, positions: list[tuple[int, int]]) -> None:
         """These are committed."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -304,6 +305,8 @@ class Transaction:
         sources: dict[Source, list[Leased]] = {}
         for message in self._acks:
             book = message.lease.book
+            if message.lease.life != book.life:  # a recreated queue may have issued the same lease id again
+                raise lease_lost(message.partition, message.offset, "ack")
             sources.setdefault((book.source, message.partition, book.subscription), []).append(message)
         for source, messages in sources.items():
             settling = Settling(source[1], "ack")
@@ -326,7 +329,7 @@ class Transaction:
     async def _stage(self) -> None:
         """Have the broker hold the positions."""
         assert self._key is not None, "checked"
-        for _, request in self._positions:
+        for subscription, request in self._positions:
             member, generation = "", 0
             if isinstance(request, MemberCommit):
                 member, generation = request.member, request.generation
@@ -340,7 +343,7 @@ class Transaction:
                 request.positions,
                 request.sought,
             )
-            await self._connection.request(lambda commit=commit: commit, Nothing)  # type: ignore[misc]  # bound now
+            await self._connection.request(partial(subscription._pinned, commit), Nothing)
 
     async def _decide(self) -> None:
         """Ask for the commit until it is known what came of it."""

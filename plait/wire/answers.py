@@ -312,6 +312,8 @@ class Fetched:
     start_offset: int
     end_offset: int
     next_offset: int
+    partitions: int = 0
+    """The topic's partition count, if the request had a pinned name."""
 
 
 @dataclass(slots=True)
@@ -377,7 +379,7 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
             NAME,
             optional=2,
         ),
-        layout("the answer to FETCH", Fetched, U63, U63, U63),
+        layout("the answer to FETCH", Fetched, U63, U63, U63, U31, optional=1),
         layout("the answer to LOCATE", Located, U63, U63, U63),
         layout("the answer to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
         layout("the answer to POSITION", Positioned, U63, tuples("partition offset", I31_MAX)),

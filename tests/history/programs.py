@@ -304,15 +304,12 @@ class Tailer(Program):
         topic = await self.topic()
         at = dict.fromkeys(range(topic.partitions), 0)
         while not self.world.emptied.is_set():
-            if self.is_behind:
-                topic = await self.topic()
-                at = dict.fromkeys(range(topic.partitions), 0) | at
             try:
                 async with topic.read(from_=dict(at)) as reader:
-                    while not self.world.emptied.is_set() and not self.is_behind:
+                    while not self.world.emptied.is_set():
                         with trio.move_on_after(LOOK_S):
                             message = await anext(reader)
-                            if message.offset != at[message.partition]:
+                            if message.offset != at.setdefault(message.partition, 0):
                                 self.world.events.break_promise(
                                     f"{self.who} reads {message.offset} of partition {message.partition} behind"
                                     f" {at[message.partition] - 1}"
@@ -360,11 +357,9 @@ class Subscriber(Program):
         """Until everything has arrived."""
         topic, book, reached = await self.topic(), self.world.topic, self.world.processed
         while not self.world.emptied.is_set():
-            if self.is_behind:
-                topic = await self.topic()
             try:
                 async with topic.subscribe(SUBSCRIPTION, auto_commit_s=0.3) as subscription:
-                    while not self.world.emptied.is_set() and not self.is_behind:
+                    while not self.world.emptied.is_set():
                         with trio.move_on_after(LOOK_S):
                             message = await anext(subscription)
                             partition, offset = message.partition, message.offset

@@ -1,0 +1,44 @@
+"""Binds a reader to the topic that had its name when the reader started."""
+
+from __future__ import annotations
+
+from plait.client.connection import Connection
+from plait.wire.messages import FEATURE_ID, Describe, Described
+from plait.wire.pinning import FEATURE_PINNED, PinnedName
+
+
+class PinnedTopic:
+    """A topic's name and, after the first `refresh`, its cluster and topic ids."""
+
+    def __init__(self, connection: Connection, name: str) -> None:
+        self.name = name
+        self._connection = connection
+        self._pinned: PinnedName | None = None
+
+    @property
+    def wire_name(self) -> str:
+        """The name to send on the current connection. Read it for each attempt: brokers differ in an upgrade."""
+        welcome, pinned = self._connection.welcome, self._pinned
+        if pinned is None or welcome is None:
+            return self.name
+        # an older broker finds no topic under a pinned name, which is correct if it is of another cluster
+        send_pinned = welcome.has(FEATURE_PINNED) or welcome.cluster_id != pinned.cluster_id
+        return pinned.encode() if send_pinned else self.name
+
+    async def refresh(self) -> int:
+        """Return the current partition count. Raises NotFound if the topic is not the one of the first call."""
+        cluster_id = ""
+
+        def describe() -> Describe:
+            nonlocal cluster_id
+            welcome = self._connection.welcome
+            assert welcome is not None, "requests are built while connected"
+            cluster_id = welcome.cluster_id
+            return Describe(0, self.name, welcome.has(FEATURE_ID))
+
+        found = (await self._connection.request(describe, Described)).description
+        current = PinnedName(self.name, cluster_id, found["id"])
+        if self._pinned is not None and self._pinned != current:
+            raise self._pinned.gone(cluster_id)
+        self._pinned = current
+        return int(found["partitions"])

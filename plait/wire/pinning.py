@@ -1,0 +1,44 @@
+"""Pinned topic names: `name@cluster_id:topic_id`.
+
+An offset is valid only in the topic it came from. Requests that carry offsets use a pinned name, so that the
+broker refuses them if the topic was recreated or the cluster was replaced.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from plait.wire.errors import NotFound
+
+FEATURE_PINNED = "pinned"
+"""In a WELCOME's `features`: the broker accepts pinned names, and adds the partition count to their FETCHes."""
+_PINNED = re.compile(r"([^@]+)@([^:]+):([0-9]{1,19})")
+
+
+class PinnedName(NamedTuple):
+    """One topic of one cluster."""
+
+    name: str
+    cluster_id: str
+    topic_id: int
+
+    def encode(self) -> str:
+        """Return the text to send in place of the name."""
+        return f"{self.name}@{self.cluster_id}:{self.topic_id}"
+
+    def gone(self, cluster_id: str) -> NotFound:
+        """Build the error for a topic that the cluster `cluster_id` does not have any more."""
+        cause = "was deleted"
+        if cluster_id != self.cluster_id:
+            cause = f"was opened on cluster {self.cluster_id!r}, but the broker now belongs to {cluster_id!r}"
+        return NotFound(
+            f"topic {self.name!r} {cause}; this reader's offsets are no longer valid: open a new reader",
+            topic_id=self.topic_id,
+        )
+
+
+def parse_pinned(name: str) -> PinnedName | None:
+    """Parse a pinned name; return None for a plain one."""
+    match = _PINNED.fullmatch(name) if "@" in name else None
+    return PinnedName(match[1], match[2], int(match[3])) if match else None
