@@ -273,5 +273,7 @@ class Attachments:
             number = attachment.subscription_id
             if number and self.catalogue.subscriptions.by_id(number) is None:
                 attachment.ended(NotFound("the subscription was deleted; nothing more comes"))
-            elif topic is not None:
+            elif topic is None:  # at once: a queue recreated under its name issues the same lease ids
+                attachment.ended(NotFound("the queue was deleted; nothing more comes"))
+            else:
                 attachment.grow(topic.groups)

@@ -518,7 +518,7 @@ class Node:
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):
             self.replicas.go_by_settings(result.value.topic_id)
         self.replicas.changed(result)
-        if result is None or isinstance(result.command, ResizeTopic | SubscriptionCommand):
+        if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
             self.broker.catalogue_changed()
             self.replicas.coordinators.topics_grew()
         if result is None or isinstance(result.command, ChangeClusterSettings):

@@ -243,6 +243,7 @@ class Attachment:
         else:
             self.error = error
             self.drop_runs()
+            self._forget_leases()
         self._notify()
 
     def _consume_answered(self, reply: Reply) -> None:
