@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
@@ -341,7 +342,11 @@ class _Named:
         batch, number = outbox.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
         batch.watched = True
         outbox.send_soon(batch)
-        stored = await batch.answer.wait()
+        try:
+            stored = await batch.answer.wait()
+        except NotFound:
+            await self._refresh_partitions()
+            raise
         offset = stored.base_offset + batch.place(number)
         return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
 
@@ -379,8 +384,15 @@ class _Named:
             error = failed[0].answer.error
             if isinstance(error, PlaitError):
                 error.details["stored"] = count - sum(batch.records for batch in failed)
+            if isinstance(error, NotFound):
+                await self._refresh_partitions()
             raise error or closed_error()
         return count
+
+    async def _refresh_partitions(self) -> None:
+        """Let the next publish succeed if the topic was recreated with fewer partitions."""
+        with suppress(PlaitError):
+            self._client._known(await self.describe())
 
     def producer(
         self,

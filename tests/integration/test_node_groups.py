@@ -117,8 +117,10 @@ async def test_a_topic_that_is_deleted_leaves_its_groups(tmp_path: Path) -> None
         ann = await join(broker, "ann")
         await broker.groups.commit("billing", "ann", ann.generation, "events", [(0, 3)]).wait()
         await broker.delete("events").wait()
-        assert (await hear(broker, "ann", known=ann.generation)).partitions == {}
         await broker.create("topic", "events", {"partitions": 3}).wait()
+        await broker.commit("billing", "events", []).wait()  # the coordinator applies the deletion before this
+        with pytest.raises(NotFound, match="was deleted"):
+            await hear(broker, "ann", known=ann.generation)
         assert await broker.committed("billing", "events").wait() == []
         assert (await join(broker, "ann")).partitions == {"events": [0, 1, 2]}
 

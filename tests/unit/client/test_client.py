@@ -14,6 +14,7 @@ import plait
 from plait.client import outbox
 from plait.client.connection import DEAD_S
 from plait.client.outside import Outside
+from plait.wire.batch import read_header
 from plait.wire.errors import BatchInvalid, Overloaded, PlaitError
 from plait.wire.messages import FEATURE_WAIT, Commit, Consume, Create, Delete, Describe, Publish, Request, Settle
 from tests.unit.client.peer import Peer, Verdict
@@ -683,3 +684,15 @@ def test_works_on_both_event_loops(peer: Peer, backend: str) -> None:
         return []
 
     assert anyio.run(main, backend=backend) == [b"1", b"2"]
+
+
+async def test_producer_gets_a_new_id_from_a_replaced_cluster(
+    peer: Peer, autojump_clock: trio.testing.MockClock
+) -> None:
+    async with connect(peer) as client:
+        queue = await client.queue("orders")
+        await queue.publish(b"one")
+        peer.cluster_id, peer.script = "replaced", first_of(Publish, "lose")
+        await queue.publish(b"two")
+    assert peer.values("orders") == [b"one", b"two"]
+    assert [read_header(batch).producer_id for batch in peer.logs["orders"].batches[0]] == [1, 2]
