@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+import structlog
+
 from cluster.catalogue import Catalogue
 from cluster.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, check_features
 from cluster.settings import LEASE_MS_MAX
@@ -68,7 +70,10 @@ class Attachment:
         """One partition serves it no more: it is over in all of them, and its owner is told, once."""
         if not self._over:
             self.detach(excused=True)
-            self._gone(error)
+            try:
+                self._gone(error)
+            except Exception as defect:  # this can run while the catalogue applies an entry, and would fence it
+                structlog.get_logger("plait.node").error("request failed", exc_info=defect)
 
     def settle(
         self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]

@@ -17,6 +17,7 @@ from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, UnsupportedVersion
 from plait.wire.filters import filter_from
 from plait.wire.kinds import FEATURE_SEEN
+from plait.wire.pinning import FEATURE_PINNED, parse_pinned
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
 
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
         "max_batch_bytes": broker.limits.max_batch_bytes,
         "features": [
             FEATURE_SEEN,
+            FEATURE_PINNED,
             messages.FEATURE_NEAREST,
             messages.FEATURE_WAIT,
             messages.FEATURE_SEEK,
@@ -189,7 +191,10 @@ def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryvi
     def fetched(value: Fetched) -> list[Buffer]:
         batches, next_offset = within(value.batches, value.next_offset, room)
         session.counters.records_fetched += max(0, next_offset - request.offset)
-        return messages.ok(request.correlation, value.start_offset, value.end_offset, next_offset, payload=batches)
+        fields = [value.start_offset, value.end_offset, next_offset]
+        if (pinned := parse_pinned(name)) is not None:
+            fields.append(session.broker.partition_count(pinned.topic_id))
+        return messages.ok(request.correlation, *fields, payload=batches)
 
     session.answer_later(request.correlation, promise, fetched, waits=True)
     promise.then(lambda _: fetch_from.over())  # behind the answer, which may crowd the outbox
