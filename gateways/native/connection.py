@@ -8,6 +8,7 @@ The session decides what is answered and when reading pauses; this module only m
 
 from __future__ import annotations
 
+import math
 from typing import Protocol
 
 import trio
@@ -15,6 +16,7 @@ import trio
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session
+from plait.wire import messages
 from plait.wire.errors import LimitReached, PlaitError, TimedOut
 from replication.environment import Clock
 
@@ -26,6 +28,8 @@ READ_BYTES_MAX = 256 * 1024
 """Bytes asked of the socket at once while the client sends much."""
 THROTTLE_MS_MAX = 60_000
 """Milliseconds that one answer's throttle may keep a client's requests unread."""
+MUTED_HEARTBEAT_S = 0.5
+"""Seconds between heartbeats to a client whose requests, and so its PINGs, are not being read."""
 LAST_WORD_S = 1.0
 """Seconds that a client has to take a last ERROR when there is no writer task."""
 LINGER_S = 1.0
@@ -251,6 +255,15 @@ class Connection:
             self._account(session.buffered_bytes)
 
     async def _until_reading(self, session: Session) -> None:
+        """Wait out backpressure, and meanwhile show the client that the broker is alive."""
+        while True:
+            with trio.move_on_after(MUTED_HEARTBEAT_S if session.heartbeat_timeout_s else math.inf):
+                await self._until_unmuted(session)
+                return
+            if not (session.closing or session.outbox.size_bytes):
+                session.outbox.append(messages.ok(0))
+
+    async def _until_unmuted(self, session: Session) -> None:
         clock = self._household.clock
         while not session.closing:
             if session.throttle_ms:

@@ -75,6 +75,18 @@ async def test_cold_records_come_in_order_and_to_whom_they_were_leased(nursery: 
     assert queue.choose() == [], "both hold as much as they may"
 
 
+async def test_leasing_waits_for_disk_reads(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(consumers_module, "GRANT_BYTES", 200)
+    monkeypatch.setattr(consumers_module, "UNREAD_BYTES_MAX", 100)
+    queue, caught_up = Queue(nursery), trio.Event()
+    queue.consumers.caught_up = caught_up.set
+    queue.consumer("1.1.1")
+    queue.lease(*queue.choose())
+    assert queue.choose() == []
+    await caught_up.wait()
+    assert [grant.ranges for grant in queue.choose()] == [[(2, 3)]]
+
+
 async def test_a_lease_that_ended_before_its_records_were_read_harms_nobody(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.consumer("1.1.1")
