@@ -117,7 +117,8 @@ class ConnectionCore(Generic[T]):
             elif isinstance(answer, Welcome):
                 events.append(self._welcomed(answer))
             elif isinstance(answer, Ok):
-                events.append(Answered(self._token(answer.correlation), answer))
+                if answer.correlation:  # 0 is a heartbeat
+                    events.append(Answered(self._token(answer.correlation), answer))
             else:
                 events.append(self._failed(answer))
         return events
