@@ -11,7 +11,7 @@ from plait.client.outside import Outside
 from plait.wire import messages
 from tests.integration.test_cluster_simulated import ClientStream
 from tests.unit.gateways.native.raw import RawClient
-from tests.unit.gateways.native.scripted import Published, ScriptedAttachment, batch, give
+from tests.unit.gateways.native.scripted import Published, ScriptedAttachment, batch
 from tests.unit.gateways.native.test_server import Served, served
 
 
@@ -75,10 +75,10 @@ async def test_idle_sdk_sends_heartbeats(autojump_clock: MockClock) -> None:
 
 async def test_neither_side_drops_a_muted_connection(autojump_clock: MockClock) -> None:
     async with served(requests_pending_max=0) as server, sdk(server) as client, trio.open_nursery() as nursery:
-        nursery.start_soon(client.queues)
+        nursery.start_soon(client.describe, "jobs")
         await trio.sleep(200)
         assert (server.counters.connections_accepted, server.counters.connections_now) == (1, 1)
-        give(server.broker.asked[0].promise, [])
+        nursery.cancel_scope.cancel()
 
 
 async def test_throttled_client_gets_heartbeats(autojump_clock: MockClock) -> None:
