@@ -43,6 +43,8 @@ TURN_RECORDS_MAX = 128
 """Messages handed out before other tasks, and the acknowledgements on their way, have a turn."""
 EXTENSIONS_PER_LEASE = 3
 """How often a lease is extended within its own time: two may be lost on the way."""
+DECODE_RECORDS = 1_000
+"""Messages decoded at a time; the blocking client takes these without a call into the event loop."""
 TICK_MIN_S = 0.01
 """Shortest interval at which a consumer checks that its event loop runs."""
 CANCEL_S = 5.0
@@ -105,7 +107,7 @@ class Attachment:
             self.came_up()
         if auto_extend:
             self._extend_again()
-        self._tick()
+        self._tick(self._awake_s)
 
     # towards the program
 
@@ -123,7 +125,7 @@ class Attachment:
     def poll(self) -> Leased | None:
         """As `take`, decoding more messages as needed."""
         while not self._ready:
-            self._ready.extend(islice(self.current, TURN_RECORDS_MAX))
+            self._ready.extend(islice(self.current, DECODE_RECORDS))
             if not self._ready and not self.next_run():
                 return None
         return self.take(anyio.current_time())
@@ -325,20 +327,19 @@ class Attachment:
 
     # lease validity
 
-    def _tick(self) -> None:
+    def _tick(self, awake_s: float) -> None:
         if not self.closed:
-            self._awake_s = anyio.current_time()
+            self._awake_s = awake_s
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
-            self.connection.timers.call_later(
-                interval_s, partial(self._check_awake, self._awake_s + 2 * interval_s)
-            )
+            self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
 
     def _check_awake(self, late_s: float) -> None:
         """After the event loop was blocked, deliveries may be old until a round trip has emptied the socket."""
-        if anyio.current_time() > late_s and self.connection.up and not self.closed:
-            self.connection.post(Ping(0), lambda _: self._tick())
+        now_s = anyio.current_time()
+        if now_s > late_s and self.connection.up and not self.closed:
+            self.connection.post(Ping(0), lambda _: self._tick(now_s))
         else:
-            self._tick()
+            self._tick(now_s)
 
     def _verify(self) -> None:
         """Extend the lease of the next messages to learn which of them this consumer still holds."""
