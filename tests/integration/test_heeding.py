@@ -37,6 +37,7 @@ async def led_from_behind(
     world: World, name: str, change: Callable[[Broker], Promise[Any]]
 ) -> AsyncIterator[Partition]:
     """Something is changed; then a node leads whose catalogue applies nothing from before that until the end."""
+    await world.nodes[1].broker.describe(name).wait()  # waits for the first leader
     leader = world.leader(name)
     behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
     with pytest.MonkeyPatch.context() as patch:
