@@ -17,7 +17,7 @@ FEATURES = 6
 3: virtual hosts, exchanges, bindings, users, permissions, and settings of the cluster.
 4: messages that ask for something: a time, a priority, an order, to be delivered once; rules of queues.
 5: queues and topics in depth: looking, claiming, purging, subscriptions, transactions, compaction.
-6: uncounted requeues, discard counters, and requests that name the topic id they expect.
+6: uncounted requeues, discard counters, flow control in bytes, and batches over 16 MiB decompressed.
 """
 FIRST_FEATURE = 0
 """What every version knows."""
@@ -30,7 +30,7 @@ SPECIALS_FEATURE = 4
 DEPTH_FEATURE = 5
 """From which on nodes know what queues and topics have in depth (docs/queues-and-topics.md)."""
 ACCOUNTING_FEATURE = 6
-"""The first level with uncounted requeues, discard counters and topic id checks."""
+"""The first level with uncounted requeues and discard counters."""
 AGREED_FEATURE = 5
 """From which on the catalogue says what is used. Of what came before it does so only of what it has itself."""
 
