@@ -1,0 +1,71 @@
+"""The server's codecs and positional layouts. No other compatibility test imports server modules.
+
+After a rename, update the imports and attribute names here. The string keys and the fixtures stay as they are.
+"""
+
+from __future__ import annotations
+
+import inspect
+
+from cluster import commands, group_commands, transaction_commands
+from cluster.nodes import Node
+from cluster.transactions import Decision, Outcome
+from node.entries import Command
+from node.recordstate import Pending, Rules
+from node.specials import Special
+from node.transaction_questions import QUESTIONS
+from plait.wire.frames import FrameReader
+from plait.wire.layouts import REQUESTS
+from replication.peers import codec, protocol
+
+
+def field_orders() -> dict[str, list[str]]:
+    """Return the fields of everything that is stored or sent by position, keyed by its tag."""
+    tables = {
+        "catalogue command": commands._KINDS,
+        "group command": {tag: row[0] for tag, row in group_commands._KINDS.items()},
+        "transaction command": {tag: row[0] for tag, row in transaction_commands._KINDS.items()},
+        "rpc": QUESTIONS,
+        "raft message": dict(enumerate(codec.KINDS, 1)),
+        "client request": {tag: layout.kind for tag, layout in REQUESTS.items()},
+        "row": {"node": Node, "record attributes": Special, "delivery rules": Rules, "outcome": Outcome},
+    }
+    found = {"partition command tags": _names_by_tag({each.value: each.name for each in Command})}
+    for name, table in tables.items():
+        found |= {f"{name} {tag}": list(inspect.signature(cls).parameters) for tag, cls in table.items()}
+        if name != "row":
+            found[f"{name} tags"] = _names_by_tag({tag: cls.__name__ for tag, cls in table.items()})
+    return found | {f"partition command {each.value}": [] for each in Command}
+
+
+def _names_by_tag(names: dict[int, str]) -> list[str]:
+    return [names.get(tag, str(tag)) for tag in range(max(names) + 1)]
+
+
+def field_names() -> dict[str, list[str]]:
+    """Return the fields that clients receive by name."""
+    return {"pending lease": list(Pending._fields), "transaction decision": list(Decision._fields)}
+
+
+def reencode_frame(frame: bytes) -> bytes:
+    """Decode a handshake or control frame into the server's objects and encode those again."""
+    reader = FrameReader()
+    reader.feed(frame)
+    ((head, payload),) = reader.frames()
+    if not payload:
+        read = protocol.read_hello if head[0] == protocol.HELLO else protocol.read_welcome
+        return protocol.encode_word(read(head).word())
+    kind, (heartbeat, *rows), raw = protocol.unseal(head, payload)
+    parts = []
+    rows = [codec.encode_message(group, message, parts) for group, message in codec.decode_messages(rows, raw)]
+    return bytes(protocol.seal(kind, [heartbeat, *rows], parts))
+
+
+def reencode_request(tag: int, fields: list, payload: bytes) -> tuple[list, bytes]:
+    request = QUESTIONS[tag].read(fields, memoryview(payload))
+    return request.words(), b"".join(request.payload())
+
+
+def reencode_response(tag: int, fields: list, payload: bytes) -> tuple[list, bytes]:
+    fields, parts = QUESTIONS[tag].answer(QUESTIONS[tag].result(fields, memoryview(payload)))
+    return fields, b"".join(parts)

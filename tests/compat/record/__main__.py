@@ -1,0 +1,27 @@
+"""Write the fixtures by running the released code: python -m tests.compat.record [data] [api] [peers]
+
+The modules of this package import the release's internals, so they keep the release's names after a rename.
+"""
+
+import json
+import re
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.compat.processes import FIXTURES, extract_release
+from tests.compat.recorded import WRITTEN_AT_S
+
+
+def formatted(value, depth: int) -> str:
+    """Format JSON with one line for each key down to `depth`."""
+    if not depth or not value or not isinstance(value, dict):
+        return json.dumps(value)
+    lines = ",\n".join(f"{json.dumps(key)}: {formatted(value[key], depth - 1)}" for key in sorted(value))
+    return "{\n" + re.sub("(?m)^", " ", lines) + "\n}"
+
+
+for name in sys.argv[1:] or ("data", "api", "peers"):
+    with TemporaryDirectory() as folder:
+        output = extract_release(Path(folder)).at(WRITTEN_AT_S).run(f"tests.compat.record.{name}", folder)
+    (FIXTURES / f"{name}.json").write_text(formatted(json.loads(output), 3 if name == "api" else 2) + "\n")

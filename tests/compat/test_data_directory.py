@@ -1,0 +1,64 @@
+"""A data directory that the release left behind when it was killed opens with all its state."""
+
+from __future__ import annotations
+
+from tests.compat import outputs, scenario
+from tests.compat.processes import CURRENT, Broker, wait_until
+from tests.compat.recorded import NAMESPACES, REOPENED_AT_S, differences, load, missing, unpack_data
+
+RECORDED = load("data")
+PUBLISH, END_TRANSACTION = 21, 74
+
+
+def test_state_outputs_and_metrics_match_the_release(tmp_path):
+    with Broker(CURRENT.at(REOPENED_AT_S), unpack_data(tmp_path)) as broker:
+        for namespace in NAMESPACES:
+            state = outputs.stored_state(broker.address, namespace)
+            assert list(differences(RECORDED[namespace], state, namespace)) == []
+        assert missing(RECORDED["keys"], outputs.output_keys(broker)) == []
+        assert missing(RECORDED["metrics"], outputs.metrics(broker)) == []
+        assert broker.logged_errors() == []
+
+
+def test_clients_continue_after_the_upgrade_and_another_restart(tmp_path):
+    version = CURRENT.at(REOPENED_AT_S)
+    released_wal = min(unpack_data(tmp_path).glob("data/wal/*.wal"))
+    with Broker(version, tmp_path, storage_wal_file_bytes="1MiB") as broker:
+        with scenario.client_of(broker.address) as client:
+            for _ in range(8):
+                client.topic("filler").publish(bytes(512 * 1024))
+        wait_until(lambda: not released_wal.exists(), "new snapshots to replace the release's WAL")
+        broker.stop()
+        broker.start(version)
+        for namespace in NAMESPACES:
+            check_clients_continue(broker.address, namespace)
+        assert broker.logged_errors() == []
+
+
+def check_clients_continue(address: str, namespace: str) -> None:
+    saved = RECORDED["clients"][namespace]
+    with scenario.client_of(address, namespace) as client:
+        scenario.check(client)
+        assert scenario.take(client.queue("leased").consume(), 1) == [b"leased"]
+
+        outputs.request(address, namespace, [PUBLISH, 2, "idempotent", 0], bytes.fromhex(saved["batch"]))
+        assert scenario.read(client.topic("idempotent")) == [b"once"]
+
+        assert scenario.read(client.topic("uncommitted")) == []
+        outputs.request(address, namespace, [END_TRANSACTION, 2, *saved["transaction"], True])
+        wait_until(lambda: client.describe_transaction("open")["state"] == "committed", "the commit")
+        assert scenario.read(client.topic("uncommitted")) == [b"uncommitted"]
+        assert client.queue("locked").backlog().records == 0
+        with client.topic("events").subscribe("staged", from_="beginning") as subscription:
+            assert next(subscription).offset == 1
+
+
+def test_stored_deadlines_fire_ten_years_later(tmp_path):
+    with Broker(CURRENT.at(REOPENED_AT_S + 3650 * scenario.DAY_S), unpack_data(tmp_path)) as broker:
+        for namespace in NAMESPACES:
+            with scenario.client_of(broker.address, namespace) as client:
+                scenario.check_permanent(client)
+                assert sorted(scenario.take(client.queue("jobs").consume(), 2)) == [b"1", b"4"]
+                delivered = scenario.take(client.queue("options").consume(), 6)
+                assert set(delivered) == {b"urgent", b"plain", b"delayed", b"unique", b"first", b"second"}
+        assert broker.logged_errors() == []

@@ -1,0 +1,48 @@
+"""Plait installs from the clone and works with the lowest version of each dependency that it declares."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tomllib
+import venv
+
+import pytest
+from packaging.requirements import Requirement
+
+from tests.compat.processes import ROOT, Broker, Version
+
+
+def minimum_versions() -> list[str]:
+    pins = []
+    for each in map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]):
+        bounds = [specifier.version for specifier in each.specifier if specifier.operator == ">="]
+        assert len(bounds) == 1, f"{each} needs one lower bound"
+        pins.append(f"{each.name}=={bounds[0]}")
+    return pins
+
+
+@pytest.mark.verify
+def test_broker_sdk_and_cli_work_with_minimum_versions(tmp_path):
+    venv.create(tmp_path / "venv", symlinks=True)
+    python = str(tmp_path / "venv/bin/python")
+    subprocess.run(
+        [sys.executable, "-m", "pip", "--python", python, "install", "--no-compile", ROOT, *minimum_versions()],
+        check=True,
+    )
+    (site_packages,) = tmp_path.glob("venv/lib/python*/site-packages")
+    installed = Version(site_packages, python)
+
+    with Broker(installed, tmp_path) as broker:
+        installed.run("tests.compat.scenario", broker.address, "", "populate")
+        broker.stop()
+        assert broker.logged_errors() == []
+    with Broker(installed, tmp_path, log_format="console") as broker:
+        installed.run("tests.compat.scenario", broker.address, "", "check")
+        server = f"--server={broker.address}"
+        installed.run("plait", "publish", "orders", "hello", server)
+        assert installed.run("plait", "consume", "orders", "--max=1", server) == "hello\n"
+        assert "orders" in installed.run("plait", "queue", "list", server)
+        assert "--max-deliveries" in installed.run("plait", "queue", "create", "--help")
+        assert "plait_ready 1" in broker.get("/metrics")
+        broker.stop()

@@ -1,0 +1,94 @@
+"""Released and current processes work together: clients with brokers, and nodes with nodes."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from functools import partial
+from subprocess import PIPE, Popen
+
+import pytest
+
+from tests.compat.processes import CURRENT, TIMEOUT_S, Broker, Version, extract_release, wait_until
+from tests.compat.scenario import client_of
+from tests.compat.three_nodes import three_nodes
+
+pytestmark = pytest.mark.verify
+SCENARIO = "tests.compat.scenario"
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory) -> Version:
+    return extract_release(tmp_path_factory.mktemp("release"))
+
+
+def test_released_sdk_with_current_broker(release, tmp_path):
+    with Broker(CURRENT, tmp_path) as broker:
+        release.run(SCENARIO, broker.address, "", "populate", "check")
+        assert broker.logged_errors() == []
+
+
+def test_current_sdk_with_released_broker(release, tmp_path):
+    with Broker(release, tmp_path) as broker:
+        CURRENT.run(SCENARIO, broker.address, "", "populate", "check")
+        assert broker.logged_errors() == []
+
+
+def test_every_feature_in_a_mixed_cluster(release, tmp_path):
+    with three_nodes([CURRENT, release, release], tmp_path) as brokers:
+        for namespace, broker in (("via-current", brokers[0]), ("via-released", brokers[1])):
+            CURRENT.run(SCENARIO, broker.address, namespace, "populate", "check")
+
+        # Adding replicas makes each version load the partitions that the other one wrote.
+        with client_of(brokers[0].address) as client:
+            names = [each.name for each in client.list() if each.name.startswith("via-")]
+            assert names
+            for name in names:
+                client.resize(name, replicas=3)
+
+            def replicated(name: str) -> bool:
+                partitions = client.describe(name).details["partitions_detail"]
+                return all(len(partition["caught_up"]) == 3 for partition in partitions)
+
+            for name in names:
+                wait_until(partial(replicated, name), f"three replicas of {name}")
+        wait_until_replicated(brokers[0])
+        assert [line for broker in brokers for line in broker.logged_errors()] == []
+
+
+def test_rolling_upgrade_under_load(release, tmp_path):
+    with three_nodes([release] * 3, tmp_path) as brokers, ExitStack() as stack:
+        addresses = ",".join(broker.address for broker in brokers)
+        release.run(SCENARIO, addresses, "before", "populate")
+        loads = []
+        for namespace, version in (("released", release), ("current", CURRENT)):
+            load = version.spawn("tests.compat.load", addresses, namespace, stdin=PIPE, stdout=PIPE)
+            loads.append(stack.enter_context(load))
+            stack.callback(load.kill)
+
+        for broker in brokers:
+            wait_for_progress(loads)
+            broker.stop()
+            wait_for_progress(loads)
+            broker.start(CURRENT)
+            wait_until_replicated(broker)
+
+        wait_for_progress(loads)
+        for load in loads:
+            load.stdin.close()
+        assert [load.wait(TIMEOUT_S) for load in loads] == [0, 0]
+        CURRENT.run(SCENARIO, addresses, "before", "check")
+        assert [line for broker in brokers for line in broker.logged_errors()] == []
+
+
+def wait_for_progress(loads: list[Popen[str]]) -> None:
+    for load in loads:
+        print(file=load.stdin, flush=True)
+    assert all(load.stdout.readline() for load in loads), "a load program failed; see its standard error"
+
+
+def wait_until_replicated(broker: Broker) -> None:
+    def healthy(node: dict) -> bool:
+        return node["heard"] and not (node["not_ready"] or node["under_replicated"] or node["fenced"])
+
+    with client_of(broker.address) as client:
+        wait_until(lambda: all(map(healthy, client.cluster_status()["nodes"])), "all replicas to catch up")

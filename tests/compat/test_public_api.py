@@ -1,0 +1,87 @@
+"""The public names of the release still exist and accept the same calls."""
+
+from __future__ import annotations
+
+from functools import reduce
+from importlib import import_module
+from pkgutil import resolve_name
+
+import pytest
+
+import plait
+from tests.compat import surface
+from tests.compat.recorded import accepts_old_calls, differences, load, missing
+
+API = load("api")
+
+
+def test_modules_keep_their_exports():
+    for name, exports in API["exports"].items():
+        module = import_module(name)
+        assert [export for export in exports if not hasattr(module, export)] == [], name
+    assert set(API["exports"]["plait"]) <= set(plait.__all__)
+
+
+@pytest.mark.parametrize("path", API["classes"])
+def test_class_keeps_its_module_members_and_signatures(path):
+    members = surface.members(resolve_name(path))
+    for name, old in API["classes"][path].items():
+        assert name in members
+        new = members[name]
+        if "attribute" in (old, new):
+            assert new == old, name
+        else:
+            assert new["async"] == old["async"], name
+            assert accepts_old_calls(old["parameters"], new["parameters"]), name
+
+
+def test_subscribe_keeps_its_options():
+    for old in API["overloads"]:
+        assert any(accepts_old_calls(old, new) for new in surface.subscribe_overloads()), old
+
+
+def test_commands_keep_their_flags_and_arguments():
+    commands = surface.commands()
+    assert set(API["commands"]) <= set(commands)
+    for name, old in API["commands"].items():
+        assert set(old["flags"]) <= set(commands[name]["flags"]), name
+        assert set(old["positional"]) <= set(commands[name]["positional"]), name
+        assert commands[name]["required"] <= old["required"], name
+
+
+@pytest.mark.parametrize("key", API["settings"])
+def test_setting_is_read_from_its_flag_variable_and_file_key(key, tmp_path):
+    flag, variable = API["settings"][key]
+    samples = {
+        "insecure": True,
+        "log.format": "json",
+        "log.level": "debug",
+        "dead_after_s": 7,
+        "connections_max": 7,
+    }
+    value = samples.get(key, 2 << 20 if key.endswith("_bytes") else "127.0.0.100:14150")
+    text = str(value).lower()
+    file = tmp_path / "plait.toml"
+    file.write_text(f"{key} = {value!r}".lower())
+    for flags, variables in (
+        ([f"{flag}={text}"], {}),
+        ([], {variable: text}),
+        (["--config", str(file)], {}),
+        ([], {"PLAIT_CONFIG": str(file)}),
+    ):
+        settings = resolve_name("plait.settings:load")(flags, variables)
+        assert reduce(getattr, key.split("."), settings) == value
+
+
+def test_errors_keep_their_codes_and_details():
+    assert list(differences(API["errors"], surface.errors())) == []
+    assert missing(API["error details"], surface.error_details()) == []
+
+
+def test_log_events_keep_their_texts_and_fields():
+    assert missing(API["log events"], surface.log_events()) == []
+
+
+@pytest.mark.parametrize("kind", API["strings"])
+def test_fixed_strings_are_still_in_the_source(kind):
+    assert set(API["strings"][kind]) - surface.strings(surface.syntax_nodes()) == set()
