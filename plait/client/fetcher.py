@@ -205,6 +205,8 @@ class Fetcher:
         go_on_at = self._reader.trimmed(self, error)
         if go_on_at is not None and go_on_at != self.position:
             self.position = go_on_at
+            if self.done:  # no further response will wake the reader
+                self._reader.chunk_came(self)
             self.pump()
         else:
             self.error = error
