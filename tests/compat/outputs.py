@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import re
 import socket
 import struct
 from contextlib import redirect_stderr, redirect_stdout
+from unittest.mock import patch
 
 import cbor2
 
@@ -50,7 +52,7 @@ node activate 1"""
 def cli(address: str, namespace: str, command: str) -> dict:
     """Run a command with `--json` and return its exit code and the documents that it printed."""
     output, errors = io.TextIOWrapper(io.BytesIO(), write_through=True), io.StringIO()
-    with redirect_stdout(output), redirect_stderr(errors):
+    with open(os.devnull) as stdin, patch("sys.stdin", stdin), redirect_stdout(output), redirect_stderr(errors):
         code = main([*command.split(), "--json", "--server", address, "--namespace", namespace])
     text = output.buffer.getvalue().decode() + (errors.getvalue() if code else "")
     assert all(line[:1] in ("[", "{") for line in text.splitlines()), f"`{command}` printed {text!r}"
