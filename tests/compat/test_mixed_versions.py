@@ -34,7 +34,12 @@ def test_current_sdk_with_released_broker(release, tmp_path):
 
 
 def test_every_feature_in_a_mixed_cluster(release, tmp_path):
-    with three_nodes([CURRENT, release, release], tmp_path) as brokers:
+    with three_nodes(release, tmp_path) as brokers:
+        for broker in brokers:
+            broker.ready()
+        brokers[0].stop()
+        brokers[0].start(CURRENT)
+        wait_until_replicated(brokers[0])
         for namespace, broker in (("via-current", brokers[0]), ("via-released", brokers[1])):
             CURRENT.run(SCENARIO, broker.address, namespace, "populate", "check")
 
@@ -56,7 +61,7 @@ def test_every_feature_in_a_mixed_cluster(release, tmp_path):
 
 
 def test_rolling_upgrade_under_load(release, tmp_path):
-    with three_nodes([release] * 3, tmp_path) as brokers, ExitStack() as stack:
+    with three_nodes(release, tmp_path) as brokers, ExitStack() as stack:
         addresses = ",".join(broker.address for broker in brokers)
         release.run(SCENARIO, addresses, "before", "populate")
         loads = []

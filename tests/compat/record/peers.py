@@ -54,7 +54,7 @@ def capture(path: str) -> None:
 def record(folder: Path) -> dict:
     traffic = folder / "traffic"
     prelude = f"from tests.compat.record.peers import capture; capture({str(traffic)!r})"
-    with three_nodes([Version(folder, prelude=prelude)] * 3, folder) as brokers:
+    with three_nodes(Version(folder, prelude=prelude), folder) as brokers:
         for number, broker in enumerate(brokers[:2]):
             with scenario.client_of(broker.address, f"node{number}") as client:
                 scenario.populate(client)
