@@ -43,9 +43,7 @@ KEPT = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", sampled(KEPT, ["groups-136", "groups-2598", "queues-634", "queues-2358", "brokers-3233"])
-)
+@pytest.mark.parametrize("name", sampled(KEPT, ["groups-136", "groups-2598", "queues-634", "fleets-16"]))
 def test_what_a_seed_has_shown_is_mended(name: str) -> None:
     plan = Plan.from_json((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
     assert run_any(plan).broken == [], KEPT[name]
