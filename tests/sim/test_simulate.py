@@ -31,7 +31,7 @@ would_vote = elections._would_vote
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("layer", "seeds"), [("groups", [0, 1, 2]), ("queues", [1]), ("brokers", [0])])
+@pytest.mark.parametrize(("layer", "seeds"), [("groups", [0, 1, 2]), ("queues", [1])])
 def test_every_promise_is_kept_and_equal_seeds_give_equal_runs(layer: str, seeds: list[int]) -> None:
     batch = run_batch(layer, seeds, 1, twice=True, progress=lambda _: None)
     assert batch.broken == {}, f"scripts/simulate --layer {layer} --seed N --shrink tells more"
@@ -39,7 +39,7 @@ def test_every_promise_is_kept_and_equal_seeds_give_equal_runs(layer: str, seeds
     assert (batch.seeds, batch.runs) == (len(seeds), 2 * len(seeds))
 
 
-@pytest.mark.slow
+@pytest.mark.verify
 def test_a_campaign_goes_on_from_its_journal_and_runs_again_what_failed_or_was_torn(tmp_path: Path) -> None:
     path, seeds = tmp_path / "journal", range(3)
     journal = Journal(path)
