@@ -74,7 +74,9 @@ def stored_state(address: str, namespace: str) -> dict:
             commands.append(f"{each.kind} describe {each.name}")
             commands.append(f"queue peek {each.name}" if each.kind == "queue" else f"consume {each.name}")
         state["descriptions"] = {name: client.describe(name).details for name in ("jobs", "events")}
-    return state | {command: cli(address, namespace, command) for command in commands}
+    state |= {command: cli(address, namespace, command) for command in commands}
+    state["consume resized"]["output"].sort(key=lambda message: message["partition"])  # they arrive in any order
+    return state
 
 
 def output_keys(broker: Broker) -> dict[str, list[str]]:
