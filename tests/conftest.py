@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 
@@ -43,6 +44,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
             holders[item.cls] = "settings"
     for holder, attribute in holders.items():
         setattr(holder, attribute, _scaled(getattr(holder, attribute), factor))
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()  # otherwise every full collection walks all modules and test items
 
 
 def _scaled(declared: settings, factor: int) -> settings:

@@ -17,6 +17,7 @@ import pytest
 from plait.blocking import connect
 from plait.cli.bench.broker import BrokerProcess
 from plait.wire.errors import TransactionAborted
+from tests.integration.forked_cli import run_cli
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND_S = 60
@@ -39,14 +40,8 @@ class CommandLine:
 
     def run(self, *arguments: str, given: bytes = b"", code: int = 0, folder: Path | None = None) -> str:
         """What the command prints; it must end with the code."""
-        done = subprocess.run(
-            [sys.executable, "-m", "plait", *arguments],
-            input=given,
-            capture_output=True,
-            timeout=COMMAND_S,
-            env=environment(PLAIT_SERVER=self.server),
-            cwd=folder,
-        )
+        env = environment(PLAIT_SERVER=self.server)
+        done = run_cli(arguments, stdin=given, env=env, cwd=folder, timeout_s=COMMAND_S)
         assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
         self.aside = done.stderr.decode()
         return (done.stdout if code == 0 else done.stderr).decode()

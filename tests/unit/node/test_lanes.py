@@ -156,7 +156,9 @@ async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_a
     node = Node(nursery)
     topic = node.queue.partition.topic
     catalogue = SimpleNamespace(topic=lambda name: topic, features=FEATURES)
-    metadata = SimpleNamespace(cluster_id="", node_id=1, incarnation=1, catalogue=catalogue)
+    metadata = SimpleNamespace(
+        cluster_id="", node_id=1, incarnation=1, catalogue=catalogue, resolve=catalogue.topic
+    )
     unused = SimpleNamespace(clock=None)
     broker = Broker(
         cast(Metadata, metadata),
