@@ -338,6 +338,8 @@ class _Named:
         (not stored), OutcomeUnknown (it may be stored: no answer came until the deadline).
         """
         outbox = self._client._outbox(self.name, self.partitions, self.arranged)
+        if isinstance(partition, int) and partition >= outbox.partitions:
+            await outbox.refresh_partitions()
         await outbox.space()
         batch, number = outbox.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
         batch.watched = True

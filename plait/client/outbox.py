@@ -450,13 +450,14 @@ class Outbox:
         now_s = anyio.current_time()
         if now_s >= self._look_s:
             self._look_s = now_s + PARTITIONS_LOOK_S
-            self._connection.spawn(self._look_for_partitions)
+            self._connection.spawn(self.refresh_partitions)
         if self.options.linger_s > 0 and not self._linger_armed:
             self._linger_armed = True
             self._connection.timers.call_at(now_s + self.options.linger_s, self._lingered)
         return OpenBatch(lane, now_s, self._connection.outside.wall_ms())
 
-    async def _look_for_partitions(self) -> None:
+    async def refresh_partitions(self) -> None:
+        """Learn of partitions that were added."""
         with suppress(PlaitError):  # there is another look later
             found = await partitions_now(self._connection, self.name, self.partitions)
             self.partitions = max(self.partitions, found)

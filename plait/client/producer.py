@@ -70,6 +70,8 @@ class Producer:
                 return
         self._raise_error()
         outbox = self._outbox
+        if isinstance(partition, int) and partition >= outbox.partitions:
+            await outbox.refresh_partitions()
         before = outbox.buffered_bytes
         outbox.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
         if outbox.is_full:

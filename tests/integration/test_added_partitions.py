@@ -124,3 +124,12 @@ async def test_cli_follows_added_partitions(plait_broker: PlaitBroker) -> None:
         await grow(plait_broker)
         assert sorted([await output.receive_until(b"\n", 100) for _ in range(3)]) == [b"0", b"1", b"2"]
         assert await process.wait() == 0
+
+
+async def test_existing_publishers_can_name_an_added_partition(plait_broker):
+    async with plait_broker.connect() as client, plait_broker.connect() as admin:
+        topic = await client.topic("events")
+        async with topic.producer() as producer:
+            await admin.resize("events", partitions=3)
+            await producer.send(b"one", partition=2)
+        assert (await topic.publish(b"two", partition=2)).offset == 1
