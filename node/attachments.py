@@ -78,7 +78,7 @@ class Attachment:
     def settle(
         self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
     ) -> Promise[Settled]:
-        """Say what became of leased records: (lease_id, first, last) each. Actions: ack, return, reject, extend.
+        """Settle (lease_id, first, last) ranges. Actions: ack, return, release (uncounted), reject, extend.
 
         `span_ms` is the new length of an extended lease from now on, or the delay of a return.
         """
@@ -95,7 +95,11 @@ class Attachment:
         match action:
             case "ack":
                 command = [Command.ACK.value, self._subscription, plain]
-            case "return":
+            case "release" if (
+                self._attachments.catalogue.features >= ACCOUNTING_FEATURE and not self._claims_uncounted
+            ):
+                command = [Command.RELEASE.value, self._subscription, plain]
+            case "return" | "release":
                 command = [Command.RETURN.value, self._subscription, plain, span_ms]
             case "reject":
                 command = [Command.REJECT.value, self._subscription, plain]
@@ -192,16 +196,17 @@ class Attachment:
 
     def _admits(self, partition: int, leased: LeasedRun) -> bool:
         """Each leader isolates suspects in its own partition. Let one through, and requeue those of the others."""
-        if len(self._members) == 1 or self._claims_uncounted or not self._members[partition].prefetch:
+        if self._claims_uncounted or not self._members[partition].prefetch:
             return True
         member, offset = self._members[partition], leased.run.first_offset
-        if self._suspect is not None and self._suspect[0] != partition:
+        if self._is_paused(partition):
             command = [Command.RELEASE.value, self._subscription, [[leased.lease_id, offset, offset]]]
             self._routes.ask(member.group, SettleLeases(command))
             return False
-        self._suspect = partition, leased.lease_id
-        member.call_later(leased.isolation_ms, partial(self._end_isolation, self._suspect))
-        self._update_paused()
+        if len(self._members) > 1:
+            self._suspect = partition, leased.lease_id
+            member.call_later(leased.isolation_ms, partial(self._end_isolation, self._suspect))
+            self._update_paused()
         return True
 
     def _end_isolation(self, suspect: tuple[int, int]) -> None:

@@ -414,7 +414,10 @@ class Consumers:
             if consumer is None:  # it left: somebody else gets them, or it itself where it attaches again
                 self._parcels.popleft()
                 continue
-            if consumer.paused:  # its client does not keep up: what is not opened takes no memory
+            # Records that are held back take no memory. A suspect goes through so that it is requeued uncounted.
+            if consumer.paused and (
+                consumer.consumer_id in self._held_back or not self._isolation_ms(consumer, self._parcels[0].first)
+            ):
                 self._held_back.setdefault(consumer.consumer_id, []).append(self._parcels.popleft())
                 continue
             if consumer.consumer_id in self._held_back:  # that comes first

@@ -1,7 +1,6 @@
 """`plait consume`: print the messages of a queue or topic.
 
-A message of a queue is acknowledged when it has been written to the output: if the reader of a pipe goes away,
-what it did not get stays in the queue.
+A message of a queue is acknowledged when it has been written to the output, which includes a pipe's buffer.
 """
 
 from __future__ import annotations
@@ -47,7 +46,8 @@ def consume(
 ) -> int:
     """Print the messages of a queue or topic, one on each line; stop when there is none left.
 
-    Messages of a queue are acknowledged, and so gone, once they are printed.
+    Queue messages are acknowledged once they are written, even to a pipe that is never read. To take only some,
+    use --max instead of `| head`.
 
     Parameters
     ----------
@@ -193,7 +193,11 @@ async def _from_consumer(
             with trio.move_on_after(QUIET_S):
                 message = await anext(consumer)
             if message is not None:
-                printer.write(message)
+                try:
+                    printer.write(message)
+                except OSError:
+                    consumer.release_soon(message)
+                    raise
                 message.ack_soon()
             elif not endless:
                 await consumer.flush()

@@ -85,6 +85,9 @@ def _grouped(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
             return _end(options, exits.of_error(cause.code), cause.code, cause.message)
         if isinstance(cause, UnicodeEncodeError):
             return usage(f"{cause.object!a:.80} is not valid {cause.encoding} text; check the locale's encoding")
+        if isinstance(cause, OSError):
+            exits.drop_output()
+            return _end(options, exits.FAILED, "io_error", f"input or output failed: {cause}")
     raise group
 
 

@@ -12,7 +12,7 @@ messages in the program's hands are settled, at the latest when their lease is o
 from __future__ import annotations
 
 import weakref
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -85,6 +85,7 @@ class Attachment:
         self.failed = False
         """The program left the consumer's block with an exception."""
         self._awake_s = anyio.current_time()  # what is read from now on did not wait in the socket before this
+        self.has_claimed = False
         self._verifying = False
         self._probed = False
         self.failure: PlaitError | None = None
@@ -330,8 +331,29 @@ class Attachment:
     def _tick(self, awake_s: float) -> None:
         if not self.closed:
             self._awake_s = awake_s
+            if not self._auto_extend and not self.has_claimed and self._broker_knows_seen:
+                self._release_unseen(awake_s + self.lease_ms / 2000)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
             self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
+
+    def _release_unseen(self, before_s: float) -> None:
+        """Requeue a partition's only prefetched message before it times out, which would count as its failure."""
+        runs = Counter(lease.partition for lease, _ in self._runs)
+        expiring = [
+            (lease, run)
+            for lease, run in self._runs
+            if run.count == 1 == runs[lease.partition] and lease.valid_until_s < before_s
+        ]
+        for lease, run in expiring:
+            self._runs.remove((lease, run))
+            self._flow.remove(len(run.body))
+            self.release(lease, run.first_offset)
+        if expiring:
+            self._flow.pause()
+
+    def release(self, lease: Lease, offset: int) -> None:
+        """Requeue a record, uncounted if the broker supports that."""
+        self.book.settle(lease, offset, "release" if self._broker_knows_seen else "return")
 
     def _check_awake(self, late_s: float) -> None:
         """After the event loop was blocked, deliveries may be old until a round trip has emptied the socket."""
@@ -485,6 +507,7 @@ class Consumer:
         if places is None:
             attachment = self._attachment
             self._partitions = await partitions_now(attachment.connection, attachment.queue, self._partitions)
+        self._attachment.has_claimed = True
         return await claim(self._attachment, self._partitions, places, idle_s or 0, limit, counts)
 
     async def flush(self) -> None:
@@ -506,6 +529,11 @@ class Consumer:
         if attachment is not None and not attachment.closed:
             attachment.drop_runs()
             await attachment.cancel()
+
+    def release_soon(self, message: Leased) -> None:
+        """Requeue a message that the program could not start on, without counting it toward `max_deliveries`."""
+        if self._attachment is not None and message.settle_elsewhere():
+            self._attachment.release(message.lease, message.offset)
 
     def take_ready(self, limit: int) -> list[Leased]:
         """Messages that are here already, at most so many."""

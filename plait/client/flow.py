@@ -35,6 +35,10 @@ class FlowControl:
         if self._throttled and self._buffered_bytes <= self._limit_bytes // 2:
             self._throttle(False)
 
+    def pause(self) -> None:
+        """Throttle until the program asks for another message."""
+        self._throttle(True)
+
     def clear(self) -> None:
         """The buffer is empty."""
         self.remove(self._buffered_bytes)

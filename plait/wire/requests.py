@@ -300,7 +300,7 @@ class Settle(Request):
     tag: int
     partition: int
     action: str
-    """"ack", "return", "reject" or "extend"."""
+    """"ack", "return", "release", "reject" or "extend"."""
     span_ms: int
     """Of a return its delay, of an extension how long the lease is from now."""
     ranges: Sequence[tuple[int, int, int]]
@@ -438,7 +438,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("COMMIT", Commit, NAME, NAME, POSITIONS, U63),
     request("COMMITTED", Committed, NAME, NAME),
     request("CONSUME", Consume, TAG, NAME, NAME, U31, U31, mapping()),
-    request("SETTLE", Settle, TAG, U31, choice("ack", "return", "extend", "reject"), U31, LEASED),
+    request("SETTLE", Settle, TAG, U31, choice("ack", "return", "extend", "reject", "release"), U31, LEASED),
     request("FLOW", Flow, TAG, boolean),
     request("CANCEL", Cancel, TAG, tuples("partition lease_id offset", POSITIONS_MAX)),
     request("SUBSCRIPTIONS", Subscriptions, NAME),

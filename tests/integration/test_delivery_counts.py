@@ -18,6 +18,7 @@ from plait.cli.bench.broker import BrokerProcess
 from plait.client.looking import Looking
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
+from tests.integration.virtual_time import in_virtual_time
 
 JOBS = [b"%02d" % number for number in range(12)]
 KINDS = ("durable", "soft", "shared")
@@ -222,3 +223,47 @@ async def test_consumers_on_another_node_and_through_a_leader_change(tmp_path: P
             assert [value for value, _ in await jobs.drain(len(JOBS) - 1)] == JOBS[1:]
     finally:
         brokers.kill_all()
+
+
+@pytest.mark.parametrize(("partitions", "count"), [(1, 30), (4, 30), (8, 30), (4, 150)])
+@in_virtual_time
+async def test_messages_that_time_out_in_the_prefetch_buffer_are_not_dead_lettered(
+    plait_broker, partitions, count
+):
+    async with plait_broker.connect() as client:
+        jobs = await Jobs.create(client, "durable", 2, partitions=partitions, lease_ms=1_000)
+        for number in range(count):
+            await jobs.source.publish(b"%d" % number, partition=number % partitions)
+        async with jobs.consume(auto_extend=False) as consumer:
+            while (await jobs.source.backlog()).records:
+                with anyio.move_on_after(5), suppress(plait.LeaseLost):
+                    message = await anext(consumer)
+                    await anyio.sleep(0.4)
+                    await message.ack()
+        assert await jobs.dead_letters() == []
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@in_virtual_time
+async def test_a_single_prefetched_message_survives_an_idle_program(plait_broker, kind):
+    async with plait_broker.connect() as client:
+        jobs = await Jobs.create(client, kind)
+        async with jobs.consume(auto_extend=False, lease_s=1) as consumer:
+            await jobs.source.publish(b"unseen")
+            await anyio.sleep(5)
+            assert [(each.value, each.deliveries) for each in await jobs.view.peek(state="ready")] == [
+                (b"unseen", 0)
+            ]
+            assert (await anext(consumer)).deliveries == 1
+
+
+def test_a_failed_cli_write_is_not_counted(plait_broker):
+    with plait_broker.connect_blocking() as client, open("/dev/full", "wb") as full:
+        queue = client.queue("jobs", max_deliveries=1)
+        queue.publish_many(JOBS)
+        where = ["--server", plait_broker.address, "--namespace", plait_broker.namespace]
+        done = subprocess.run(
+            [sys.executable, "-m", "plait", "consume", "jobs", *where], stdout=full, stderr=subprocess.PIPE
+        )
+        assert (done.returncode, done.stderr.count(b"\n")) == (1, 1), done.stderr
+        assert [(each.value, each.deliveries) for each in queue.peek()] == [(value, 0) for value in JOBS]
