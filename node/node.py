@@ -1,6 +1,6 @@
 """One Plait node, assembled: storage below, groups and partitions on it, the broker facade on top.
 
-Node.open(environment, settings) ──> node.broker ──> gateways
+Node.open(environment, settings) ──> node.broker.facade ──> gateways
                                      node.close() when the gateways are closed
 
     empty disk ──alone──> founds a cluster of one ─┐
@@ -19,60 +19,67 @@ from hashlib import sha256
 import structlog
 import trio
 
-from cluster.catalogue import COORDINATORS, METADATA_GROUP, Result, first_voters
-from cluster.commands import Bootstrap, ChangeTopic, CreateTopic, DeleteTopic, RegisterNode, ResizeTopic, WentOver
-from cluster.definition_commands import ChangeClusterSettings
-from cluster.features import FEATURES
-from cluster.limits import NodePressure
-from cluster.nodes import Node as ClusterNode
-from cluster.subscription_commands import SubscriptionCommand
-from cluster.topics import Topic
-from node.acting_questions import ApplyAgain
-from node.attending import Attendance
-from node.broker import Broker
-from node.context import PartitionContext
-from node.controller import Controller, ControllerSettings
-from node.departures import Departures
-from node.door import Door
-from node.exclusives import Exclusives
-from node.founding import Founding
-from node.groups import Groups
-from node.handover import Handover
-from node.health import MEETING, OPENING, REGISTERING, SERVING, Health
-from node.hosting import Hosting
-from node.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
-from node.joining import Doorkeeper, check_cluster, join_cluster
-from node.lanes import Lanes
-from node.last_letters import LastLetters, Parting
-from node.leaders import Leaders
-from node.leading import Leading
-from node.metadata import Metadata
-from node.moving import Moving
-from node.neighbours import Neighbours
-from node.origins import incarnation_of
-from node.questions import Find, ReturnLeases
+from cluster.admission.limits import NodePressure
+from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, first_voters
+from cluster.catalogue.topics import Topic
+from cluster.model.commands import (
+    Bootstrap,
+    ChangeTopic,
+    CreateTopic,
+    DeleteTopic,
+    RegisterNode,
+    ResizeTopic,
+    WentOver,
+)
+from cluster.model.definition_commands import ChangeClusterSettings
+from cluster.model.features import FEATURES
+from cluster.model.nodes import Node as ClusterNode
+from cluster.model.subscription_commands import SubscriptionCommand
+from node.broker.dead_letter_drain import LastLetters, Parting
+from node.broker.ephemeral_subscriptions import Vanishing
+from node.broker.exclusive_queues import Exclusives
+from node.broker.facade import Broker
+from node.groups.controlled_shutdown import Handover
+from node.groups.disk_alarms import Spaces
+from node.groups.leader_cache import Leaders
+from node.groups.preferred_leader import Leading
+from node.groups.reassignment import Moving
+from node.groups.registry import Groups
+from node.metadata.bootstrap import Founding
+from node.metadata.controller import Controller, ControllerSettings
+from node.metadata.feature_upgrade import Upgrading
+from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
+from node.metadata.join import Doorkeeper, check_cluster, join_cluster
+from node.metadata.peer_addresses import Neighbours
+from node.metadata.service import Metadata
+from node.monitoring.health import MEETING, OPENING, REGISTERING, SERVING, Health
+from node.monitoring.resource_monitor import Watch
+from node.monitoring.status import Status
+from node.partition.context import PartitionContext
 from node.replicas import Replicas
-from node.routes import Routes
-from node.spaces import Spaces
-from node.status import Status
-from node.transaction_questions import EndIn
-from node.upgrading import Upgrading
-from node.vanishing import Vanishing
-from node.watch import Watch
+from node.routing.consumer_cleanup import Departures
+from node.routing.consumer_proxy import Attendance
+from node.routing.publish_forwarder import Lanes
+from node.routing.remote_consumers import Hosting
+from node.routing.rpc_client import Routes
+from node.routing.rpc_server import Door
+from node.rpc.partition import ApplyAgain, Find, ReturnLeases
+from node.rpc.transactions import EndIn
+from node.state.forward_dedup import incarnation_of
 from plait.wire.addresses import join_address
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import BadRequest, StorageDamaged, Unavailable
-from replication.actor import Actor, Host
-from replication.environment import Environment
-from replication.group import Group
-from replication.peers.joining import Join
-from replication.peers.lives import MARK_BITS, Life
+from replication.group.driver import Group
+from replication.peers.auth import ClusterKey
+from replication.peers.incarnations import MARK_BITS, Life
+from replication.peers.join import Join
 from replication.peers.peers import Peers
-from replication.peers.proof import ClusterKey
 from replication.peers.protocol import Identity
 from replication.peers.settings import PeerSettings
 from replication.raft.membership import Membership
 from replication.raft.settings import RaftSettings
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import Environment
 from replication.storage.store import StorageFailed, StorageSettings, Store
 
 Address = tuple[str, int]

@@ -16,8 +16,9 @@ from functools import partial
 import structlog
 import trio
 
-from cluster.catalogue import COORDINATOR_TOPIC, METADATA_GROUP, Catalogue, Result
-from cluster.commands import (
+from cluster.catalogue.machine import COORDINATOR_TOPIC, METADATA_GROUP, Catalogue, Result
+from cluster.catalogue.topics import Topic
+from cluster.model.commands import (
     AddNode,
     ChangeTopic,
     CreateTopic,
@@ -29,21 +30,20 @@ from cluster.commands import (
     ResizeTopic,
     WentOver,
 )
-from cluster.subscription_commands import SubscriptionCommand
-from cluster.topics import Topic
-from node.asks import NodesChanged, SubscriptionsChanged
-from node.context import PartitionContext
-from node.coordinator import Coordinator
-from node.coordinators import Coordinators
-from node.groups import FOUNDER, Groups, founding_members
-from node.partition import Partition
-from node.publishing import Publish
-from node.questions import post
-from node.traffic import Traffic
-from node.wishes import Wish
+from cluster.model.subscription_commands import SubscriptionCommand
+from node.coordinator.group_coordinator import Coordinator
+from node.coordinator.registry import Coordinators
+from node.groups.registry import FOUNDER, Groups, founding_members
+from node.partition.actor import Partition
+from node.partition.context import PartitionContext
+from node.partition.counters import Traffic
+from node.partition.mailbox import NodesChanged, SubscriptionsChanged
+from node.partition.publish import Publish
+from node.records.delivery_options import Wish
+from node.rpc.partition import post
 from plait.wire.errors import NotFound, NotLeader, Unavailable
-from replication.actor import Promise
-from replication.group import Group
+from replication.group.driver import Group
+from replication.runtime.actor import Promise
 
 OPEN_SLICE = 16
 """Topics, or partitions of one, that are opened in a row before the loop has a turn for everything else."""

@@ -19,7 +19,11 @@ from plait.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from plait import blocking as blocking
-    from plait.client.acting import Redriven as Redriven
+    from plait.client.browse import Held as Held
+    from plait.client.browse import Page as Page
+    from plait.client.browse import Peeked as Peeked
+    from plait.client.browse import Trace as Trace
+    from plait.client.browse import TraceEvent as TraceEvent
     from plait.client.client import Backlog as Backlog
     from plait.client.client import Client as Client
     from plait.client.client import Description as Description
@@ -29,18 +33,14 @@ if TYPE_CHECKING:
     from plait.client.client import connect as connect
     from plait.client.consumer import Consumer as Consumer
     from plait.client.group import GroupSubscription as GroupSubscription
-    from plait.client.looking import Held as Held
-    from plait.client.looking import Page as Page
-    from plait.client.looking import Peeked as Peeked
-    from plait.client.looking import Trace as Trace
-    from plait.client.looking import TraceEvent as TraceEvent
     from plait.client.messages import Leased as Leased
     from plait.client.messages import Message as Message
     from plait.client.messages import Received as Received
     from plait.client.producer import Producer as Producer
+    from plait.client.queue_admin import Redriven as Redriven
     from plait.client.reader import Reader as Reader
-    from plait.client.sharing import SharedConsumer as SharedConsumer
-    from plait.client.sharing import SharedSubscription as SharedSubscription
+    from plait.client.shared_subscription import SharedConsumer as SharedConsumer
+    from plait.client.shared_subscription import SharedSubscription as SharedSubscription
     from plait.client.subscription import Subscription as Subscription
     from plait.client.transaction import Transaction as Transaction
     from plait.wire.errors import AlreadyExists as AlreadyExists
@@ -73,15 +73,15 @@ if TYPE_CHECKING:
     from plait.wire.filters import Filter as Filter
 
 _HOMES = {
-    "plait.client.acting": ("Redriven",),
+    "plait.client.queue_admin": ("Redriven",),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
     "plait.client.consumer": ("Consumer",),
     "plait.client.group": ("GroupSubscription",),
-    "plait.client.looking": ("Held", "Page", "Peeked", "Trace", "TraceEvent"),
+    "plait.client.browse": ("Held", "Page", "Peeked", "Trace", "TraceEvent"),
     "plait.client.messages": ("Leased", "Message", "Received"),
     "plait.client.producer": ("Producer",),
     "plait.client.reader": ("Reader",),
-    "plait.client.sharing": ("SharedConsumer", "SharedSubscription"),
+    "plait.client.shared_subscription": ("SharedConsumer", "SharedSubscription"),
     "plait.client.subscription": ("Subscription",),
     "plait.client.transaction": ("Transaction",),
     "plait.wire.errors": (

@@ -34,7 +34,7 @@ from plait.client.messages import Leased as AsyncLeased
 from plait.client.producer import Producer as AsyncProducer
 from plait.client.reader import Position
 from plait.client.reader import Reader as AsyncReader
-from plait.client.sharing import SharedSubscription as AsyncSharedSubscription
+from plait.client.shared_subscription import SharedSubscription as AsyncSharedSubscription
 from plait.client.subscription import Subscription as AsyncSubscription
 from plait.client.transaction import Transaction as AsyncTransaction
 from plait.wire import Buffer

@@ -20,18 +20,23 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from plait.cli import exits
-from plait.descriptors import DescriptorBudget, descriptor_budget, descriptors_needed, raise_descriptor_limit
-from plait.doors import addresses_of, http_door, judge, native_door, peer_door
-from plait.secret import cluster_secret
-from plait.settings import Settings, SettingsError, http_address, parse_address, parse_nodes
+from plait.config import exit_codes
+from plait.config.descriptors import (
+    DescriptorBudget,
+    descriptor_budget,
+    descriptors_needed,
+    raise_descriptor_limit,
+)
+from plait.config.listeners import addresses_of, http_door, judge, native_door, peer_door
+from plait.config.secret import cluster_secret
+from plait.config.settings import Settings, SettingsError, http_address, parse_address, parse_nodes
 from plait.wire.addresses import PORT_MAX, join_address
 
 if TYPE_CHECKING:
-    from node.health import Health
-    from node.metrics import Metrics
+    from node.monitoring.collector import Metrics
+    from node.monitoring.health import Health
     from node.node import Node, NodeSettings
-    from replication.environment import Environment
+    from replication.runtime.environment import Environment
 
 PROFILE_VARIABLE = "PLAIT_PROFILE"
 """Names a file that gets a cProfile of the broker at its end, for the benchmark."""
@@ -94,8 +99,8 @@ def serve(settings: Settings) -> int:
     try:
         plan = planned(settings)
     except SettingsError as error:
-        exits.complain(str(error))
-        return exits.USAGE
+        exit_codes.complain(str(error))
+        return exit_codes.USAGE
     gc.disable()  # imports make many objects and no garbage
     _use_server_packages()
     _set_up_allocator()
@@ -183,41 +188,41 @@ def _run(settings: Settings, plan: Plan) -> int:
     import structlog
     import trio
 
-    from plait.cli import logs
+    from plait.config import logging
     from plait.wire.errors import PlaitError
     from replication.storage.damage import StorageFailed, StorageLocked
 
     expected = (OSError, PlaitError, StorageFailed, StorageLocked)
-    logs.set_up(settings.log.format, settings.log.level)
+    logging.set_up(settings.log.format, settings.log.level)
     for warning in plan.warnings:
         structlog.get_logger("plait.serve").warning("not guarded", why=warning)
     try:
         trio.run(_serve, settings, plan)
     except KeyboardInterrupt:  # before the loop ran
-        return exits.INTERRUPTED
+        return exit_codes.INTERRUPTED
     except (*expected, BaseExceptionGroup) as error:
         causes = list(_causes(error))
         if any(isinstance(cause, KeyboardInterrupt) for cause in causes):
-            return exits.INTERRUPTED
+            return exit_codes.INTERRUPTED
         if not all(isinstance(cause, expected) for cause in causes):
             raise
-        exits.complain(_explained(causes[0], settings))
-        return exits.FAILED
+        exit_codes.complain(_explained(causes[0], settings))
+        return exit_codes.FAILED
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # all is done: it must not turn a clean end into another
-    return exits.DONE
+    return exit_codes.DONE
 
 
 async def _serve(settings: Settings, plan: Plan) -> None:
     import trio
 
-    from gateways.native import figures
+    from gateways.native import metrics as figures
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
-    from node.health import STOPPING, Health
-    from node.metrics import Metrics
-    from plait.cli import logs
-    from replication.real import real_environment
+    from node.monitoring.collector import Metrics
+    from node.monitoring.health import STOPPING, Health
+    from plait.config import logging
+    from replication.runtime.real import real_environment
 
     health = Health()
     _withdraw_ready_file(settings)
@@ -230,7 +235,7 @@ async def _serve(settings: Settings, plan: Plan) -> None:
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
-            logs.set_node(node.node_id)
+            logging.set_node(node.node_id)
             limits = GatewayLimits(
                 connections_max=_connection_limit(settings, plan.descriptors),
                 refusals_max=plan.descriptors.transient,
@@ -264,7 +269,7 @@ async def _open_http(environment: Environment, settings: Settings, plan: Plan, m
     if address is None:
         return ""
     from gateways.http.limits import HttpLimits
-    from gateways.http.pages import Pages
+    from gateways.http.routes import Pages
     from gateways.http.server import HttpGateway
 
     limits = HttpLimits(connections_max=plan.descriptors.transient)
@@ -322,9 +327,9 @@ async def _end_at_once_when_asked_again(signals: AsyncIterator[int]) -> None:
 
 def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
     """What the node is told of it. What is not given by name is as the cluster is set."""
-    from node.controller import ControllerSettings
+    from node.metadata.controller import ControllerSettings
+    from node.monitoring.resource_monitor import space_of
     from node.node import NodeSettings
-    from node.watch import space_of
     from plait.wire.batch import MAX_BATCH_BYTES, BatchLimits
     from replication.peers.settings import PeerSettings
     from replication.storage.settings import StorageSettings

@@ -13,11 +13,11 @@ from collections import OrderedDict
 import structlog
 import trio
 
-from gateways.http.answers import Answer, encode, json_answer
 from gateways.http.limits import HttpLimits
-from gateways.http.pages import Pages
 from gateways.http.requests import Refusal, Request, RequestReader
-from replication.environment import Environment
+from gateways.http.responses import Answer, encode, json_answer
+from gateways.http.routes import Pages
+from replication.runtime.environment import Environment
 
 READ_BYTES = 4 * 1024
 """Bytes asked of the socket at once."""

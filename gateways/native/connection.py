@@ -18,7 +18,7 @@ from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session
 from plait.wire import messages
 from plait.wire.errors import LimitReached, PlaitError, TimedOut
-from replication.environment import Clock
+from replication.runtime.environment import Clock
 
 HANDSHAKE_READ_BYTES = 4 * 1024
 """Bytes asked of the socket at once before HELLO."""

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from gateways.native import looking, transactions
+from gateways.native import browse, transactions
 from gateways.native import subscriptions as topic_subscriptions
-from gateways.native.acting import ACTING_HANDLERS
-from gateways.native.fetching import Fetch
+from gateways.native.fetch import Fetch
+from gateways.native.queue_admin import ACTING_HANDLERS
 from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, UnsupportedVersion
@@ -22,9 +22,9 @@ from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
 
 if TYPE_CHECKING:
     from gateways.native.session import Session
-    from node.consumer_groups import GroupAssignment
-    from node.readers import Fetched, Located
-    from replication.actor import Promise
+    from node.broker.consumer_groups import GroupAssignment
+    from node.partition.fetch import Fetched, Located
+    from replication.runtime.actor import Promise
 
 Handler = Callable[["Session", Any, memoryview], None]
 
@@ -385,7 +385,7 @@ HANDLERS: dict[int, Handler] = {
     messages.MEMBER_COMMIT: member_commit,
     messages.GROUPS: groups,
     messages.DESCRIBE_GROUP: describe_group,
-    **looking.HANDLERS,
+    **browse.HANDLERS,
     **transactions.HANDLERS,
     messages.CHANGE: change,
     **topic_subscriptions.HANDLERS,

@@ -14,9 +14,9 @@ from gateways.native.connection import LAST_WORD_S, Connection
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.session import Session, connection_error
-from node.broker import Broker
+from node.broker.facade import Broker
 from plait.wire.errors import LimitReached, TimedOut, Unavailable
-from replication.environment import Environment
+from replication.runtime.environment import Environment
 
 ACCEPT_BACKOFF_MS = 100
 """Milliseconds without accepting after the machine refused a connection (no file descriptors, no memory)."""

@@ -15,22 +15,22 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from cluster.settings import LEASE_MS_MAX
-from gateways.native.consuming import Consumers
+from cluster.model.topic_settings import LEASE_MS_MAX
+from gateways.native.consume import Consumers
 from gateways.native.counters import Counters
-from gateways.native.fetching import Fetching
+from gateways.native.fetch import Fetching
 from gateways.native.limits import FRAME_BYTES_MARGIN, GatewayLimits
 from gateways.native.namespace import Namespace
-from gateways.native.outbox import Outbox
-from gateways.native.publishing import Publishing
+from gateways.native.publish import Publishing
 from gateways.native.requests import HANDLERS
+from gateways.native.write_buffer import Outbox
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.frames import FrameReader
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 
 if TYPE_CHECKING:
-    from node.broker import Broker
+    from node.broker.facade import Broker
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ from plait.wire import Buffer, messages, subscribing
 
 if TYPE_CHECKING:
     from gateways.native.session import Session
-    from node.seek_waits import Position
+    from node.coordinator.seek_watchers import Position
 
 
 def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -> None:

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from cluster.transactions import FENCED
-from node.transacting import TransactionKey
+from cluster.transactions.table import FENCED
+from node.broker.transactions import TransactionKey
 from plait.wire import Buffer, kinds, messages, transactions
 from plait.wire.errors import LimitReached
 
 if TYPE_CHECKING:
-    from cluster.transactions import Begun, Decision
+    from cluster.transactions.table import Begun, Decision
     from gateways.native.session import Session
-    from node.shared import Settled
-    from replication.actor import Promise
+    from node.delivery.subscription import Settled
+    from replication.runtime.actor import Promise
 
 
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:

@@ -10,7 +10,7 @@ from typing import Annotated
 
 from cyclopts import App, CycloptsError, Parameter, UnusedCliTokensError
 
-from plait.cli import exits
+from plait.config import exit_codes
 from plait.version import __version__
 
 GLOBAL_FLAGS = {"--server": True, "--namespace": True, "--timeout": True, "--json": False}
@@ -34,17 +34,23 @@ def build() -> App:
         suppress_keyboard_interrupt=False,
     )
     app.command(_serve, name="serve")
-    app.command("plait.cli.topics:app", name="topic", help="Create, list, describe and delete topics.")
-    app.command("plait.cli.queues:app", name="queue", help="Create, list, describe and delete queues.")
-    app.command("plait.cli.cluster:app", name="cluster", help="Show how the cluster is, and set it.")
-    app.command("plait.cli.nodes:app", name="node", help="Drain nodes, take them back, remove them.")
+    app.command("plait.cli.commands.topic:app", name="topic", help="Create, list, describe and delete topics.")
+    app.command("plait.cli.commands.queue:app", name="queue", help="Create, list, describe and delete queues.")
+    app.command("plait.cli.commands.cluster:app", name="cluster", help="Show how the cluster is, and set it.")
+    app.command("plait.cli.commands.node:app", name="node", help="Drain nodes, take them back, remove them.")
     about = "List, create, delete and seek the subscriptions of a topic."
-    app.command("plait.cli.subscriptions:app", name="subscription", help=about)
-    app.command("plait.cli.groups:app", name="group", help="List and describe consumer groups.")
-    app.command("plait.cli.transactions:app", name="transaction", help="List, describe and abort transactions.")
-    app.command("plait.cli.publish:publish", name="publish", help="Publish messages: one, or a file of them.")
-    app.command("plait.cli.consume:consume", name="consume", help="Print the messages of a queue or topic.")
-    app.command("plait.cli.bench.command:app", name="bench", help="Measure a broker on this machine.")
+    app.command("plait.cli.commands.subscription:app", name="subscription", help=about)
+    app.command("plait.cli.commands.group:app", name="group", help="List and describe consumer groups.")
+    app.command(
+        "plait.cli.commands.transaction:app", name="transaction", help="List, describe and abort transactions."
+    )
+    app.command(
+        "plait.cli.commands.publish:publish", name="publish", help="Publish messages: one, or a file of them."
+    )
+    app.command(
+        "plait.cli.commands.consume:consume", name="consume", help="Print the messages of a queue or topic."
+    )
+    app.command("plait.bench.single.command:app", name="bench", help="Measure a broker on this machine.")
     return app
 
 
@@ -53,14 +59,14 @@ def run(arguments: Sequence[str]) -> int:
     try:
         result = build()(hoisted(arguments))
     except CycloptsError as error:
-        exits.complain(_explained(error))
-        return exits.USAGE
+        exit_codes.complain(_explained(error))
+        return exit_codes.USAGE
     except KeyboardInterrupt:
-        return exits.INTERRUPTED
+        return exit_codes.INTERRUPTED
     except BrokenPipeError:  # whoever read our output has seen enough
-        exits.drop_output()
-        return exits.DONE
-    return result if isinstance(result, int) else exits.DONE
+        exit_codes.drop_output()
+        return exit_codes.DONE
+    return result if isinstance(result, int) else exit_codes.DONE
 
 
 def _explained(error: CycloptsError) -> str:

@@ -10,11 +10,11 @@ import os
 import sys
 from collections.abc import Sequence
 
-from plait.cli import exits
+from plait.config import exit_codes
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command and return its exit code (plait.cli.exits)."""
+    """Run one command and return its exit code (plait.config.exit_codes)."""
     given = list(sys.argv[1:] if arguments is None else arguments)
     if given[:1] == ["serve"]:
         return _serve(given[1:])
@@ -24,16 +24,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _serve(arguments: Sequence[str]) -> int:
-    from plait.settings import SettingsError, help_text, load
+    from plait.config.settings import SettingsError, help_text, load
 
     if "--help" in arguments or "-h" in arguments:
         print(help_text())
-        return exits.DONE
+        return exit_codes.DONE
     try:
         settings = load(arguments, os.environ)
     except SettingsError as error:
-        exits.complain(str(error))
-        return exits.USAGE
+        exit_codes.complain(str(error))
+        return exit_codes.USAGE
     from plait.serve import serve
 
     return serve(settings)

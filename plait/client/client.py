@@ -12,18 +12,7 @@ from typing import Any, Literal, Unpack, overload
 import anyio
 from anyio.lowlevel import checkpoint
 
-from plait.client.acting import REDRIVE_LOOK_S, Redriven, begin_redrive, delete, purge, redrive_status
-from plait.client.address import parse_addresses
-from plait.client.connection import Connection, closed_error
-from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
-from plait.client.dead_letter import warn_if_missing
-from plait.client.delivery import DeliveryOptions
-from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
-from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
-from plait.client.leaders import Leaders
-from plait.client.looking import Looking
-from plait.client.messages import Headers, Message, Received, header_pairs
-from plait.client.outbox import (
+from plait.client.accumulator import (
     BATCH_BYTES,
     BATCH_BYTES_MAX,
     BUFFER_BYTES_MAX,
@@ -32,10 +21,21 @@ from plait.client.outbox import (
     Outbox,
     OutboxOptions,
 )
-from plait.client.outside import Outside
+from plait.client.address import parse_addresses
+from plait.client.browse import Looking
+from plait.client.connection import Connection, closed_error
+from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
+from plait.client.dead_letter import warn_if_missing
+from plait.client.delivery import DeliveryOptions
+from plait.client.environment import Outside
+from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
+from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
+from plait.client.leaders import Leaders
+from plait.client.messages import Headers, Message, Received, header_pairs
 from plait.client.producer import Producer
+from plait.client.queue_admin import REDRIVE_LOOK_S, Redriven, begin_redrive, delete, purge, redrive_status
 from plait.client.reader import Position, Reader, locate
-from plait.client.sharing import HasSubscriptions, SharedConsumer, SharedOptions
+from plait.client.shared_subscription import HasSubscriptions, SharedConsumer, SharedOptions
 from plait.client.subscription import AUTO_COMMIT_S, Subscription
 from plait.client.transaction import TRANSACTION_S, Transaction
 from plait.wire import Buffer

@@ -23,11 +23,11 @@ from typing import Any, Protocol, TypeVar
 
 import anyio
 
-from plait.client.answers import Answer
 from plait.client.backoff import Backoff
 from plait.client.core import Answered, ConnectionCore, Ended
-from plait.client.outside import Outside, Stream
-from plait.client.route import Address, Route
+from plait.client.environment import Outside, Stream
+from plait.client.failover import Address, Route
+from plait.client.future import Answer
 from plait.client.timers import Timers
 from plait.wire import Buffer
 from plait.wire.errors import (

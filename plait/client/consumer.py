@@ -23,14 +23,14 @@ from typing import Any
 import anyio
 from anyio.lowlevel import checkpoint
 
-from plait.client.acting import CLAIM_RECORDS, claim
-from plait.client.answers import Answer
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply, closed_error
 from plait.client.flow import PREFETCH_BYTES, FlowControl
+from plait.client.future import Answer
 from plait.client.leases import Lease, LeaseBook, Settling
 from plait.client.messages import Leased
 from plait.client.partitions import partitions_now
+from plait.client.queue_admin import CLAIM_RECORDS, claim
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
 from plait.wire.kinds import FEATURE_SEEN

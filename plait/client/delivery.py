@@ -9,9 +9,9 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any, TypedDict, cast
 
-from plait.wire.arranging import Asked
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, TIME_MS_MAX, Delivery
 from plait.wire.errors import BadRequest
+from plait.wire.priority_batch import Asked
 
 ASKED_MAX = 1_024
 """Different wishes of messages whose headers are remembered."""

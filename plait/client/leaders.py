@@ -17,7 +17,7 @@ import anyio
 
 from plait.client.address import parse_addresses
 from plait.client.connection import Connection, Reply
-from plait.client.route import Address
+from plait.client.failover import Address
 from plait.wire.errors import BadRequest, Unavailable
 from plait.wire.messages import Welcome
 

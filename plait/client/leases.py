@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from plait.client.answers import Answer
+from plait.client.future import Answer
 from plait.wire.errors import LeaseLost, PlaitError
 
 SETTLE_FRAME_RANGES_MAX = 2_000

@@ -9,11 +9,11 @@ from typing import Unpack
 from plait.client.delivery import DeliveryOptions, asked, span_ms
 from plait.client.leases import Lease, Settling, too_late
 from plait.wire import Buffer
-from plait.wire.arranging import Asked
 from plait.wire.batch import Record
-from plait.wire.deaths import Death, read_deaths
+from plait.wire.dead_letters import Death, read_deaths
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery, read_delivery
 from plait.wire.fields import I31_MAX
+from plait.wire.priority_batch import Asked
 
 Headers = Mapping[str, Buffer | None] | Iterable[tuple[str, Buffer | None]]
 """Names with values. A mapping, or pairs where a name may come more than once; the order is kept.

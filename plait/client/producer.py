@@ -8,9 +8,9 @@ from typing import Unpack
 import anyio
 from anyio.lowlevel import checkpoint
 
+from plait.client.accumulator import RECORD_OVERHEAD_BYTES, Outbox
 from plait.client.delivery import DeliveryOptions
 from plait.client.messages import Headers, header_pairs
-from plait.client.outbox import RECORD_OVERHEAD_BYTES, Outbox
 from plait.wire import Buffer
 from plait.wire.errors import PlaitError
 

@@ -12,12 +12,12 @@ from typing import TypeVar
 
 import anyio
 
-from plait.client.answers import Answer
 from plait.client.connection import Connection, Reply
 from plait.client.fetcher import Chunk
+from plait.client.future import Answer
 from plait.client.messages import Received
 from plait.client.reader import Position, Reader, locate
-from plait.client.seeking import Seeking
+from plait.client.seek_watcher import Seeking
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
 from plait.wire.filters import Filter
 from plait.wire.messages import POSITIONS_MAX, Commit, Located, MemberCommit, Nothing

@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 import anyio
 
+from plait.client.accumulator import Lane, Outbox, OutboxOptions
 from plait.client.connection import Connection, Reply
 from plait.client.delivery import DeliveryOptions
 from plait.client.leaders import Leaders
 from plait.client.leases import Settling, lease_lost
 from plait.client.messages import Headers, Leased, header_pairs
-from plait.client.outbox import Lane, Outbox, OutboxOptions
 from plait.client.subscription import Subscription
 from plait.wire import Buffer
 from plait.wire.errors import (

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from plait.wire import acting, looking, requests, subscribing, transactions
+from plait.wire import browse, queue_admin, requests, subscribing, transactions
 from plait.wire.errors import BadRequest
 from plait.wire.fields import U32_MAX, Layout
 from plait.wire.requests import Request
 
 REQUESTS: dict[int, Layout[Any]] = {
     each.kind.KIND: each
-    for room in (requests, subscribing, looking, transactions, acting)
+    for room in (requests, subscribing, browse, transactions, queue_admin)
     for each in room.LAYOUTS
 }
 """Every request by its kind: its class, and what each of its fields may be."""
@@ -22,7 +22,7 @@ READING: frozenset[type[Request]] = frozenset(
         *(requests.Ping, requests.Describe, requests.ListNames, requests.ClusterStatus, requests.ClusterSettings),
         *(requests.NewProducer, requests.Fetch, requests.Locate, requests.Committed, requests.Subscriptions),
         *(requests.Heartbeat, requests.Groups, requests.DescribeGroup),
-        *(subscribing.FetchMatching, subscribing.Position, looking.Peek, looking.Pending, looking.Trace),
+        *(subscribing.FetchMatching, subscribing.Position, browse.Peek, browse.Pending, browse.Trace),
         *(transactions.Transactions, transactions.DescribeTransaction),
     )
 )

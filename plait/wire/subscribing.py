@@ -26,7 +26,7 @@ class Subscribe(Request):
     name: str
     subscription: str
     settings: dict[str, Any]
-    """Those of cluster/subscription_settings.py; what is left out is as it is, or as it is by itself."""
+    """Those of cluster/model/subscription_settings.py; what is left out is as it is, or as it is by itself."""
 
 
 @dataclass(slots=True)

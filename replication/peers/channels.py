@@ -27,10 +27,10 @@ from plait.wire.errors import (
     from_wire,
 )
 from plait.wire.frames import decode_plain, encode_plain
-from replication.actor import Promise, rejected
-from replication.environment import Buffer
 from replication.peers.protocol import NUMBER_MAX
 from replication.peers.settings import PeerSettings
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Buffer
 
 ASK = 1
 MORE = 2

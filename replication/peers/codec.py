@@ -18,13 +18,13 @@ from operator import attrgetter
 from typing import Any
 
 from plait.wire.errors import BadRequest
-from replication.environment import Buffer
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.peers.protocol import NUMBER_MAX
 from replication.raft import messages as raft
 from replication.raft.messages import Append, Message
-from replication.run import Encoded, Run, encoded, payload_bytes_of
-from replication.storage.format import ENTRY, RECORD_BYTES, decode_rows
+from replication.runtime.environment import Buffer
+from replication.storage.entry_batch import Encoded, Run, encoded, payload_bytes_of
+from replication.storage.wal_format import ENTRY, RECORD_BYTES, decode_rows
 
 COPY_BYTES = 2_048
 """Mean size of entries up to which they are copied out of the frame: views would cost more than a small copy, keep

@@ -16,9 +16,9 @@ import trio
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader
-from replication.environment import Buffer, Clock
-from replication.peers.proof import Proofs
+from replication.peers.auth import Proofs
 from replication.peers.protocol import Hearing, Refusal, Told, encode_word
+from replication.runtime.environment import Buffer, Clock
 
 _logger = structlog.get_logger("plait.peers")
 

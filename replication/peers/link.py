@@ -22,17 +22,14 @@ from typing import Any, Protocol
 import structlog
 
 from plait.wire.errors import BadRequest, Unavailable
-from replication.actor import Actor, Host, Promise, rejected
-from replication.environment import Buffer, Environment
-from replication.peers.beats import Rounds, Sleepers, read_beat
+from replication.peers.auth import Proofs
 from replication.peers.channels import Answer, Channels, Heard
 from replication.peers.codec import decode_messages, encode_message
 from replication.peers.connection import Connection
 from replication.peers.counters import Counters
-from replication.peers.dialling import Dialler
-from replication.peers.lives import Life
-from replication.peers.outbox import Outbox
-from replication.peers.proof import Proofs
+from replication.peers.dialer import Dialler
+from replication.peers.heartbeats import Rounds, Sleepers, read_beat
+from replication.peers.incarnations import Life
 from replication.peers.protocol import (
     BULK,
     BULK_WORDS,
@@ -46,8 +43,11 @@ from replication.peers.protocol import (
     seal,
     unseal,
 )
+from replication.peers.send_queue import Outbox
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message
+from replication.runtime.actor import Actor, Host, Promise, rejected
+from replication.runtime.environment import Buffer, Environment
 
 _logger = structlog.get_logger("plait.peers")
 

@@ -15,19 +15,17 @@ import structlog
 import trio
 
 from plait.wire.errors import PlaitError, Unavailable
-from replication.actor import Host, MailboxFull, Promise, rejected
-from replication.environment import Buffer, Environment
-from replication.peers.beats import Sleepers
+from replication.peers.auth import ACCEPTOR, ClusterKey, Proofs
+from replication.peers.campaign_scheduler import Line
 from replication.peers.campaigns import Campaigns
 from replication.peers.channels import Answer, Heard
 from replication.peers.connection import Connection, hear_word, say_no, say_word
 from replication.peers.counters import Counters
-from replication.peers.joining import Join, Joined, challenge_word, is_join, read_join
-from replication.peers.line import Line
+from replication.peers.heartbeats import Sleepers
+from replication.peers.incarnations import Life
+from replication.peers.join import Join, Joined, challenge_word, is_join, read_join
 from replication.peers.link import NS_PER_MS, PeerLink
-from replication.peers.lives import Life
-from replication.peers.news import GroupMember, News
-from replication.peers.proof import ACCEPTOR, ClusterKey, Proofs
+from replication.peers.node_events import GroupMember, News
 from replication.peers.protocol import (
     FORGOTTEN,
     OLDER_LIFE,
@@ -43,6 +41,8 @@ from replication.peers.protocol import (
 )
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Message
+from replication.runtime.actor import Host, MailboxFull, Promise, rejected
+from replication.runtime.environment import Buffer, Environment
 
 _logger = structlog.get_logger("plait.peers")
 

@@ -24,9 +24,9 @@ from typing import Any
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader, decode_plain, encode_frame, encode_plain
-from replication.crc import crc32c
-from replication.environment import Buffer
-from replication.peers.lives import Life, decode_past, encode_past
+from replication.peers.incarnations import Life, decode_past, encode_past
+from replication.runtime.crc import crc32c
+from replication.runtime.environment import Buffer
 
 VERSION_MIN = 1
 """Oldest version of the peer protocol that this node speaks."""

@@ -20,8 +20,9 @@ from random import Random
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from plait.wire.errors import NotLeader, Overloaded
-from replication.machine import Entry, Proposal, Role
-from replication.raft import changes, elections, following, leading, sleeping
+from replication.machine.interface import Entry, Proposal, Role
+from replication.raft import conf_change, elections, follower, quiescence
+from replication.raft import leader as leading
 from replication.raft.log import Log, Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import (
@@ -41,7 +42,7 @@ from replication.raft.messages import (
 )
 from replication.raft.output import Output, Standing
 from replication.raft.progress import Progress
-from replication.raft.reads import Reads
+from replication.raft.read_index import Reads
 from replication.raft.settings import NS_PER_MS, RaftSettings
 
 P = ParamSpec("P")
@@ -243,7 +244,7 @@ class RaftCore:
         if self.role is Role.FENCED or message.target != self.replica:
             return
         if self.asleep and not (message.term == self.term and isinstance(message, _LETS_SLEEP)):
-            sleeping.wake(self, now_ns)
+            quiescence.wake(self, now_ns)
         if message.term > self.term:
             if not elections.may_follow(self, now_ns, message):
                 return
@@ -275,7 +276,7 @@ class RaftCore:
                 reason="uncommitted",
                 retry_after_ms=RETRY_AFTER_MS,
             )
-        sleeping.stir(self, now_ns)
+        quiescence.stir(self, now_ns)
         first = self.log.last_index + 1
         term = self.term
         entries = [
@@ -294,7 +295,7 @@ class RaftCore:
         Raises NotLeader, Unavailable (not now) or BadRequest (never); then nothing was appended.
         """
         self.check_leads(expected_term)
-        return changes.begin(self, now_ns, voters, learners)
+        return conf_change.begin(self, now_ns, voters, learners)
 
     @_input
     def read_index(self, now_ns: int) -> int:
@@ -311,7 +312,7 @@ class RaftCore:
                 retry_after_ms=RETRY_AFTER_MS,
             )
         if self.progress:
-            sleeping.stir(self, now_ns)
+            quiescence.stir(self, now_ns)
         return self.reads.ask()
 
     @_input
@@ -353,7 +354,7 @@ class RaftCore:
     def installed(self, now_ns: int, index: int, membership: Membership) -> None:
         """A snapshot at `index` is durable in the log, and the state machine has it."""
         if self.role is not Role.FENCED:
-            following.installed(self, now_ns, index, membership)
+            follower.installed(self, now_ns, index, membership)
 
     @_input
     def install_failed(self, now_ns: int) -> None:
@@ -372,14 +373,14 @@ class RaftCore:
         """A node is silent, or its process is gone."""
         self.down[node] = None
         if self.role is not Role.FENCED:
-            sleeping.node_down(self, now_ns, node)
+            quiescence.node_down(self, now_ns, node)
 
     @_input
     def node_up(self, now_ns: int, node: int) -> None:
         """A node is heard again."""
         self.down.pop(node, None)
         if self.role is Role.LEADER:
-            sleeping.stir(self, now_ns)
+            quiescence.stir(self, now_ns)
             for progress in self.progress.values():
                 if progress.node == node:
                     leading.restart(self, progress)
@@ -388,15 +389,15 @@ class RaftCore:
     def wake(self, now_ns: int) -> None:
         """Somebody doubts that this group sleeps as it should."""
         if self.asleep:
-            sleeping.wake(self, now_ns)
+            quiescence.wake(self, now_ns)
 
     @_input
     def found_damage(self, now_ns: int) -> None:
         """Some of the log is unreadable: a leader hands over, others tell theirs, and nobody campaigns."""
         self.damaged = True
         if self.role is not Role.FENCED:
-            sleeping.stir(self, now_ns)
-            following.report(self)
+            quiescence.stir(self, now_ns)
+            follower.report(self)
 
     @_input
     def repaired(self, now_ns: int) -> None:
@@ -404,7 +405,7 @@ class RaftCore:
         self.damaged = False
         if self.role is Role.FOLLOWER and self.election_ns is None and not self.asleep:
             elections.wait(self, now_ns)
-        following.report(self)
+        follower.report(self)
 
     @_input
     def fence(self, now_ns: int, reason: str) -> None:
@@ -464,7 +465,7 @@ class RaftCore:
         for written in self._written:  # the same indexes may be written again before these are durable
             written[1] = min(written[1], index)
         self._written.append([self.io, index, self.durable_term_written()])
-        changes.truncated(self, index)
+        conf_change.truncated(self, index)
 
     def durable_term_written(self) -> int:
         """The term that will be durable with the last write."""
@@ -538,14 +539,14 @@ _LETS_SLEEP = (Sleep, SleepAnswer, BeatAnswer)
 _STEPS: dict[type, Callable[[RaftCore, int, Any], None]] = {
     VoteRequest: elections.on_vote_request,
     VoteAnswer: elections.on_vote_answer,
-    Append: following.on_append,
+    Append: follower.on_append,
     AppendAnswer: leading.on_append_answer,
-    Beat: following.on_beat,
+    Beat: follower.on_beat,
     BeatAnswer: leading.on_beat_answer,
-    SnapshotOffer: following.on_snapshot_offer,
-    TimeoutNow: following.on_timeout_now,
-    Sleep: sleeping.on_sleep,
-    SleepAnswer: sleeping.on_sleep_answer,
-    Removed: changes.on_removed,
-    Lost: following.on_lost,
+    SnapshotOffer: follower.on_snapshot_offer,
+    TimeoutNow: follower.on_timeout_now,
+    Sleep: quiescence.on_sleep,
+    SleepAnswer: quiescence.on_sleep_answer,
+    Removed: conf_change.on_removed,
+    Lost: follower.on_lost,
 }

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from struct import Struct
 
-from replication.environment import Buffer
-from replication.machine import NewerVersion, Steps
+from replication.machine.interface import NewerVersion, Steps
 from replication.raft.membership import Membership, decode_membership
+from replication.runtime.environment import Buffer
 
 _HEAD = Struct("<4sI")
 MAGIC = b"PRS1"

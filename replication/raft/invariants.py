@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.machine import Role
+from replication.machine.interface import Role
 from replication.raft.core import RaftCore
 from replication.raft.progress import Pace
 

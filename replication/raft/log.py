@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 import cbor2
 
-from replication.machine import NewerVersion
+from replication.machine.interface import NewerVersion
 
 MEMBERS_MAX = 16
 """Replicas of one group, learners included."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 
 
 @dataclass(slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from replication.machine import Role
+from replication.machine.interface import Role
 from replication.raft.membership import Membership
 from replication.raft.messages import Message, SnapshotOffer
 

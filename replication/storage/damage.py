@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from plait.wire.errors import StorageDamaged
-from replication.storage.format import FORMAT_VERSION
+from replication.storage.wal_format import FORMAT_VERSION
 
 INDEX_UNKNOWN = (1 << 63) - 1
 """Last index of a damaged range whose end nobody knows."""

@@ -18,22 +18,22 @@ from itertools import groupby
 import structlog
 import trio
 
-from replication.environment import Environment
-from replication.machine import Checkpoint, Entry, Range, Steps
+from replication.machine.interface import Checkpoint, Entry, Range, Steps
+from replication.machine.time_slice import Turns
+from replication.runtime.environment import Environment
 from replication.storage import segments
 from replication.storage.damage import Damage
-from replication.storage.install import Install, Installs
 from replication.storage.log import GroupLog
-from replication.storage.new_segment import NewSegment
 from replication.storage.ranges import touches
 from replication.storage.recovery import set_aside
 from replication.storage.segment_files import SegmentFiles
+from replication.storage.segment_writer import NewSegment
 from replication.storage.segments import Part
 from replication.storage.settings import StorageSettings
+from replication.storage.snapshot_install import Install, Installs
 from replication.storage.snapshots import Cut, SnapshotFiles, SnapshotRow
 from replication.storage.wal import FOLDER as WAL_FOLDER
 from replication.storage.wal import Wal
-from replication.turns import Turns
 
 _logger = structlog.get_logger("plait.storage")
 

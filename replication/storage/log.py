@@ -15,30 +15,30 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from plait.wire.errors import StorageDamaged
-from replication.environment import Buffer, Clock
-from replication.machine import KIND_MEMBERSHIP, Checkpoint, Entry, Range
-from replication.run import Run, encoded
+from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Range
+from replication.machine.time_slice import Turns
+from replication.runtime.environment import Buffer, Clock
 from replication.storage.damage import Damage, DamageKind, kind_of
-from replication.storage.format import (
+from replication.storage.entry_batch import Run, encoded
+from replication.storage.extents import Stretch, Stretches
+from replication.storage.ranges import range_of, touches
+from replication.storage.segment_files import SegmentFiles
+from replication.storage.segment_reader import Rotten
+from replication.storage.segments import Part, file_name
+from replication.storage.snapshots import Cut, SnapshotFiles, SnapshotRow
+from replication.storage.snapshots import file_name as snapshot_name
+from replication.storage.tail import Tail
+from replication.storage.wal import Append, Done, Wal
+from replication.storage.wal_format import (
     DAMAGE,
     HARD_STATE,
     TRUNCATE,
     HardState,
     encode_note,
 )
-from replication.storage.ranges import range_of, touches
-from replication.storage.reading import Rotten
-from replication.storage.segment_files import SegmentFiles
-from replication.storage.segments import Part, file_name
-from replication.storage.snapshots import Cut, SnapshotFiles, SnapshotRow
-from replication.storage.snapshots import file_name as snapshot_name
-from replication.storage.stretches import Stretch, Stretches
-from replication.storage.tail import Tail
-from replication.storage.wal import Append, Done, Wal
-from replication.turns import Turns
 
 if TYPE_CHECKING:
-    from replication.storage.install import Install, Installs
+    from replication.storage.snapshot_install import Install, Installs
 
 __all__ = ["GroupLog", "HardState", "LogStatistics", "Source"]
 

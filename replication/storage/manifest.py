@@ -17,10 +17,10 @@ from typing import NamedTuple
 import cbor2
 import trio
 
-from replication.crc import crc32c
-from replication.environment import Disk, Environment
+from replication.runtime.crc import crc32c
+from replication.runtime.environment import Disk, Environment
 from replication.storage.damage import newer_format
-from replication.storage.format import FORMAT_VERSION, align
+from replication.storage.wal_format import FORMAT_VERSION, align
 
 NAME = "manifest"
 MAGIC = b"PLAITMAN"

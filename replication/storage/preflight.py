@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from contextlib import closing, suppress
 
-from replication.environment import Disk
+from replication.runtime.environment import Disk
 from replication.storage import segments, snapshots, wal
 from replication.storage.damage import incomplete, newer_format
-from replication.storage.directory import HEADER_BYTES
-from replication.storage.format import FILE_HEADER_PLACES, FILE_MAGIC, FORMAT_VERSION
-from replication.storage.life import read_life
+from replication.storage.file_frame import HEADER_BYTES
+from replication.storage.incarnation import read_life
 from replication.storage.manifest import Manifest, read_manifest
 from replication.storage.recovery import AGAIN, ASIDE, file_numbers
+from replication.storage.wal_format import FILE_HEADER_PLACES, FILE_MAGIC, FORMAT_VERSION
 
 
 def check_directory(disk: Disk) -> Manifest | None:

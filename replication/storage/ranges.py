@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 
-from replication.machine import Range
+from replication.machine.interface import Range
 
 
 def touches(ranges: Sequence[Range], first: int, last: int) -> bool:

@@ -3,7 +3,7 @@
     read_disk    (blocking)  folders and log files are synced, then read
     finish_disk  (blocking)  a torn tail is cut, and that synced, when the file that says so is durable
 
-What the groups have of it is put together in replication/storage/rebuilding.py.
+What the groups have of it is put together in replication/storage/rebuild.py.
 
 Every step may be cut short by another crash and done again: nothing is deleted but what a durable file makes
 needless.
@@ -13,11 +13,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from replication.environment import Disk, File
-from replication.machine import Range
+from replication.machine.interface import Range
+from replication.runtime.environment import Disk, File
 from replication.storage import snapshots, wal
 from replication.storage.damage import Damage, incomplete
-from replication.storage.format import (
+from replication.storage.manifest import Manifest
+from replication.storage.segment_files import SegmentFiles
+from replication.storage.segments import FOLDER as SEGMENT_FOLDER
+from replication.storage.segments import file_name as segment_name
+from replication.storage.snapshots import FOLDER as SNAPSHOT_FOLDER
+from replication.storage.snapshots import SnapshotFiles
+from replication.storage.wal import FirstBlock
+from replication.storage.wal_format import (
     ECHO_BLOCKS,
     FIRST_BLOCK,
     SECTOR_BYTES,
@@ -28,14 +35,7 @@ from replication.storage.format import (
     encode_entries,
     encode_note,
 )
-from replication.storage.manifest import Manifest
-from replication.storage.scan import BadPayload, Block, Scan, scan_file
-from replication.storage.segment_files import SegmentFiles
-from replication.storage.segments import FOLDER as SEGMENT_FOLDER
-from replication.storage.segments import file_name as segment_name
-from replication.storage.snapshots import FOLDER as SNAPSHOT_FOLDER
-from replication.storage.snapshots import SnapshotFiles
-from replication.storage.wal import FirstBlock
+from replication.storage.wal_scan import BadPayload, Block, Scan, scan_file
 
 ASIDE = ".damaged"
 """End of the name of a file that is kept for people only; its number is not given again."""

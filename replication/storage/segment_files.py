@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterator
 from functools import partial
 
 from plait.wire.errors import NotFound
-from replication.environment import Environment, File
-from replication.machine import Entry
-from replication.storage.directory import Unreadable, read_directory, seed_of
-from replication.storage.reading import PartReader, Rotten
+from replication.machine.interface import Entry
+from replication.runtime.environment import Environment, File
+from replication.storage.file_frame import Unreadable, read_directory, seed_of
+from replication.storage.segment_reader import PartReader, Rotten
 from replication.storage.segments import (
     FOLDER,
     MAGIC,

@@ -14,12 +14,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from struct import Struct
 
-from replication.crc import crc32c
-from replication.environment import Buffer, File
-from replication.machine import Entry, Range
-from replication.storage.directory import CONTENT_START, seed_of, write_directory
-from replication.storage.format import RECORD_BYTES, encode_entry
+from replication.machine.interface import Entry, Range
+from replication.runtime.crc import crc32c
+from replication.runtime.environment import Buffer, File
+from replication.storage.file_frame import CONTENT_START, seed_of, write_directory
 from replication.storage.ranges import without
+from replication.storage.wal_format import RECORD_BYTES, encode_entry
 
 FOLDER = "segments"
 MAGIC = b"PLAITSEG"

@@ -18,11 +18,11 @@ from dataclasses import dataclass, replace
 from functools import partial
 from struct import Struct
 
-from replication.crc import crc32c
-from replication.environment import Buffer, Environment, File
+from replication.runtime.crc import crc32c
+from replication.runtime.environment import Buffer, Environment, File
 from replication.storage.damage import INDEX_UNKNOWN, Damage
-from replication.storage.directory import CONTENT_START, Unreadable, read_directory, write_directory
-from replication.storage.format import HardState
+from replication.storage.file_frame import CONTENT_START, Unreadable, read_directory, write_directory
+from replication.storage.wal_format import HardState
 
 FOLDER = "snapshots"
 MAGIC = b"PLAITSNP"

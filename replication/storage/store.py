@@ -16,26 +16,26 @@ from functools import partial
 import structlog
 import trio
 
-from replication.environment import Environment
+from replication.runtime.environment import Environment
 from replication.storage import snapshots
 from replication.storage.damage import Damage, StorageFailed, StorageLocked
-from replication.storage.evidence import Evidence
+from replication.storage.disk_space import Pressure, Space
 from replication.storage.flush import Flusher
-from replication.storage.format import CREATE, DELETE, encode_note
-from replication.storage.install import Installs
-from replication.storage.janitor import Compaction, Janitor, Scrubber
-from replication.storage.life import begin_life
+from replication.storage.incarnation import begin_life
 from replication.storage.log import GroupLog
+from replication.storage.log_builder import still_damaged
 from replication.storage.manifest import Manifest, ManifestWriter
 from replication.storage.preflight import check_directory
-from replication.storage.rebuilding import LogBuilder
+from replication.storage.quarantine import Evidence
+from replication.storage.rebuild import LogBuilder
 from replication.storage.recovery import Found, finish_disk, read_disk
-from replication.storage.restoring import still_damaged
+from replication.storage.segment_cleaner import Compaction, Janitor, Scrubber
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.settings import StorageSettings
+from replication.storage.snapshot_install import Installs
 from replication.storage.snapshots import SnapshotFiles
-from replication.storage.space import Pressure, Space
 from replication.storage.wal import Append, Done, Wal
+from replication.storage.wal_format import CREATE, DELETE, encode_note
 
 __all__ = ["Pressure", "StorageFailed", "StorageLocked", "StorageSettings", "StorageStatistics", "Store"]
 

@@ -13,7 +13,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Sequence
 
-from replication.machine import KIND_MEMBERSHIP, Entry
+from replication.machine.interface import KIND_MEMBERSHIP, Entry
 
 NOT_PLACED = 0
 """File number of a chunk none of whose entries is placed yet."""

@@ -20,9 +20,10 @@ from typing import Protocol
 import structlog
 import trio
 
-from replication.environment import Buffer, Environment, File
+from replication.runtime.environment import Buffer, Environment, File
 from replication.storage.damage import StorageFailed
-from replication.storage.format import (
+from replication.storage.settings import StorageSettings
+from replication.storage.wal_format import (
     BLOCK_HEADER_BYTES,
     ECHO_BLOCKS,
     ECHO_DELETED,
@@ -38,7 +39,6 @@ from replication.storage.format import (
     encode_echo,
     encode_file_header,
 )
-from replication.storage.settings import StorageSettings
 
 FOLDER = "wal"
 WAL_BLOCK_RECORDS = 2048

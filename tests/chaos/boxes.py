@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from plait.cli.bench.broker import environment
+from plait.bench.harness.broker_process import environment
 from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk
 

@@ -16,14 +16,14 @@ import structlog
 import trio
 
 import plait
-from node.commanded import CommandedReplica
+from node.groups.command_replica import CommandedReplica
 from node.node import Node, NodeSettings
-from node.partition import Partition
+from node.partition.actor import Partition
 from plait.client.client import Client
-from plait.settings import parse_address
+from plait.config.settings import parse_address
 from plait.wire.errors import PlaitError
-from replication.machine import finished, settled
-from replication.real import real_environment
+from replication.machine.interface import finished, settled
+from replication.runtime.real import real_environment
 from replication.storage.settings import StorageSettings
 from replication.storage.store import LOCK
 from tests.chaos.boxes import Box

@@ -19,10 +19,10 @@ from plait.client.client import Client, Queue, Topic
 from plait.client.producer import Producer
 from plait.wire.errors import PlaitError
 from tests.chaos.events import Events
-from tests.history.book import Book
+from tests.history.delivery_options import WISHERS, Wishes
+from tests.history.group_ledger import Sharing
+from tests.history.ledger import Book
 from tests.history.programs import Consumer, Program, Streamer, programs_of, share_of
-from tests.history.sharing import Sharing
-from tests.history.wishes import WISHERS, Wishes
 
 CLIENTS = 3
 """With a mix of programs each."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from plait.cli.output import plain_table
+from plait.cli.common.output import plain_table
 from tests.chaos.events import Events
 from tests.chaos.outages import Outages
 

@@ -22,8 +22,8 @@ from statistics import median
 import trio
 
 from plait import Client, Leased, LeaseLost, OutcomeUnknown, Queue, Topic, connect
-from plait.cli.bench.broker import BrokerProcess
-from plait.cli.output import Progress
+from plait.bench.harness.broker_process import BrokerProcess
+from plait.cli.common.output import Progress
 
 TOPIC_PRODUCERS = 2
 WORKERS = 3

@@ -17,7 +17,7 @@ from random import Random
 
 import trio
 
-from replication.peers.joining import is_join, read_join
+from replication.peers.join import is_join, read_join
 from replication.peers.protocol import Hearing, Refusal, read_hello
 
 CHUNK_BYTES = 64 * 1024

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import inspect
 
-from cluster import commands, group_commands, transaction_commands
-from cluster.nodes import Node
-from cluster.transactions import Decision, Outcome
-from node.entries import Command
-from node.recordstate import Pending, Rules
-from node.specials import Special
-from node.transaction_questions import QUESTIONS
+from cluster.consumer_groups import commands as group_commands
+from cluster.model import commands
+from cluster.model.nodes import Node
+from cluster.transactions import commands as transaction_commands
+from cluster.transactions.table import Decision, Outcome
+from node.delivery.attributes import Special
+from node.delivery.record_state import Pending, Rules
+from node.records.entries import Command
+from node.rpc.transactions import QUESTIONS
 from plait.wire.frames import FrameReader
 from plait.wire.layouts import REQUESTS
 from replication.peers import codec, protocol

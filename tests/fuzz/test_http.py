@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateways.http.answers import REASONS
 from gateways.http.limits import HttpLimits
 from gateways.http.requests import Refusal, Request, RequestReader
+from gateways.http.responses import REASONS
 
 LIMITS = HttpLimits(target_bytes_max=60, head_bytes_max=300, pipelined_max=4)
 LINES = st.sampled_from(

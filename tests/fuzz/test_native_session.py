@@ -7,8 +7,8 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.consumer_groups import GroupAssignment
-from plait.wire import looking, messages
+from node.broker.consumer_groups import GroupAssignment
+from plait.wire import browse, messages
 from plait.wire.errors import NotFound, Overloaded
 from plait.wire.frames import encode_frame
 from plait.wire.messages import ConsumerGone, Deliver, Failed, Ok, Welcome
@@ -24,7 +24,7 @@ from tests.unit.gateways.native.scripted import (
     frame,
     give,
 )
-from tests.unit.gateways.native.test_consuming import leased
+from tests.unit.gateways.native.test_consume import leased
 
 CORRELATIONS = st.integers(1, 50)
 NAMES = st.sampled_from(["orders", "jobs", "", "plait.offsets", "a" * 300, "\x00", "é", "../x"])
@@ -51,7 +51,7 @@ REQUESTS = st.one_of(
     ),
     st.builds(messages.Cancel, CORRELATIONS, TAGS),
     st.builds(messages.Subscriptions, CORRELATIONS, NAMES),
-    st.builds(looking.Pending, CORRELATIONS, NAMES, NUMBERS, st.just(""), NUMBERS, NUMBERS, NAMES, NUMBERS),
+    st.builds(browse.Pending, CORRELATIONS, NAMES, NUMBERS, st.just(""), NUMBERS, NUMBERS, NAMES, NUMBERS),
     st.builds(messages.ClusterStatus, CORRELATIONS),
     st.builds(messages.Resize, CORRELATIONS, NAMES, st.integers(0, 9), st.integers(0, 9)),
     st.builds(messages.ClusterSettings, CORRELATIONS),

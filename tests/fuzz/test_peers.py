@@ -12,14 +12,12 @@ from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader, encode_frame, encode_plain
-from replication.actor import Promise
-from replication.environment import Buffer
-from replication.machine import Entry
-from replication.peers.beats import BUCKETS, Rounds, Sleepers, read_beat
+from replication.machine.interface import Entry
+from replication.peers.auth import ACCEPTOR, DIALLER, ClusterKey, Proofs
 from replication.peers.channels import Answer, Channels
 from replication.peers.codec import decode_messages, decode_run, encode_message
-from replication.peers.lives import Life
-from replication.peers.proof import ACCEPTOR, DIALLER, ClusterKey, Proofs
+from replication.peers.heartbeats import BUCKETS, Rounds, Sleepers, read_beat
+from replication.peers.incarnations import Life
 from replication.peers.protocol import (
     BULK_WORDS,
     CONTROL,
@@ -40,6 +38,8 @@ from replication.peers.protocol import (
 )
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Beat
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Buffer
 
 PLAIN = st.recursive(
     st.none()

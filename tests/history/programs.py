@@ -19,9 +19,9 @@ from plait.wire.errors import AlreadyExists, LeaseLost, NotFound, PlaitError
 
 if TYPE_CHECKING:
     from plait.client.producer import Producer
-    from tests.history.book import Book
-    from tests.history.sharing import Sharing
-    from tests.history.wishes import Wishes
+    from tests.history.delivery_options import Wishes
+    from tests.history.group_ledger import Sharing
+    from tests.history.ledger import Book
 
 Found = TypeVar("Found")
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import trio
 import trio._core._run as trio_run
 
-from replication.real import RealClock
+from replication.runtime.real import RealClock
 
 TICK_S = 0.01
 STEP_NS_MAX = 25_000_000

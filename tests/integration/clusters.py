@@ -15,12 +15,12 @@ import trio
 
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
-from node.partition import Partition
+from node.partition.actor import Partition
 from plait.wire.errors import PlaitError
-from replication.actor import Promise
-from replication.environment import Environment
-from replication.group import Group
-from replication.real import real_environment
+from replication.group.driver import Group
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Environment
+from replication.runtime.real import real_environment
 from replication.storage.log import GroupLog
 from replication.storage.store import LOCK, StorageSettings
 from tests.integration.clock import LoopClock

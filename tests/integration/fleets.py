@@ -9,11 +9,11 @@ from pathlib import Path
 
 import trio
 
-from cluster.catalogue import METADATA_GROUP
-from node.controller import ControllerSettings
+from cluster.catalogue.machine import METADATA_GROUP
+from node.metadata.controller import ControllerSettings
 from node.node import Node, NodeSettings
-from replication.environment import Environment
-from replication.real import real_environment
+from replication.runtime.environment import Environment
+from replication.runtime.real import real_environment
 from replication.storage.store import LOCK
 from tests.integration.clock import LoopClock
 from tests.integration.clusters import WAIT_S, free_port, until

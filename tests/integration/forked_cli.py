@@ -11,7 +11,13 @@ from plait.cli.main import main
 
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(
-    ["plait.cli.app", "plait.cli.queues", "plait.cli.consume", "plait.cli.publish", "anyio._backends._trio"]
+    [
+        "plait.cli.app",
+        "plait.cli.commands.queue",
+        "plait.cli.commands.consume",
+        "plait.cli.commands.publish",
+        "anyio._backends._trio",
+    ]
 )
 
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import trio
 
-from node.attachments import Attachment
-from node.broker import Broker, ConsumerOptions
-from node.consumers import LeasedRun
+from node.broker.consumer import Attachment
+from node.broker.facade import Broker, ConsumerOptions
+from node.dispatch.dispatcher import LeasedRun
 from node.node import Node, NodeSettings
 from plait.wire.batch import BatchBuilder, encode_batch, iterate_run
 from plait.wire.errors import PlaitError
-from replication.real import real_environment
+from replication.runtime.real import real_environment
 from replication.storage.store import LOCK
 
 

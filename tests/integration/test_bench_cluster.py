@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from plait.cli import exits
 from plait.cli.main import main
+from plait.config import exit_codes
 from tests.sampling import sampled
 
 SIZES = {
@@ -61,7 +61,7 @@ FIGURES = {
 def test_a_part(part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     code = main(["bench", "cluster", "--only", part, "--data", str(tmp_path / "new"), *SMALL])
     out, said = capfd.readouterr()
-    assert code == exits.DONE, said
+    assert code == exit_codes.DONE, said
     figures = {figure["what"]: figure for figure in json.loads(out)["figures"]}
     assert list(figures) == FIGURES[part]
     idle = {"20 queues, idle processor"}  # which may be nothing at all
@@ -70,9 +70,9 @@ def test_a_part(part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) ->
 
 
 def test_wrong_usage(capfd: pytest.CaptureFixture[str]) -> None:
-    assert main(["bench", "cluster", "--only", "everything"]) == exits.USAGE
+    assert main(["bench", "cluster", "--only", "everything"]) == exit_codes.USAGE
     assert "choose of batched, through, failover, join, queues, delivery" in capfd.readouterr().err
-    assert main(["bench", "cluster", "--kills", "0"]) == exits.USAGE
+    assert main(["bench", "cluster", "--kills", "0"]) == exit_codes.USAGE
 
 
 def test_sigterm_ends_its_brokers_too(tmp_path: Path) -> None:
@@ -83,7 +83,7 @@ def test_sigterm_ends_its_brokers_too(tmp_path: Path) -> None:
             time.sleep(LOOK_S)
         process.terminate()
         process.communicate()
-    assert process.returncode == exits.INTERRUPTED
+    assert process.returncode == exit_codes.INTERRUPTED
     assert list(tmp_path.iterdir()) == []
     assert _processes_of(tmp_path) == 0
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
-from plait.cli.bench.broker import BrokerProcess
 from plait.wire.errors import TransactionAborted
 from tests.integration.forked_cli import run_cli
 

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
-from plait.cli.bench.broker import BrokerProcess
-from plait.cli.exits import complain
-from plait.cli.output import print_json, print_table
+from plait.cli.common.output import print_json, print_table
+from plait.config.exit_codes import complain
 from tests.integration.test_cli import COMMAND_S, CommandLine, environment
 
 TEXT = "[/b]:cat:\x1b[2J\n\x9b\u202eé"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from cluster.catalogue import METADATA_GROUP
+from cluster.catalogue.machine import METADATA_GROUP
 from replication.raft.settings import RaftSettings
 from tests.integration.clusters import running_cluster
 

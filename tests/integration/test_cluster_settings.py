@@ -11,8 +11,8 @@ import anyio
 import pytest
 
 import plait
-from cluster.definition_commands import Bind, CreateVirtualHost, DeclareExchange, PutUser, SetPermissions
-from cluster.passwords import hashed, matches
+from cluster.auth.passwords import hashed, matches
+from cluster.model.definition_commands import Bind, CreateVirtualHost, DeclareExchange, PutUser, SetPermissions
 from node.node import Node
 from plait.wire.errors import Overloaded, SettingInvalid, Unavailable
 from tests.integration.brokers import NODES, Brokers

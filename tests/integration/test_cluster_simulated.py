@@ -13,7 +13,7 @@ import trio.abc
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
-from plait.client.outside import Outside
+from plait.client.environment import Outside
 from plait.wire.errors import NotLeader, PlaitError
 from tests.integration.nodes import batch_of
 from tests.sim.disk import SimDisk

@@ -14,10 +14,10 @@ import pytest
 import trio
 
 import plait
-from plait.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
+from plait.config.descriptors import RESERVED_FILES, DescriptorBudget, descriptors_needed
 from plait.wire import messages
 from plait.wire.addresses import split_address
-from replication.real import KEEPALIVE_IDLE_S, RealNetwork
+from replication.runtime.real import KEEPALIVE_IDLE_S, RealNetwork
 from replication.storage.segment_files import OPEN_FILES_MAX
 from tests.integration.brokers import ROOT
 from tests.integration.clusters import free_port, until

@@ -14,8 +14,8 @@ import anyio
 import pytest
 
 import plait
-from plait.cli.bench.broker import BrokerProcess
-from plait.client.looking import Looking
+from plait.bench.harness.broker_process import BrokerProcess
+from plait.client.browse import Looking
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.virtual_time import in_virtual_time

@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 import plait
-from cluster.features import FEATURES
+from cluster.model.features import FEATURES
 from plait.pytest_plugin import BrokerProcess, PlaitBroker
 from tests.integration.clusters import NODES, patiently, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
@@ -102,7 +102,7 @@ async def test_missing_dead_letter_queue_warns(
 
 
 async def test_log_sums_repeated_discards(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.discard_log.DISCARD_LOG_INTERVAL_MS", 3_600_000)
+    monkeypatch.setattr("node.partition.discard_log.DISCARD_LOG_INTERVAL_MS", 3_600_000)
 
     def logged() -> list[tuple[str, int]]:
         return [(line["reason"], line["records"]) for line in lines if line["event"] == "messages discarded"]

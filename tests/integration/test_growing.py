@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from cluster.catalogue import METADATA_GROUP
-from node.groups import FOUNDER
+from cluster.catalogue.machine import METADATA_GROUP
+from node.groups.registry import FOUNDER
 from node.node import Node, NodeSettings
-from node.partition import Partition
-from node.publishing import Publish, Published
+from node.partition.actor import Partition
+from node.partition.publish import Publish, Published
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, PlaitError
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 from tests.integration.clusters import patiently, until
 from tests.integration.fleets import Fleet, running_fleet
 from tests.integration.nodes import batch_of

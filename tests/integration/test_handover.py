@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.catalogue import METADATA_GROUP
+from cluster.catalogue.machine import METADATA_GROUP
 from node.node import Node
 from plait.wire.errors import Unavailable
-from replication.machine import Role
+from replication.machine.interface import Role
 from tests.integration.clusters import Cluster, patiently, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 

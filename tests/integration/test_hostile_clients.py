@@ -10,16 +10,16 @@ import pytest
 import trio
 
 from gateways.native.limits import OUTBOX_BYTES_HIGH
-from node.broker import Broker
-from node.coordinator import Coordinator
-from node.coordinators import coordinator_groups
+from node.broker.facade import Broker
+from node.broker.transactions import TransactionKey
+from node.coordinator.group_coordinator import Coordinator
+from node.coordinator.registry import coordinator_groups
 from node.node import Node
-from node.transacting import TransactionKey
 from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.filters import Filter
-from replication.actor import Promise
-from replication.machine import finished
+from replication.machine.interface import finished
+from replication.runtime.actor import Promise
 from tests.integration.nodes import running_node
 from tests.integration.test_native_bad_input import expect, house
 

@@ -10,12 +10,12 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from node import metrics as metrics_module
-from node.metrics import OTHER, Metrics
+from node.monitoring import collector as metrics_module
+from node.monitoring.collector import OTHER, Metrics
 from node.node import Node
 from plait.wire.errors import Overloaded
-from replication.environment import Environment
-from replication.real import RealClock
+from replication.runtime.environment import Environment
+from replication.runtime.real import RealClock
 from tests.integration.clusters import patiently, running_cluster, until
 from tests.integration.nodes import batch_of, consume, running_node
 from tests.tidy.metrics import PREFIX, all_metrics

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from node import identity
+from node.metadata import identity
 from node.node import Node, NodeSettings
 from plait.wire.errors import StorageDamaged
-from replication.real import real_environment
+from replication.runtime.real import real_environment
 from replication.storage.store import LOCK, StorageFailed, StorageSettings
 from tests.integration.nodes import batch_of, consume, crashing_node, running_node
 from tests.integration.test_node import read_all

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from cluster.cluster_settings import MOVE_BYTES_PER_S_MIN
+from cluster.catalogue.cluster_settings import MOVE_BYTES_PER_S_MIN
 from node.node import Node
 from tests.integration.clusters import patiently, until
 from tests.integration.fleets import Fleet, running_fleet

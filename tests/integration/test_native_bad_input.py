@@ -19,12 +19,12 @@ import trio
 from gateways.native.limits import GatewayLimits
 from gateways.native.server import NativeGateway
 from node.node import Node, NodeSettings
-from plait.wire import looking, messages
+from plait.wire import browse, messages
 from plait.wire.batch import BatchBuilder, BatchLimits, checksum, encode_batch
 from plait.wire.frames import encode_frame
 from plait.wire.messages import Deliver, Failed, Ok
 from plait.wire.subscribing import Subscribe
-from replication.real import real_environment
+from replication.runtime.real import real_environment
 from tests.unit.gateways.native.raw import RawClient
 from tests.unit.gateways.native.scripted import frame
 
@@ -156,12 +156,12 @@ async def test_a_subscription_is_looked_at_in_its_own_namespace(tmp_path: Path) 
         await expect(one, messages.Create(2, "topic", "events", {}))
         await expect(one, Subscribe(3, "events", "billing", {}))
         await expect(one, messages.Publish(4, "events", 0), payload=encode_batch([b"paid"], 1_000))
-        peek = looking.Peek(5, "events", 0, "billing", "offset", 9, 0, 10, "", "", None, 0, 1 << 62)
+        peek = browse.Peek(5, "events", 0, "billing", "offset", 9, 0, 10, "", "", None, 0, 1 << 62)
         (page,) = (await expect(one, peek)).fields
         assert [each["value"] for each in page["messages"]] == [b"paid"]
-        (page,) = (await expect(one, looking.Pending(6, "events", 0, "billing", 0, 10, "", 0))).fields
+        (page,) = (await expect(one, browse.Pending(6, "events", 0, "billing", 0, 10, "", 0))).fields
         assert page["ranges"] == []
-        (found,) = (await expect(one, looking.Trace(7, "events", 0, "billing", 0))).fields
+        (found,) = (await expect(one, browse.Trace(7, "events", 0, "billing", 0))).fields
         assert found["state"] == "ready"
 
 

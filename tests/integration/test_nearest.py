@@ -13,7 +13,7 @@ import plait
 from gateways.native.limits import FETCH_WAIT_MS_MAX
 from node.node import Node
 from plait.client import fetcher
-from plait.client.outside import Outside, Stream, connect_tcp
+from plait.client.environment import Outside, Stream, connect_tcp
 from plait.wire.batch import BatchBuilder
 from tests.integration.clusters import Cluster, patiently, running_cluster, until
 from tests.integration.nodes import batch_of

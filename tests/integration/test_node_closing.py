@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.publishing import Publish
-from node.routes import passes
+from node.partition.publish import Publish
+from node.routing.rpc_client import passes
 from plait.wire.batch import read_header
 from plait.wire.errors import Unavailable
 from tests.integration.clusters import patiently, running_cluster

@@ -10,15 +10,15 @@ import pytest
 import trio
 import trio.testing
 
-from node.broker import Broker, ConsumerOptions
-from node.consumers import LeasedRun
-from node.entries import KIND_COMMANDS, Command, decode_commands
-from node.partition import Partition
-from node.state import QUEUE_SUBSCRIPTION
+from node.broker.facade import Broker, ConsumerOptions
+from node.dispatch.dispatcher import LeasedRun
+from node.partition.actor import Partition
+from node.records.entries import KIND_COMMANDS, Command, decode_commands
+from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import InternalError, NotFound, Overloaded, PlaitError, SettingInvalid
-from replication.environment import Clock
-from replication.group import Group
-from replication.machine import Proposal
+from replication.group.driver import Group
+from replication.machine.interface import Proposal
+from replication.runtime.environment import Clock
 from tests.integration.nodes import Inbox, batch_of, consume, crashing_node, running_node
 
 

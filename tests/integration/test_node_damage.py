@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from node.entries import KIND_COMMANDS
+from node.records.entries import KIND_COMMANDS
 from plait.wire.errors import PlaitError, StorageDamaged
-from replication.machine import Proposal
+from replication.machine.interface import Proposal
 from tests.integration.nodes import batch_of, crashing_node, running_node
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.broker import Broker
-from node.consumer_groups import GroupAssignment
-from node.coordinators import coordinator_of
+from node.broker.consumer_groups import GroupAssignment
+from node.broker.facade import Broker
+from node.coordinator.registry import coordinator_of
 from node.node import Node
 from plait.wire.errors import (
     BadRequest,

@@ -8,12 +8,12 @@ from random import Random
 import pytest
 import trio
 
-from node.attachments import Attachment
-from node.broker import Broker
+from node.broker.consumer import Attachment
+from node.broker.facade import Broker
 from node.node import Node
-from node.partition import Partition
+from node.partition.actor import Partition
 from plait.wire.errors import PlaitError
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 from tests.integration.nodes import Inbox, batch_of, consume, crashing_node, running_node
 
 LIVES = 4

@@ -8,16 +8,16 @@ from threading import current_thread, main_thread
 import pytest
 import trio
 
-from node import publishing
-from node.opening import OPEN_HERE_BYTES
-from node.partition import Partition
-from node.publishing import Publish
-from node.wishes import Wish
+from node.partition import publish as publishing
+from node.partition.actor import Partition
+from node.partition.publish import Publish
+from node.records.decompress import OPEN_HERE_BYTES
+from node.records.delivery_options import Wish
 from plait.wire import Buffer, records
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.compression import decompress
 from plait.wire.errors import NotFound, NotLeader, Overloaded, PlaitError, SequenceOutOfOrder
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 from tests.integration.nodes import batch_of, consume, crashing_node, idempotent, running_node
 from tests.integration.test_node import read_all
 

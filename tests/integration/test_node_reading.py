@@ -11,7 +11,7 @@ import trio
 
 from plait.wire.batch import encode_batch
 from plait.wire.errors import OffsetOutOfRange
-from replication.crc import crc32c
+from replication.runtime.crc import crc32c
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_node import read_all
 
@@ -45,7 +45,7 @@ async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> 
         broker = node.broker
         await broker.create("topic", "events", {}).wait()
         await broker.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
-        with patch("node.broker.check_batch"):  # older brokers stored it unchecked
+        with patch("node.broker.facade.check_batch"):  # older brokers stored it unchecked
             await broker.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):
             assert (await broker.locate("events", 0, 900).wait()).offset == 1
@@ -86,7 +86,7 @@ async def test_retention_by_size_keeps_what_it_must_and_sets_no_alarm_for_nothin
 async def test_fetches_that_nobody_waits_for_any_more_take_no_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.readers.WAITING_FETCHES", 3)
+    monkeypatch.setattr("node.partition.fetch.WAITING_FETCHES", 3)
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.create("topic", "events", {}).wait()

@@ -12,10 +12,10 @@ import trio
 import plait
 from gateways.native.limits import PUBLISH_IN_FLIGHT_BYTES
 from node.node import Node
-from replication.environment import Memory
+from replication.runtime.environment import Memory
 from tests.integration.clusters import Cluster, patiently, running_cluster, until
+from tests.integration.disk_pressure import Machines
 from tests.integration.nodes import batch_of
-from tests.integration.scarcity import Machines
 from tests.integration.test_nearest import address_of
 
 WHERE = pytest.mark.parametrize("at_leader", [True, False], ids=["at the leader", "at another node"])

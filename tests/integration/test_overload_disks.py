@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from node.broker import Broker
+from node.broker.facade import Broker
 from node.node import Node
 from plait.wire.errors import StorageFull
 from replication.storage.settings import StorageSettings
 from tests.chaos.disks import run
 from tests.integration.clusters import NODES, Cluster, patiently, running_cluster, until
+from tests.integration.disk_pressure import CRITICAL, LOOKS_OFTEN, LOW, PLENTY, Machines
 from tests.integration.nodes import batch_of, consume
-from tests.integration.scarcity import CRITICAL, LOOKS_OFTEN, LOW, PLENTY, Machines
 from tests.integration.test_routing_consumers import arrived
 
 

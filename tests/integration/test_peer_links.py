@@ -9,15 +9,15 @@ from typing import Any
 
 import trio
 
-from replication.actor import Actor, Host, Promise
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.peers.channels import Answer
-from replication.peers.lives import Life
+from replication.peers.incarnations import Life
 from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append
-from replication.real import real_environment
+from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.real import real_environment
 from tests.sim.peer_world import Member
 
 LIMIT_S = 30.0

@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 import plait
-from cluster.features import ACCOUNTING_FEATURE
+from cluster.model.features import ACCOUNTING_FEATURE
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.clusters import patiently, running_cluster, until
 from tests.integration.test_nearest import address_of

@@ -9,12 +9,12 @@ from unittest.mock import patch
 import pytest
 
 import plait
-from cluster.features import ACCOUNTING_FEATURE
-from cluster.settings import RECORD_BYTES_MAX
-from node.inspection import DECOMPRESSED_BYTES, INLINE_HEADERS_MAX, check_batch
-from node.opening import BATCH_OPEN_BYTES, OPEN_HERE_BYTES
-from plait.cli.bench.broker import BrokerProcess
-from plait.client.outbox import Compression
+from cluster.model.features import ACCOUNTING_FEATURE
+from cluster.model.topic_settings import RECORD_BYTES_MAX
+from node.records.decompress import BATCH_OPEN_BYTES, OPEN_HERE_BYTES
+from node.records.validation import DECOMPRESSED_BYTES, INLINE_HEADERS_MAX, check_batch
+from plait.bench.harness.broker_process import BrokerProcess
+from plait.client.accumulator import Compression
 from plait.wire.batch import (
     CODECS,
     HEADER_BYTES,
@@ -121,7 +121,7 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
     (tmp_path / "data").mkdir()
     async with running_node(tmp_path / "data") as node:
         await node.broker.create("topic", "old", {"retention_ms": None}).wait()
-        with patch("node.broker.check_batch"):  # older brokers stored it unchecked
+        with patch("node.broker.facade.check_batch"):  # older brokers stored it unchecked
             await node.broker.publish("old", 0, builder.build(), "c").wait()
     with BrokerProcess(tmp_path) as broker:
         async with plait.connect(broker.address) as client:

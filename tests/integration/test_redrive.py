@@ -8,11 +8,11 @@ import anyio
 import pytest
 
 import plait
-from node.outbox import MOVE_RECORDS
+from node.state.dead_letter_outbox import MOVE_RECORDS
 from plait.pytest_plugin import PlaitBroker
-from plait.wire.acting import Redrive
 from plait.wire.messages import Listed
 from plait.wire.partitioning import partition_for_key
+from plait.wire.queue_admin import Redrive
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.test_sdk_queues import take
 

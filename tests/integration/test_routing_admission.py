@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from cluster.waiting import WAITING_PUBLISHES_PER_PRODUCER_MAX
-from cluster.waiting_room import LONG_WAITS_DIVISOR, THROUGH_PUBLISHES_MAX
-from node.origins import ORIGIN_WINDOW
-from node.publishing import Published
+from cluster.admission.fair_queue import WAITING_PUBLISHES_PER_PRODUCER_MAX
+from cluster.admission.wait_budget import LONG_WAITS_DIVISOR, THROUGH_PUBLISHES_MAX
+from node.partition.publish import Published
+from node.state.forward_dedup import ORIGIN_WINDOW
 from plait.wire.errors import Closed, Overloaded
-from replication.actor import Promise
 from replication.peers.settings import PeerSettings
+from replication.runtime.actor import Promise
 from tests.integration.clusters import patiently, running_cluster, until
 from tests.integration.nodes import batch_of, consume
 from tests.integration.test_routing import follower

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 import trio
 
-from cluster.commands import ChangeNode, Declare
-from node.attachments import Attachment
+from cluster.model.commands import ChangeNode, Declare
+from node.broker.consumer import Attachment
 from node.node import Node
 from plait.wire.errors import NotFound
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 from tests.integration.clusters import LOOK_S, NODES, WAIT_S, patiently, running_cluster, until
 from tests.integration.nodes import Inbox, batch_of, consume
 from tests.integration.test_routing import follower, other_leader

@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import plait
-from node.status import LISTED_PARTITIONS
+from node.monitoring.status import LISTED_PARTITIONS
 from plait.wire.frames import HEAD_BYTES_MAX, encode_plain
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
 from tests.integration.clusters import patiently, running_cluster, until

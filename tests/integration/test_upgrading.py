@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import trio
 
-from cluster import commands
-from cluster.features import AGREED_FEATURE, FEATURES
+from cluster.model import commands
+from cluster.model.features import AGREED_FEATURE, FEATURES
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 from tests.integration.clusters import LOOK_S, NODES, WAIT_S, Member, patiently, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 

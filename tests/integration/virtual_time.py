@@ -17,7 +17,7 @@ import trio
 import plait
 from gateways.native.server import NativeGateway
 from node.node import Node
-from plait.client.outside import Outside
+from plait.client.environment import Outside
 from tests.integration.test_cluster_simulated import NATIVE_PORT, ClientStream
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import NoReturn
 
-from replication.environment import Buffer
+from replication.runtime.environment import Buffer
 from tests.sim.crash import SECTOR_BYTES, NameChange, Names, Survival, cut_power, settle_some
 from tests.sim.faults import Fault, FaultKind, Faults, Operation, OperationKind, PlannedFaults
 from tests.sim.pages import Inode

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import trio
 import trio.abc
 
-from replication.environment import Environment, Network
+from replication.runtime.environment import Environment, Network
 from tests.sim.disk import CrashHere, SimDisk
 from tests.sim.timers import sleep
 

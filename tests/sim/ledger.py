@@ -14,8 +14,8 @@ import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from replication.environment import Buffer
-from replication.machine import Checkpoint, Entry, Range
+from replication.machine.interface import Checkpoint, Entry, Range
+from replication.runtime.environment import Buffer
 
 KIND_BATCH = 1
 KIND_SETTLE = 2

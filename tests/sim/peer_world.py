@@ -9,12 +9,12 @@ from typing import Any
 
 import trio
 
-from replication.actor import Actor, Host
+from replication.peers.auth import key_of
 from replication.peers.peers import Peers
-from replication.peers.proof import key_of
 from replication.peers.protocol import Identity
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Message
+from replication.runtime.actor import Actor, Host
 from tests.sim.disk import SimDisk
 from tests.sim.environment import SimClock, sim_environment
 from tests.sim.network import Internet

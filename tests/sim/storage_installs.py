@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from random import Random
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
 from tests.sim.history import PAYLOAD_BYTES

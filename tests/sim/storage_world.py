@@ -18,14 +18,14 @@ from typing import Any
 import trio
 
 from plait.wire.errors import StorageDamaged, StorageFull
-from replication import turns
-from replication.machine import Checkpoint, Entry, Steps
-from replication.storage import flush, install, janitor, reading, snapshots, wal
+from replication.machine import time_slice
+from replication.machine.interface import Checkpoint, Entry, Steps
+from replication.storage import flush, segment_cleaner, segment_reader, snapshot_install, snapshots, wal
 from replication.storage.damage import InstallRefused, StorageFailed
-from replication.storage.format import HardState
 from replication.storage.log import GroupLog
 from replication.storage.settings import StorageSettings
 from replication.storage.store import Store
+from replication.storage.wal_format import HardState
 from tests.sim.disk import CrashHere, SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.history import WAIT_US, Shape, Step
@@ -73,17 +73,17 @@ _TURNS = SimpleNamespace(checkpoint=partial(trio.sleep, TURN_S))
 
 SMALL: dict[tuple[ModuleType, str], Any] = {
     (flush, "PIECE_ENTRIES"): 5,
-    (install, "STAGE_FILE_BYTES"): 9_000,
-    (install, "STAGE_PIECE_BYTES"): 2_500,
-    (janitor, "SCRUB_PAUSE_MS"): 200,
-    (janitor, "SMALL_FILES_MAX"): 3,
-    (janitor, "SMALL_FILE_BYTES"): 6_000,
-    (janitor, "READ_BYTES"): 3_000,
-    (janitor, "COMPACT_FILES_MAX"): 4,
-    (reading, "READ_BYTES_MIN"): 512,
+    (snapshot_install, "STAGE_FILE_BYTES"): 9_000,
+    (snapshot_install, "STAGE_PIECE_BYTES"): 2_500,
+    (segment_cleaner, "SCRUB_PAUSE_MS"): 200,
+    (segment_cleaner, "SMALL_FILES_MAX"): 3,
+    (segment_cleaner, "SMALL_FILE_BYTES"): 6_000,
+    (segment_cleaner, "READ_BYTES"): 3_000,
+    (segment_cleaner, "COMPACT_FILES_MAX"): 4,
+    (segment_reader, "READ_BYTES_MIN"): 512,
     (snapshots, "CARRY_BELOW_BYTES"): 600,
-    (turns, "SLICE_NS"): -1,
-    (turns, "trio"): SimpleNamespace(lowlevel=_TURNS),
+    (time_slice, "SLICE_NS"): -1,
+    (time_slice, "trio"): SimpleNamespace(lowlevel=_TURNS),
     (wal, "WAL_BLOCK_RECORDS"): 24,
 }
 """Limits of the store's modules that are no settings, and what they are while it is simulated: a history of some

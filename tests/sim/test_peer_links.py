@@ -8,13 +8,13 @@ import pytest
 import trio
 
 from plait.wire.errors import OutcomeUnknown, Overloaded, Unavailable
-from replication.actor import Promise
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.peers.channels import Answer
-from replication.peers.lives import Life
+from replication.peers.incarnations import Life
 from replication.peers.protocol import CONTROL
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Beat
+from replication.runtime.actor import Promise
 from tests.sampling import sampled
 from tests.sim.environment import SimClock
 from tests.sim.pauses import Gate

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 import trio
 
+from replication.peers.auth import DIALLER, Proofs, key_of
 from replication.peers.connection import next_word
-from replication.peers.joining import Join, Joined, ask
-from replication.peers.lives import Life
-from replication.peers.proof import DIALLER, Proofs, key_of
+from replication.peers.incarnations import Life
+from replication.peers.join import Join, Joined, ask
 from replication.peers.protocol import (
     CONTROL,
     OLDER_LIFE,

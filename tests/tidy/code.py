@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
-WORLD = "replication/real.py"
+WORLD = "replication/runtime/real.py"
 """The one module of the server's packages that touches the machine."""
 
 BANNED_IMPORTS = {
@@ -74,7 +74,7 @@ def without_purpose(name: str, text: str) -> Iterator[str]:
 
 
 def reaching_out(name: str, text: str) -> Iterator[str]:
-    """Complaints about server code that goes past replication/environment.py."""
+    """Complaints about server code that goes past replication/runtime/environment.py."""
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):
             for alias in node.names:

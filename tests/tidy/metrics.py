@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from node.exposition import PREFIX, Metric
+from node.monitoring.prometheus import PREFIX, Metric
 from tests.tidy import repository
 
 PAGE = "docs/metrics.md"
@@ -18,10 +18,10 @@ END = "<!-- end of metrics -->"
 def all_metrics() -> list[Metric]:
     """Those of the node and of every gateway, by name."""
     gateways = sorted({name.split("/")[1] for name in repository.python_files("gateways") if name.count("/") > 1})
-    modules = ["node.figures"]
+    modules = ["node.monitoring.metrics"]
     for gateway in gateways:
-        if f"gateways/{gateway}/figures.py" in repository.python_files("gateways"):
-            modules.append(f"gateways.{gateway}.figures")
+        if f"gateways/{gateway}/metrics.py" in repository.python_files("gateways"):
+            modules.append(f"gateways.{gateway}.metrics")
     found = [
         value for module in modules for value in vars(import_module(module)).values() if isinstance(value, Metric)
     ]

@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
-"""Packages whose code sees the world through replication/environment.py only."""
+"""Packages whose code sees the world through replication/runtime/environment.py only."""
 PACKAGES = (*SERVER_PACKAGES, "plait")
 
 

@@ -52,7 +52,7 @@ def test_reaching_past_the_environment_is_noticed(text):
         "import trio",
         "self.disk.open('x')",
         "clock.time()",
-        "from replication.environment import Clock",
+        "from replication.runtime.environment import Clock",
         "from .time import x",
         "trio.Event()",
         "x.hash(y)",
@@ -127,7 +127,7 @@ def test_limits_that_are_missing_changed_or_gone_are_noticed_and_writing_the_pag
 PAGE = """See `scripts/test` and [the picture](docs/picture.md#here), [others](https://example.com/docs/x.md).
 
 ```sh
-$ plait topic create orders    # then look into node/partition.py
+$ plait topic create orders    # then look into node/partition/actor.py
 PLAIT_SERVER=x plait publish orders
 ```
 
@@ -137,7 +137,7 @@ COMMANDS = {"serve": (), "publish": (), "topic": ("create", "list")}
 
 
 def test_a_page_that_mentions_what_exists_is_fine():
-    present = {"scripts/test", "node/partition.py", "docs/picture.md"}
+    present = {"scripts/test", "node/partition/actor.py", "docs/picture.md"}
     assert list(prose.missing_paths("README.md", PAGE, present.__contains__)) == []
     assert list(prose.broken_links("README.md", PAGE, present.__contains__)) == []
     assert list(prose.unknown_commands("README.md", PAGE, COMMANDS)) == []

@@ -1,6 +1,7 @@
 """Write the fixtures by running the released code: python -m tests.compat.record [data] [api] [peers]
 
 The modules of this package import the release's internals, so they keep the release's names after a rename.
+Recording `peers` also needs the first version of tests/compat/internals.py, which has those names.
 """
 
 import json

@@ -10,8 +10,8 @@ from random import Random
 
 import trio
 
+from tests.sim.cluster.bit_rot import rot_in_log
 from tests.sim.cluster.cluster import Cluster, Process
-from tests.sim.cluster.rotting import rot_in_log
 from tests.sim.crash import Survival
 from tests.sim.disk import CAPACITY_BYTES, SimDisk
 from tests.sim.environment import SimClock

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from zlib import crc32
 
-from replication.machine import Entry, Role
+from replication.machine.interface import Entry, Role
 from replication.raft.core import RaftCore
 from replication.raft.messages import Append
 from tests.sim.cluster.machine import ChainMachine

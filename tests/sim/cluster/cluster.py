@@ -21,9 +21,9 @@ from replication.raft.log import Vote
 from replication.storage.log import GroupLog
 from tests.sim.cluster.checkers import GroupChecker
 from tests.sim.cluster.events import Events
+from tests.sim.cluster.frame_faults import FrameWeather
 from tests.sim.cluster.plan import Plan
 from tests.sim.cluster.settings import PEER_PORT, settings_of
-from tests.sim.cluster.weather import FrameWeather
 from tests.sim.disk import SimDisk
 from tests.sim.environment import EPOCH_MS, SimClock
 from tests.sim.faults import Operation, OperationKind

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from replication.machine import Role
+from replication.machine.interface import Role
 
 if TYPE_CHECKING:
     from tests.sim.cluster.member import Member

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.catalogue import COORDINATORS
+from cluster.catalogue.machine import COORDINATORS
 from tests.sim.cluster.brokers.fleet import FleetWorld
 from tests.sim.cluster.brokers.watching import watched
 from tests.sim.cluster.brokers.world import BrokerWorld

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from replication.machine import Become, Entry, Range, RoleChange
+from replication.machine.interface import Become, Entry, Range, RoleChange
 from tests.sim.ledger import KIND_BATCH, KIND_SETTLE, ranges_of
 
 HEAD = struct.Struct(">III")
@@ -35,7 +35,7 @@ def encode(client: int, sequence: int, attempt: int, settles: Sequence[Range], f
 
 
 class ChainMachine:
-    """See the module. Implements replication.machine.StateMachine."""
+    """See the module. Implements replication.machine.interface.StateMachine."""
 
     def __init__(
         self,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from plait.wire.errors import PlaitError
-from replication.machine import Role
+from replication.machine.interface import Role
 from replication.raft.membership import Membership
 from tests.sim.cluster.member import Member
 

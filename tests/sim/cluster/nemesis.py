@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from tests.sim.cluster.frame_faults import Conditions
 from tests.sim.cluster.plan import PlannedFault
-from tests.sim.cluster.weather import Conditions
 from tests.sim.crash import Survival
 from tests.sim.disk import CAPACITY_BYTES
 from tests.sim.faults import FaultKind, OperationKind

@@ -16,19 +16,19 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from replication.actor import Actor, Host
-from replication.environment import Environment
-from replication.group import Group
-from replication.machine import Role, RoleChange
-from replication.peers import lives
+from replication.group.driver import Group
+from replication.machine.interface import Role, RoleChange
+from replication.peers import incarnations
 from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
 from replication.raft.invariants import check
 from replication.raft.membership import Membership
+from replication.runtime.actor import Actor, Host
+from replication.runtime.environment import Environment
+from replication.snapshots.receiver import Transfers
 from replication.storage.damage import StorageFailed
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
-from replication.transfer import Transfers
 from tests.sim.cluster.box import Box
 from tests.sim.cluster.checkers import Watch
 from tests.sim.cluster.cluster import Process
@@ -57,10 +57,10 @@ class GroupBox(Box):
 
     def __init__(self, world: World, name: str, node_id: int, disk: SimDisk, clock: SimClock) -> None:
         super().__init__(world, name, node_id, disk, clock)
-        self.lives_seen: dict[int, lives.Life] = {}
+        self.lives_seen: dict[int, incarnations.Life] = {}
         """Lives of other nodes that this one has seen; it does not forget them."""
         self.past: dict[int, int] = {}
-        """The marks of the lives that its disk has had (replication/peers/lives.py); a disk of its own would keep
+        """The marks of the lives that its disk has had (replication/peers/incarnations.py); a disk of its own would keep
         them, as a node's does."""
         self._pasts: list[dict[int, int]] = []
         """Those of the disks in `images`."""
@@ -101,7 +101,7 @@ class GroupBox(Box):
 
     def begins(self, life: int, seed: int) -> dict[int, int]:
         """A life begins on the disk; all that it has had."""
-        self.past[life] = Random(seed).getrandbits(lives.MARK_BITS) | 1
+        self.past[life] = Random(seed).getrandbits(incarnations.MARK_BITS) | 1
         return dict(self.past)
 
     def _die(self, life: Process, survival: Survival, down_ms: int, silent: bool) -> None:

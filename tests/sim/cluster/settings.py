@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from replication.peers.settings import PeerSettings
 from replication.raft.settings import RaftSettings
+from replication.snapshots.protocol import TransferSettings
 from replication.storage.settings import StorageSettings
-from replication.transfer_rules import TransferSettings
 from tests.sim.cluster.plan import Shape
 
 CLUSTER_ID = "simulated"

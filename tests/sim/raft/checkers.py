@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from replication.machine import KIND_MEMBERSHIP, Entry, Role
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft import invariants
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from plait.wire.errors import PlaitError
-from replication.machine import Proposal, Role
+from replication.machine.interface import Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.messages import Message, VoteAnswer, VoteRequest
 from replication.raft.settings import NS_PER_MS, RaftSettings

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from replication.machine import KIND_MEMBERSHIP, Entry
+from replication.machine.interface import KIND_MEMBERSHIP, Entry
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 

@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable
 from random import Random
 
-from replication.machine import KIND_MEMBERSHIP, Entry, Role
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership

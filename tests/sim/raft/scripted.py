@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.raft.messages import Message, SnapshotOffer
 from replication.raft.output import Standing
 from replication.raft.settings import NS_PER_MS, RaftSettings

@@ -6,9 +6,9 @@ from itertools import chain
 
 import pytest
 
-from replication.actor import Promise
-from replication.raft import following, leading
+from replication.raft import follower, leader
 from replication.raft.core import RaftCore
+from replication.runtime.actor import Promise
 from tests.sampling import sampled
 from tests.sim.raft import script
 from tests.sim.raft.mutants import MUTANTS
@@ -18,7 +18,8 @@ from tests.sim.raft.mutants.hunt import differs, hunt, hunt_nothing, shown_by
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit, on
 from tests.sim.raft.mutants.validity import caught, undefined_names
 from tests.sim.raft.run import Run
-from tests.unit.node import test_soft_mutants, test_transactions_mutants
+from tests.unit.node.dispatch import test_soft_lease_mutants
+from tests.unit.node.state import test_transactions_mutants
 
 SAMPLE = {"log written and not synced", "a delivery counts twice", "delayed messages come at once"}
 """Mutants of whole nodes that scripts/test runs. Those of the Raft core take milliseconds, so it runs them all."""
@@ -28,7 +29,7 @@ MUTANTS_LEAST = 40
 
 @pytest.mark.parametrize(
     "mutant",
-    [*MUTANTS, *test_soft_mutants.MUTANTS, *test_transactions_mutants.MUTANTS],
+    [*MUTANTS, *test_soft_lease_mutants.MUTANTS, *test_transactions_mutants.MUTANTS],
     ids=lambda mutant: mutant.name,
 )
 def test_mutant_still_applies(mutant: Mutant) -> None:
@@ -44,7 +45,7 @@ def test_a_mutant_is_caught(mutant: Mutant) -> None:
 
 def crashing(expression: str, layer: Layer = Layer.CORES) -> Mutant:
     """A mutant whose leaders evaluate `expression` when they advance the commit index."""
-    return Mutant("crashing", (), "Raises.", (edit(leading.advance, ("_has(core, voter)", expression)),), layer)
+    return Mutant("crashing", (), "Raises.", (edit(leader.advance, ("_has(core, voter)", expression)),), layer)
 
 
 def test_undefined_names_are_found_without_running_the_mutant() -> None:
@@ -100,16 +101,16 @@ def test_a_mutant_is_gone_when_it_is_switched_off() -> None:
 
 
 def test_a_mutant_that_fits_the_code_no_longer_says_so_and_changes_nothing() -> None:
-    code = following.on_append.__code__
+    code = follower.on_append.__code__
     mutant = Mutant(
         "stale",
         (),
         "Mutates what is not there.",
-        (edit(following.on_append, ("send_durable", "send")), edit(leading.advance, ("no such words", ""))),
+        (edit(follower.on_append, ("send_durable", "send")), edit(leader.advance, ("no such words", ""))),
     )
     with pytest.raises(ValueError, match="no such words"), on(mutant):
         raise AssertionError("it is not switched on")
-    assert following.on_append.__code__ is code
+    assert follower.on_append.__code__ is code
 
 
 def test_properties_and_observed_methods_are_mutated_too() -> None:

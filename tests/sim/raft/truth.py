@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.raft.membership import Membership
 from tests.sim.raft.replica import fold
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from replication.machine import KIND_MEMBERSHIP, KIND_NOOP, Entry
+from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP, Entry
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership

@@ -17,7 +17,7 @@ from random import Random
 from typing import Any
 
 from plait.wire.errors import NotLeader, Overloaded
-from replication.machine import Proposal, Role
+from replication.machine.interface import Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, Beat, Message, Sleep, SnapshotOffer, VoteAnswer

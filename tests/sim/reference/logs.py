@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from replication.machine import KIND_MEMBERSHIP, KIND_NOOP
+from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP
 from replication.raft.messages import Beat, Sleep, SnapshotOffer
 from tests.sim.reference.facts import Broken, Made, Reign, Replica, Terms, decoded, quorum
 from tests.sim.reference.step import LEADER, Step

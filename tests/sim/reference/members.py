@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.machine import KIND_MEMBERSHIP
+from replication.machine.interface import KIND_MEMBERSHIP
 from replication.raft.membership import Membership
 from replication.raft.messages import Sleep
 from tests.sim.reference.facts import Broken, Reign, decoded

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 
-from replication.machine import KIND_MEMBERSHIP
+from replication.machine.interface import KIND_MEMBERSHIP
 from tests.sim.reference import elections, logs, members, releases, step
 from tests.sim.reference.facts import Ask, Broken, Group, Made, Replica, Terms
 from tests.sim.reference.step import LEADER, Rules, Step

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from replication.machine import Entry, Proposal
+from replication.machine.interface import Entry, Proposal
 from replication.raft.log import Log, Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Message

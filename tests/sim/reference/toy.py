@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from random import Random
 from typing import Any
 
-from replication.machine import KIND_MEMBERSHIP, KIND_NOOP, Entry, Proposal, Role
+from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP, Entry, Proposal, Role
 from replication.raft.log import Log, Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import (

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
 
-from replication.machine import KIND_MEMBERSHIP, Entry, Proposal, Role
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import Message, SnapshotOffer

@@ -13,10 +13,10 @@ from dataclasses import dataclass, fields
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from replication.environment import Buffer
-from replication.machine import KIND_MEMBERSHIP, Entry, Proposal
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal
 from replication.raft import messages
 from replication.raft.log import Vote
+from replication.runtime.environment import Buffer
 
 
 class Stamp(NamedTuple):

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 import yaml
 
-from plait.secret import cluster_secret
+from plait.config.secret import cluster_secret
+from plait.config.settings import VARIABLES_OF_OTHERS, fields, load
 from plait.serve import planned
-from plait.settings import VARIABLES_OF_OTHERS, fields, load
 
 ROOT = Path(__file__).resolve().parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())

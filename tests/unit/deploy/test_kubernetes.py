@@ -10,8 +10,8 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from plait.config.settings import Settings, fields, load
 from plait.serve import planned
-from plait.settings import Settings, fields, load
 
 ROOT = Path(__file__).resolve().parents[3]
 MANIFESTS = [

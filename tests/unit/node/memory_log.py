@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from struct import pack_into
 
-from node.entries import KIND_BATCH, KIND_COMMANDS, encode_batch, encode_commands
-from node.specials import Special
+from node.delivery.attributes import Special
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, encode_batch, encode_commands
 from plait.wire.batch import BatchBuilder, assigned, checksum, read_header
 from plait.wire.errors import StorageDamaged
-from replication.machine import Entry
+from replication.machine.interface import Entry
 
 
 def batch_entry(

@@ -10,31 +10,31 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
-from cluster.catalogue import Catalogue
-from cluster.limits import NodePressure
-from cluster.settings import Leases, QueueSettings
-from cluster.topics import Topic
-from node import soft as soft_module
-from node.asks import Alarm, Attach, ConsumersGone, Leave, Submit
-from node.consumers import NOTHING_DELIVERED, Consumer, Delivered, LeasedRun
-from node.context import PartitionContext
-from node.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands
-from node.partition import Partition
-from node.publishing import Publish
-from node.recordstate import LEASED
-from node.shared import Settled
-from node.state import QUEUE_SUBSCRIPTION, PartitionState
-from node.whereabouts import Whereabouts
+from cluster.admission.limits import NodePressure
+from cluster.catalogue.machine import Catalogue
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import Leases, QueueSettings
+from node.delivery.record_state import LEASED
+from node.delivery.subscription import Settled
+from node.dispatch import soft_leases as soft_module
+from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer, Delivered, LeasedRun
+from node.groups.leader_hints import Whereabouts
+from node.partition.actor import Partition
+from node.partition.context import PartitionContext
+from node.partition.mailbox import Alarm, Attach, ConsumersGone, Leave, Submit
+from node.partition.publish import Publish
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header
 from plait.wire.delivery import Delivery, read_delivery
 from plait.wire.errors import NotLeader
-from replication.actor import Host, Promise, rejected
-from replication.environment import Clock, Tasks
-from replication.group import Group
-from replication.machine import Entry, Role, RoleChange
+from replication.group.driver import Group
+from replication.machine.interface import Entry, Role, RoleChange
+from replication.runtime.actor import Host, Promise, rejected
+from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog
-from tests.unit.node.test_partition_settings import SlowGroup
+from tests.unit.node.partition.test_settings_barrier import SlowGroup
 
 NS_PER_MS = 1_000_000
 LEASES_MS = (40, 5_000)
@@ -98,7 +98,7 @@ class Hold:
 
 @dataclass
 class Client:
-    """One consumer; as node/attending.py does it, it passes over what it has had."""
+    """One consumer; as node/routing/consumer_proxy.py does it, it passes over what it has had."""
 
     consumer: Consumer
     delivered: Delivered = NOTHING_DELIVERED

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from replication.environment import Disk, File
+from replication.runtime.environment import Disk, File
 from tests.sim.crash import Survival
 from tests.sim.disk import CrashHere, SimDisk
 from tests.sim.faults import Fault, FaultKind, OperationKind, PlannedFaults, SeededFaults

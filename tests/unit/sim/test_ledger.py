@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from tests.sim.history import History, random_history, shrink
 from tests.sim.ledger import (
     KIND_BATCH,

@@ -14,17 +14,17 @@ import trio
 
 from plait.client.client import Client
 from plait.wire.errors import PlaitError
-from replication.machine import Role, finished, settled
+from replication.machine.interface import Role, finished, settled
 from replication.raft.core import RaftCore
-from tests.history.auditing import AUDIT, see_subscription
-from tests.history.dealing import see_deals
-from tests.history.pricing import see_prices
+from tests.history.compaction_clients import see_prices
+from tests.history.dispatch_clients import see_served, see_sought
 from tests.history.programs import DEAD_LETTERS, the_topic
-from tests.history.serving import see_served, see_sought
+from tests.history.subscription_clients import AUDIT, see_subscription
+from tests.history.transaction_clients import see_deals
 from tests.sim.cluster.brokers.machines import ClientMachine
 
 if TYPE_CHECKING:
-    from tests.sim.cluster.brokers.life import BrokerLife
+    from tests.sim.cluster.brokers.process import BrokerLife
     from tests.sim.cluster.brokers.world import BrokerWorld
 
 LOOK_S = 0.05

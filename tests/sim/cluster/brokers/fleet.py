@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from cluster.catalogue import METADATA_GROUP
-from node.partition import Partition
+from cluster.catalogue.machine import METADATA_GROUP
+from node.partition.actor import Partition
 from tests.sim.cluster.brokers.fleet_ending import FleetEnding
 from tests.sim.cluster.brokers.fleet_nemesis import FleetNemesis
 from tests.sim.cluster.brokers.operator import Operator
@@ -18,7 +18,7 @@ from tests.sim.cluster.brokers.world import BrokerWorld
 
 if TYPE_CHECKING:
     from tests.sim.cluster.box import Box
-    from tests.sim.cluster.brokers.life import BrokerBox
+    from tests.sim.cluster.brokers.process import BrokerBox
     from tests.sim.cluster.plan import Plan
 
 SAFE_VOTERS = 3

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from cluster.assignment import FOUNDERS_MAX
-from cluster.catalogue import METADATA_GROUP
-from replication.machine import Role
+from cluster.catalogue.machine import METADATA_GROUP
+from cluster.placement.assignment import FOUNDERS_MAX
+from replication.machine.interface import Role
 from tests.sim.cluster.brokers.ending import LOOK_S, Ending
-from tests.sim.cluster.brokers.placing import Standing, unrest
+from tests.sim.cluster.brokers.placement_checker import Standing, unrest
 
 if TYPE_CHECKING:
     from tests.sim.cluster.brokers.fleet import FleetWorld
-    from tests.sim.cluster.brokers.life import BrokerBox, BrokerLife
+    from tests.sim.cluster.brokers.process import BrokerBox, BrokerLife
 
 PATIENCE_S = 4.0
 """Seconds that the operator gives a machine whose disk is doubtful to come back by itself."""

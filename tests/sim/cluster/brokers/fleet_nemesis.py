@@ -18,7 +18,7 @@ from tests.sim.faults import FaultKind
 if TYPE_CHECKING:
     from tests.sim.cluster.box import Box
     from tests.sim.cluster.brokers.fleet import FleetWorld
-    from tests.sim.cluster.brokers.life import BrokerBox
+    from tests.sim.cluster.brokers.process import BrokerBox
     from tests.sim.cluster.plan import PlannedFault
 
 REPLICAS = (1, 2, 3, 3, 4, 5)

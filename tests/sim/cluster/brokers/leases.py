@@ -6,7 +6,7 @@ or somebody has claimed what was held for so long.
 
 Soft leases exclude each other within one leadership only, and the log does not have them: of those it is seen
 that no leader chooses for one what is done by then, and that none hands out what it has leased softly before the
-log knows of it. tests/unit/node/test_soft.py sees the rest.
+log knows of it. tests/unit/node/dispatch/test_soft_leases.py sees the rest.
 """
 
 from __future__ import annotations

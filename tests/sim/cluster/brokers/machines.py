@@ -16,15 +16,15 @@ import trio.abc
 
 import plait
 from plait.client.client import Client
-from plait.client.outside import Outside
+from plait.client.environment import Outside
 from plait.wire.errors import PlaitError
-from tests.history.auditing import Auditor
-from tests.history.dealing import dealers_of
-from tests.history.pricing import merchants_of
+from tests.history.admin_clients import rescuers_of
+from tests.history.compaction_clients import merchants_of
+from tests.history.dispatch_clients import servants_of
 from tests.history.programs import Program, programs_of, share_of
-from tests.history.rescuing import rescuers_of
-from tests.history.serving import servants_of
-from tests.sim.cluster.brokers.life import NATIVE_PORT
+from tests.history.subscription_clients import Auditor
+from tests.history.transaction_clients import dealers_of
+from tests.sim.cluster.brokers.process import NATIVE_PORT
 from tests.sim.pauses import NODE
 
 if TYPE_CHECKING:

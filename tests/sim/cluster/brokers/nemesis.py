@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from node.identity import read_identity
+from node.metadata.identity import read_identity
 from plait.wire.errors import PlaitError
 from tests.sim.cluster.nemesis import Nemesis
 from tests.sim.cluster.plan import PlannedFault
 
 if TYPE_CHECKING:
-    from tests.sim.cluster.brokers.life import BrokerBox
     from tests.sim.cluster.brokers.machines import ClientMachine
+    from tests.sim.cluster.brokers.process import BrokerBox
     from tests.sim.cluster.brokers.world import BrokerWorld
 
 BURST_RECORDS = 40

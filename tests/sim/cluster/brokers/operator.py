@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Literal
 
 import trio
 
-from cluster.assignment import Assignment, Replica
-from cluster.catalogue import METADATA_GROUP, Catalogue
+from cluster.catalogue.machine import METADATA_GROUP, Catalogue
+from cluster.placement.assignment import Assignment, Replica
 from plait.client.client import Client
 from plait.wire.errors import PlaitError
 from tests.history.programs import DEAD_LETTERS
@@ -21,7 +21,7 @@ from tests.sim.cluster.brokers.machines import ClientMachine
 
 if TYPE_CHECKING:
     from tests.sim.cluster.brokers.fleet import FleetWorld
-    from tests.sim.cluster.brokers.life import BrokerBox
+    from tests.sim.cluster.brokers.process import BrokerBox
 
 ROUND_S = 0.1
 """Time between two rounds."""

@@ -12,47 +12,47 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
-import node.cleaning
-import node.consumers
-import node.groups
+import node.dispatch.dispatcher
+import node.groups.registry
 import node.node
-import node.partition
-import node.readers
-import node.routes
-import node.state
-from cluster.routing import SEARCH_MS
-from node.commanded import CommandedReplica
-from node.compacted import unpacked
-from node.condensing import condensed
-from node.consumers import NOTHING_DELIVERED, ROOM_MAX, UNPLACED, Consumer, Consumers, Delivered, Grant
-from node.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands, read_envelope
-from node.groups import Groups, Machine
-from node.leases import LeaseChooser
-from node.origins import NO_ORIGIN
-from node.partition import Partition
-from node.portions import ENTRY_RANGES_MAX
-from node.ranges import Range, subtract
-from node.recordstate import DEAD_LETTER_PENDING
-from node.shared import SharedSubscription
-from node.source import RecordSource
+import node.partition.actor
+import node.partition.fetch
+import node.partition.log_cleaner
+import node.routing.rpc_client
+import node.state.machine
+from cluster.placement.leader_lookup import SEARCH_MS
+from node.delivery.record_state import DEAD_LETTER_PENDING
+from node.delivery.subscription import SharedSubscription
+from node.dispatch.command_chunks import ENTRY_RANGES_MAX
+from node.dispatch.dispatcher import NOTHING_DELIVERED, ROOM_MAX, UNPLACED, Consumer, Consumers, Delivered, Grant
+from node.dispatch.lease_selector import LeaseChooser
+from node.groups.command_replica import CommandedReplica
+from node.groups.registry import Groups, Machine
+from node.partition.actor import Partition
+from node.records.cache import RecordSource
+from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands, read_envelope
+from node.records.rewrite import condensed
+from node.state.compaction import unpacked
+from node.state.forward_dedup import NO_ORIGIN
+from node.structures.ranges import Range, subtract
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import PlaitError
-from replication.environment import Tasks
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.raft.membership import Membership
-from replication.transfer import Transfers
-from tests.history.book import Book
-from tests.history.deals import Deals
-from tests.history.prices import PRICES, Price, Prices
-from tests.history.serving import SERVED
-from tests.history.wishes import NAME
-from tests.sim.cluster.brokers.turn_checker import Attached
+from replication.runtime.environment import Tasks
+from replication.snapshots.receiver import Transfers
+from tests.history.compaction_ledger import PRICES, Price, Prices
+from tests.history.delivery_options import NAME
+from tests.history.dispatch_clients import SERVED
+from tests.history.ledger import Book
+from tests.history.transaction_ledger import Deals
+from tests.sim.cluster.brokers.dispatch_checker import Attached
 from tests.sim.cluster.checkers import Broken, GroupChecker
 from tests.sim.cluster.plan import Shape
 from tests.sim.cluster.settings import settings_of
 
 if TYPE_CHECKING:
-    from tests.sim.cluster.brokers.life import BrokerLife
+    from tests.sim.cluster.brokers.process import BrokerLife
 
 LIFE: ContextVar[BrokerLife] = ContextVar("LIFE")
 """The process that a task is of."""
@@ -400,18 +400,18 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
     """Nodes that are made meanwhile are looked at, and so small that their limits are reached."""
     stand_ins = {
         (node.node, "Groups"): WatchedGroups,
-        (node.partition, "Consumers"): WatchedConsumers,
-        (node.consumers, "LeaseChooser"): WatchedChooser,
-        (node.groups, "Transfers"): partial(Transfers, settings=settings_of(shape).transfers),
-        (node.routes, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
-        (node.partition, "RELEASE_INTERVAL_MS"): RELEASE_MS,
+        (node.partition.actor, "Consumers"): WatchedConsumers,
+        (node.dispatch.dispatcher, "LeaseChooser"): WatchedChooser,
+        (node.groups.registry, "Transfers"): partial(Transfers, settings=settings_of(shape).transfers),
+        (node.routing.rpc_client, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
+        (node.partition.actor, "RELEASE_INTERVAL_MS"): RELEASE_MS,
         (node.node, "COORDINATORS"): coordinators,
-        (node.state, "SharedSubscription"): WatchedSubscription,
-        (node.partition, "condensed"): _thinned,
-        (node.cleaning, "KEYS_MAX"): 8,
-        (node.cleaning, "PIECE_BYTES"): 2_000,
-        (node.cleaning, "PASS_INTERVAL_MS"): 200,
-        (node.readers, "STRIP_BYTES"): 2_000,
+        (node.state.machine, "SharedSubscription"): WatchedSubscription,
+        (node.partition.actor, "condensed"): _thinned,
+        (node.partition.log_cleaner, "KEYS_MAX"): 8,
+        (node.partition.log_cleaner, "PIECE_BYTES"): 2_000,
+        (node.partition.log_cleaner, "PASS_INTERVAL_MS"): 200,
+        (node.partition.fetch, "STRIP_BYTES"): 2_000,
     }
     before = {place: getattr(*place) for place in stand_ins}
     try:

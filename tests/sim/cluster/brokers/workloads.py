@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
+from tests.history.admin_clients import Reviver
+from tests.history.delivery_options import WISHERS, BatchWisher, Taker, Wisher
 from tests.history.programs import EVERYDAY, GROUP, SUBSCRIPTION, Consumer, Mix, Publisher, Streamer
-from tests.history.rescuing import Reviver
-from tests.history.wishes import WISHERS, BatchWisher, Taker, Wisher
 from tests.sim.cluster.plan import Plan
 
 WISHES_SHARE = 0.4

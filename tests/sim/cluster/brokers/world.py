@@ -8,25 +8,25 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from cluster.catalogue import Catalogue
-from cluster.placement import REPLICAS_DEFAULT
-from cluster.settings import QueueSettings
-from node.partition import Partition
-from tests.history.book import Book
-from tests.history.deals import Deals
-from tests.history.prices import PRICES, Prices
-from tests.history.pricing import TOMBSTONES_MS
-from tests.history.serving import SERVED, Served, Sought
-from tests.history.sharing import Sharing
-from tests.history.wishes import NAME, Wishes
+from cluster.catalogue.machine import Catalogue
+from cluster.model.topic_settings import QueueSettings
+from cluster.placement.placer import REPLICAS_DEFAULT
+from node.partition.actor import Partition
+from tests.history.compaction_clients import TOMBSTONES_MS
+from tests.history.compaction_ledger import PRICES, Prices
+from tests.history.delivery_options import NAME, Wishes
+from tests.history.dispatch_clients import SERVED, Served, Sought
+from tests.history.group_ledger import Sharing
+from tests.history.ledger import Book
+from tests.history.transaction_ledger import Deals
+from tests.sim.cluster.brokers.delivery_checker import WishChecker
+from tests.sim.cluster.brokers.dispatch_checker import TurnChecker
 from tests.sim.cluster.brokers.ending import LOOK_S, Ending
 from tests.sim.cluster.brokers.leases import LeaseChecker
-from tests.sim.cluster.brokers.life import BrokerBox, BrokerLife
 from tests.sim.cluster.brokers.machines import ClientMachine
 from tests.sim.cluster.brokers.nemesis import BrokerNemesis
-from tests.sim.cluster.brokers.turn_checker import TurnChecker
+from tests.sim.cluster.brokers.process import BrokerBox, BrokerLife
 from tests.sim.cluster.brokers.watching import ReplicaChecker
-from tests.sim.cluster.brokers.wish_checker import WishChecker
 from tests.sim.cluster.brokers.workloads import workload_of
 from tests.sim.cluster.cluster import Cluster
 from tests.sim.cluster.plan import Plan

@@ -4,20 +4,20 @@ scripts/mutants        runs them all; docs/verification.md keeps what it prints
 """
 
 from tests.sim.raft.mutants import (
-    acting,
     compaction,
+    delivery_options,
+    dispatch,
     elections,
     fleets,
     leases,
     logs,
     members,
     nodes,
+    queue_admin,
     reads,
     scripts,
-    serving,
     subscriptions,
     transactions,
-    wishes,
 )
 
 MUTANTS = (
@@ -28,10 +28,10 @@ MUTANTS = (
     *nodes.MUTANTS,
     *fleets.MUTANTS,
     *leases.MUTANTS,
-    *wishes.MUTANTS,
-    *acting.MUTANTS,
+    *delivery_options.MUTANTS,
+    *queue_admin.MUTANTS,
     *subscriptions.MUTANTS,
-    *serving.MUTANTS,
+    *dispatch.MUTANTS,
     *transactions.MUTANTS,
     *compaction.MUTANTS,
     *scripts.MUTANTS,

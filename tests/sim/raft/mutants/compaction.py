@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from node.cleaning import Cleaner, Keys
-from node.compacted import Compacted
+from node.partition.log_cleaner import Cleaner, Keys
+from node.state.compaction import Compacted
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 NO_LAG = "if not lag_ms:\n            return "

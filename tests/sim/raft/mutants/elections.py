@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.raft import elections, following, leading, quorum
+from replication.raft import elections, follower, leader, quorum
 from replication.raft.core import RaftCore
 from tests.sim.raft.mutants.mutant import Mutant, edit
 
@@ -206,7 +206,7 @@ MUTANTS = (
         "leader does not watch its quorum",
         (33, 34),
         "A leader that nobody answers leads on.",
-        (edit(leading.tick, ("if not _hears_quorum(core, now_ns):", "if False:")),),
+        (edit(leader.tick, ("if not _hears_quorum(core, now_ns):", "if False:")),),
     ),
     Mutant(
         "messages of older terms taken in",
@@ -275,7 +275,7 @@ MUTANTS = (
         "hands over to one that lacks entries",
         (49,),
         "A leader asks a follower to lead before that has everything.",
-        (edit(leading._may_take_over, (" and progress.match == core.log.last_index", "")),),
+        (edit(leader._may_take_over, (" and progress.match == core.log.last_index", "")),),
     ),
     Mutant(
         "two leaders of a term are put up with",
@@ -284,7 +284,7 @@ MUTANTS = (
         (
             edit(elections._would_vote, ("return core.vote == request.source", "return True")),
             edit(
-                following.hear,
+                follower.hear,
                 (
                     '        core.fence(now_ns, f"replicas',
                     '        core.follow(now_ns, core.term, leader); (f"replicas',

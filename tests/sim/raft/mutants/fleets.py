@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from cluster import balance, placement
-from cluster.assignment import Assignment
-from cluster.balance import Fleet
-from cluster.catalogue import Catalogue
-from node.controller import Controller
-from node.moving import Moving
+from cluster.catalogue.machine import Catalogue
+from cluster.placement import placer, rebalance
+from cluster.placement.assignment import Assignment
+from cluster.placement.rebalance import Fleet
+from node.groups.reassignment import Moving
+from node.metadata.controller import Controller
 from node.replicas import Replicas
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
@@ -81,7 +81,7 @@ MUTANTS = (
         "replicas stay where they are",
         (),
         "A node that comes gets replicas of new groups only, whatever the others have.",
-        (edit(balance.improved, ("chosen = _evened(chosen, fleet)", "pass")),),
+        (edit(rebalance.improved, ("chosen = _evened(chosen, fleet)", "pass")),),
         Layer.FLEETS,
         ("join", "node dead", "drain", "activate", "other replicas"),
     ),
@@ -91,7 +91,7 @@ MUTANTS = (
         "Of a group's nodes the one that has most is looked at, also when another one could give something.",
         (
             edit(
-                balance._evened,
+                rebalance._evened,
                 (
                     "if not fleet.is_whole(node):",
                     "if node != max(chosen, key=lambda each: fleet.sites[each].replicas):",
@@ -107,7 +107,7 @@ MUTANTS = (
         "A group is led by the node that led it first, however much that leads besides.",
         (
             edit(
-                balance._leader,
+                rebalance._leader,
                 (
                     "if now in able and _preferred(fleet, now) - _preferred(fleet, least) < UNEVEN:",
                     "if now in able:",
@@ -121,7 +121,7 @@ MUTANTS = (
         "racks count for new groups only",
         (),
         "Replicas that share a rack stay so when another rack has a node for them.",
-        (edit(balance._closer, ("return crowd", "return 0 if crowd.get(taker.rack, 0) < here else crowd")),),
+        (edit(rebalance._closer, ("return crowd", "return 0 if crowd.get(taker.rack, 0) < here else crowd")),),
         Layer.FLEETS,
         ("join", "node dead"),
     ),
@@ -130,8 +130,8 @@ MUTANTS = (
         (),
         "Replicas go to the nodes that have least, whatever rack those are in, and are moved for no other reason.",
         (
-            edit(placement._rank, ("crowd.get(site.rack, 0), site.replicas,", "0, site.replicas,")),
-            edit(balance._closer, ("return crowd.get(taker.rack, 0) - here if taker.rack else 0", "return 0")),
+            edit(placer._rank, ("crowd.get(site.rack, 0), site.replicas,", "0, site.replicas,")),
+            edit(rebalance._closer, ("return crowd.get(taker.rack, 0) - here if taker.rack else 0", "return 0")),
         ),
         Layer.FLEETS,
         ("join", "node dead", "machine lost", "remove", "more partitions", "other replicas"),

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from node import recordstate
-from node.leases import LeaseChooser
-from node.ready import Ready
-from node.shared import SharedSubscription
+from node.delivery import record_state
+from node.delivery.priority_queue import Ready
+from node.delivery.subscription import SharedSubscription
+from node.dispatch.lease_selector import LeaseChooser
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -45,7 +45,7 @@ MUTANTS = (
         "each delivery is the first",
         (),
         "What comes again is said to have never been delivered.",
-        (edit(recordstate.returned, ("state.deliveries if count_delivery", "0 if count_delivery")),),
+        (edit(record_state.returned, ("state.deliveries if count_delivery", "0 if count_delivery")),),
         Layer.QUEUES,
         workload="leases",
     ),

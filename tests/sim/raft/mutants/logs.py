@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.raft import following, leading, quorum
+from replication.raft import follower, leader, quorum
 from replication.raft.core import RaftCore
 from replication.raft.progress import Progress
 from tests.sim.raft.mutants.mutant import Mutant, edit
@@ -17,13 +17,13 @@ MUTANTS = (
         "acknowledged before it is on disk",
         (4, 9),
         "A follower answers an append as soon as its entries stand in the log.",
-        (edit(following.on_append, ("core.send_durable(answer)", "core.send(answer)")),),
+        (edit(follower.on_append, ("core.send_durable(answer)", "core.send(answer)")),),
     ),
     Mutant(
         "leader counts what is not on its disk",
         (4, 9),
         "A leader counts its own entries before they are synced.",
-        (edit(leading._has, ("return core.stable_index", "return core.log.last_index")),),
+        (edit(leader._has, ("return core.stable_index", "return core.log.last_index")),),
     ),
     Mutant(
         "write of a truncated entry counts",
@@ -38,7 +38,7 @@ MUTANTS = (
         (
             _ABA,
             edit(
-                following.on_append,
+                follower.on_append,
                 (
                     "core.send_durable(answer)",
                     "(core.send if core.stable_index >= last else core.send_durable)(answer)",
@@ -52,7 +52,7 @@ MUTANTS = (
         "A leader commits what a majority has, of whatever term (the paper's figure 8).",
         (
             edit(
-                leading.advance,
+                leader.advance,
                 ("index <= core.commit or core.log.term_at(index) != core.term", "index <= core.commit"),
             ),
         ),
@@ -61,13 +61,13 @@ MUTANTS = (
         "commit reaches into the follower's own tail",
         (15, 23),
         "A follower commits as far as its leader, though it has other entries there.",
-        (edit(following.on_append, ("min(append.commit, last)", "min(append.commit, core.log.last_index)")),),
+        (edit(follower.on_append, ("min(append.commit, last)", "min(append.commit, core.log.last_index)")),),
     ),
     Mutant(
         "beats carry the leader's commit",
         (15,),
         "A beat tells a follower to commit what it is not known to have.",
-        (edit(leading._beat, ("min(core.commit, progress.match)", "core.commit")),),
+        (edit(leader._beat, ("min(core.commit, progress.match)", "core.commit")),),
     ),
     Mutant(
         "stale append cuts the log",
@@ -75,7 +75,7 @@ MUTANTS = (
         "What stands behind the entries of an append is cut off, also where it does not contradict them.",
         (
             edit(
-                following._take_over,
+                follower._take_over,
                 (
                     "    known = 0  # entries that are here\n",
                     "    known = 0\n    last = max(entries[-1].index, core.commit)\n"
@@ -90,7 +90,7 @@ MUTANTS = (
         "A follower that drops conflicting entries drops the one before them too.",
         (
             edit(
-                following._take_over,
+                follower._take_over,
                 ("core.truncate_after(entry.index - 1)", "core.truncate_after(entry.index - 2)"),
             ),
         ),
@@ -101,7 +101,7 @@ MUTANTS = (
         "An answer names the follower's last entry, not the last of the append.",
         (
             edit(
-                following.on_append,
+                follower.on_append,
                 ("append.sequence, True, last, 0", "append.sequence, True, core.log.last_index, 0"),
             ),
         ),
@@ -112,7 +112,7 @@ MUTANTS = (
         "An append is taken wherever the follower has any entry at the index before it.",
         (
             edit(
-                following.on_append,
+                follower.on_append,
                 (
                     "core.log.term_at(append.previous_index) != append.previous_term",
                     "append.previous_index > core.log.last_index",
@@ -124,7 +124,7 @@ MUTANTS = (
         "entries that contradict are kept",
         (14, 15),
         "A follower takes its own entry at an index for the leader's.",
-        (edit(following._take_over, ("if term == entry.term:", "if term is not None:")),),
+        (edit(follower._take_over, ("if term == entry.term:", "if term is not None:")),),
     ),
     Mutant(
         "refusal taken for progress",
@@ -132,7 +132,7 @@ MUTANTS = (
         "A leader believes that a follower has the entries where their logs may agree.",
         (
             edit(
-                leading._refused,
+                leader._refused,
                 (
                     "    progress.next = max(agree, progress.match) + 1\n",
                     "    progress.match = max(agree, progress.match)\n    progress.next = progress.match + 1\n"
@@ -165,7 +165,7 @@ MUTANTS = (
         "late refusal taken for loss",
         (18,),
         "A refusal that was sent before the follower caught up makes the leader believe that it lost entries.",
-        (edit(leading._refused, ("known = answer.sequence > progress.confirmed_sequence", "known = True")),),
+        (edit(leader._refused, ("known = answer.sequence > progress.confirmed_sequence", "known = True")),),
     ),
     Mutant(
         "quorum from an unsorted list",
@@ -189,7 +189,7 @@ MUTANTS = (
         "window not freed after a loss",
         (27, 28),
         "Appends that are never answered keep the follower's window full.",
-        (edit(leading._look_after, ("if progress.window and progress.acked_ns <= late:", "if False:")),),
+        (edit(leader._look_after, ("if progress.window and progress.acked_ns <= late:", "if False:")),),
     ),
     Mutant(
         "question never repeated",
@@ -197,7 +197,7 @@ MUTANTS = (
         "A probe or an offer that was lost is waited for for ever.",
         (
             edit(
-                leading._look_after,
+                leader._look_after,
                 ("elif progress.probed_ns is None or progress.probed_ns <= late:", "elif False:"),
             ),
         ),
@@ -208,7 +208,7 @@ MUTANTS = (
         "What was committed still counts as waiting: the leader refuses everything at last.",
         (
             edit(
-                leading.advance,
+                leader.advance,
                 ("core.uncommitted_bytes -= core.uncommitted.popleft()[1]", "core.uncommitted.popleft()"),
             ),
         ),

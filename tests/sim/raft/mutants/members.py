@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.raft import changes, quorum
+from replication.raft import conf_change, quorum
 from replication.raft.core import RaftCore
 from tests.sim.raft.mutants.mutant import Mutant, edit
 
@@ -55,7 +55,7 @@ MUTANTS = (
         "A change that was truncated stays in force.",
         (
             edit(
-                changes.truncated,
+                conf_change.truncated,
                 ("while core.memberships and core.memberships[-1][0] > index:", "while False:"),
             ),
         ),
@@ -64,36 +64,41 @@ MUTANTS = (
         "change before an own entry is committed",
         (44,),
         "A new leader changes members before it knows what is committed.",
-        (edit(changes.begin, ("if core.commit < core.first_of_term:", "if False:")),),
+        (edit(conf_change.begin, ("if core.commit < core.first_of_term:", "if False:")),),
     ),
     Mutant(
         "two changes at a time",
         (44,),
         "A change begins while another is under way.",
-        (edit(changes.begin, ("if core.membership_index > core.commit or core.membership.joint:", "if False:")),),
+        (
+            edit(
+                conf_change.begin,
+                ("if core.membership_index > core.commit or core.membership.joint:", "if False:"),
+            ),
+        ),
     ),
     Mutant(
         "joint members left before they are committed",
         (44, 46),
         "The second step is taken while a majority may not know of the first.",
-        (edit(changes.committed, ("if core.membership_index > core.commit:", "if False:")),),
+        (edit(conf_change.committed, ("if core.membership_index > core.commit:", "if False:")),),
     ),
     Mutant(
         "second step forgotten",
         (49,),
         "The group stays between two sets of voters.",
-        (edit(changes.committed, ("    if core.membership.joint:\n", "    if False:\n")),),
+        (edit(conf_change.committed, ("    if core.membership.joint:\n", "    if False:\n")),),
     ),
     Mutant(
         "learner votes before it has caught up",
         (49, 46),
         "A new voter may lack everything.",
-        (edit(changes._check_caught_up, ("if core.membership.is_voter(voter):", "if True:")),),
+        (edit(conf_change._check_caught_up, ("if core.membership.is_voter(voter):", "if True:")),),
     ),
     Mutant(
         "leader that was taken out leads on",
         (49,),
         "Who is no voter any more stays leader.",
-        (edit(changes.committed, ("if core.replica not in core.membership.voters:", "if False:")),),
+        (edit(conf_change.committed, ("if core.replica not in core.membership.voters:", "if False:")),),
     ),
 )

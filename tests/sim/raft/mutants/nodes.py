@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from node import producers, publishing
-from replication import group, replica_log
+from node.partition import publish
+from node.state import producers
+from replication.group import driver, replica_log
 from replication.storage import wal
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
@@ -43,7 +44,7 @@ MUTANTS = (
         "The state machine does not get the snapshot that its log begins with.",
         (
             edit(
-                group.Group._installed,
+                driver.Group._installed,
                 (
                     "            become()\n",
                     "            del become\n",
@@ -58,7 +59,7 @@ MUTANTS = (
         "A checkpoint says that it is one entry older than its state: that entry is applied twice.",
         (
             edit(
-                group.Group.checkpoint,
+                driver.Group.checkpoint,
                 (
                     "            self.applied_index,\n            self._applied_term,",
                     "            self.applied_index - 1,\n            self._applied_term,",
@@ -73,11 +74,11 @@ MUTANTS = (
         "A producer that sends a batch again has it in the topic twice.",
         (
             edit(
-                publishing.Publishing._is_repetition,
+                publish.Publishing._is_repetition,
                 ("if header.producer_id < 0:", "if True:"),
             ),
             edit(
-                publishing.Publishing._begin_sequence,
+                publish.Publishing._begin_sequence,
                 ("if publish.header.producer_id < 0:", "if True:"),
             ),
         ),
@@ -102,7 +103,7 @@ MUTANTS = (
         "permits leak",
         (70,),
         "A publish that is done still counts as being under way.",
-        (edit(publishing.Publishing._give_back, ("if publish.permit is not None:", "if False:")),),
+        (edit(publish.Publishing._give_back, ("if publish.permit is not None:", "if False:")),),
         Layer.BROKERS,
     ),
 )

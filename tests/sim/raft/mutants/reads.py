@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from replication.raft import following, leading, sleeping
+from replication.raft import follower, leader, quiescence
 from replication.raft.core import RaftCore
-from replication.raft.reads import Reads
+from replication.raft.read_index import Reads
 from tests.sim.raft.mutants.mutant import Mutant, edit
 
 MUTANTS = (
@@ -14,7 +14,7 @@ MUTANTS = (
         "A leader answers reads because it led a moment ago: while it was paused another one was elected.",
         (
             edit(
-                leading.collect,
+                leader.collect,
                 (
                     "        _confirm_reads(core)\n",
                     "        core.output.reads += core.reads.confirmed(core.reads.round)\n",
@@ -28,7 +28,7 @@ MUTANTS = (
         "A new leader answers reads with what it knew to be committed before.",
         (
             edit(
-                leading.collect,
+                leader.collect,
                 ("if core.reads.asked and core.commit >= core.first_of_term:", "if core.reads.asked:"),
             ),
         ),
@@ -65,7 +65,7 @@ MUTANTS = (
         "A new leader does not open its term with an entry.",
         (
             edit(
-                leading.begin,
+                leader.begin,
                 (
                     "    append(core, now_ns, [Entry(core.first_of_term, core.term, KIND_NOOP",
                     "    ([Entry(core.first_of_term, core.term, KIND_NOOP",
@@ -84,9 +84,9 @@ MUTANTS = (
         (37,),
         "A group falls asleep that is not done.",
         (
-            edit(sleeping._idle, ("progress.match == last", "True")),
+            edit(quiescence._idle, ("progress.match == last", "True")),
             edit(
-                sleeping.on_sleep,
+                quiescence.on_sleep,
                 ("core.stable_index == core.log.last_index == sleep.index", "True"),
                 ("max(core.commit, sleep.index)", "core.commit"),
             ),
@@ -100,9 +100,9 @@ MUTANTS = (
             edit(
                 RaftCore.step,
                 (
-                    "            sleeping.wake(self, now_ns)\n",
+                    "            quiescence.wake(self, now_ns)\n",
                     "            if isinstance(message, VoteRequest):\n                return\n"
-                    "            sleeping.wake(self, now_ns)\n",
+                    "            quiescence.wake(self, now_ns)\n",
                 ),
             ),
         ),
@@ -113,7 +113,7 @@ MUTANTS = (
         "A follower sleeps on when its leader is gone.",
         (
             edit(
-                sleeping.node_down,
+                quiescence.node_down,
                 (
                     "    core.asleep = False\n    core.leader = 0\n",
                     "    if core.asleep:\n        return\n    core.leader = 0\n",
@@ -138,7 +138,7 @@ MUTANTS = (
         "A follower that has any entry at the snapshot's index says that it has the leader's.",
         (
             edit(
-                following.on_snapshot_offer,
+                follower.on_snapshot_offer,
                 ("core.log.term_at(offer.index) == offer.index_term", "offer.index <= core.log.last_index"),
             ),
         ),
@@ -149,7 +149,7 @@ MUTANTS = (
         "A follower lets a snapshot replace what it has and knows to be committed.",
         (
             edit(
-                following.on_snapshot_offer,
+                follower.on_snapshot_offer,
                 (
                     "known = offer.index <= core.commit or core.log.term_at(offer.index) == offer.index_term",
                     "known = False",
@@ -161,25 +161,25 @@ MUTANTS = (
         "members of an installed snapshot not taken over",
         (48,),
         "A replica goes by its former members behind a snapshot.",
-        (edit(following.installed, ("core.memberships = [(index, membership), *later]", "pass")),),
+        (edit(follower.installed, ("core.memberships = [(index, membership), *later]", "pass")),),
     ),
     Mutant(
         "commit stays behind an installed snapshot",
         (53, 57),
         "A replica has a snapshot and believes that what is in it is not committed.",
-        (edit(following.installed, ("core.commit = max(core.commit, index)", "pass")),),
+        (edit(follower.installed, ("core.commit = max(core.commit, index)", "pass")),),
     ),
     Mutant(
         "conflict with the snapshot's own entry asked about for ever",
         (29, 55),
         "A leader does not offer its snapshot to whoever contradicts the last entry that is in it.",
-        (edit(leading._refused, ("if not answer.damaged:", "if False:")),),
+        (edit(leader._refused, ("if not answer.damaged:", "if False:")),),
     ),
     Mutant(
         "no snapshot offered",
         (55,),
         "A leader whose log does not reach back to its follower waits.",
-        (edit(leading._offer, ("        _send_offer(core, progress)\n", "")),),
+        (edit(leader._offer, ("        _send_offer(core, progress)\n", "")),),
     ),
     Mutant(
         "all that is in the log is committed at the start",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.raft import changes, elections, leading
+from replication.raft import conf_change, elections, leader
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -12,7 +12,7 @@ MUTANTS = (
         "What was read for a follower is sent, whatever has become of the log meanwhile.",
         (
             edit(
-                leading.loaded,
+                leader.loaded,
                 ("and core.log.term_at(entries[-1].index) == entries[-1].term", ""),
             ),
         ),
@@ -34,7 +34,7 @@ MUTANTS = (
         "silent or damaged learner becomes a voter",
         (49,),
         "Whoever has nearly everything may vote, be it gone since, or unfit to lead.",
-        (edit(changes._check_caught_up, ("if silent or progress.damaged:", "if False:")),),
+        (edit(conf_change._check_caught_up, ("if silent or progress.damaged:", "if False:")),),
         Layer.SCRIPTS,
     ),
     Mutant(
@@ -43,7 +43,7 @@ MUTANTS = (
         "A leader takes what a replica says that has left for the word of another one.",
         (
             edit(
-                leading.on_append_answer,
+                leader.on_append_answer,
                 (
                     "progress = core.progress.get(answer.source)",
                     "progress = core.progress.get(answer.source, ([None, *core.progress.values()])[-1])",
@@ -56,7 +56,7 @@ MUTANTS = (
         "loss not noticed",
         (63,),
         "A leader ignores that a follower does not have what it had acknowledged.",
-        (edit(leading._refused, ("if known and not answer.damaged:", "if False:")),),
+        (edit(leader._refused, ("if known and not answer.damaged:", "if False:")),),
         Layer.SCRIPTS,
     ),
     Mutant(
@@ -65,7 +65,7 @@ MUTANTS = (
         "What a majority of the others has on disk is not committed before the leader has it, too.",
         (
             edit(
-                leading.advance,
+                leader.advance,
                 (
                     "lambda voter: _has(core, voter))",
                     "lambda voter: min(_has(core, voter), core.stable_index))",

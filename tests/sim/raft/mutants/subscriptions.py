@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from cluster.group_membership import GroupMembership
-from node import matching
-from node.offsets import StreamPositions
-from node.sifting import Sifting
-from node.subscribed import Subscribed
+from cluster.consumer_groups.membership import GroupMembership
+from node.coordinator.offsets import StreamPositions
+from node.partition.filter_scan import Sifting
+from node.records import filtering
+from node.state.subscriptions import Subscribed
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -44,7 +44,7 @@ MUTANTS = (
         "filters let everything through",
         (),
         "Whoever wants some of the messages is given all those of a batch that has one.",
-        (edit(matching.places_in, ("if matcher.matches(record):", "if True:")),),
+        (edit(filtering.places_in, ("if matcher.matches(record):", "if True:")),),
         Layer.QUEUES,
         workload="transactions",
     ),

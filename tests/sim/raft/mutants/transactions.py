@@ -1,15 +1,15 @@
 """Mutants of transactions. Brokers whose clients have some show them.
 
-Others are shown by a model of the partition's state: tests/unit/node/test_transactions_mutants.py.
+Others are shown by a model of the partition's state: tests/unit/node/state/test_transactions_mutants.py.
 """
 
 from __future__ import annotations
 
-from cluster import transactions
-from cluster.transactions import TransactionTable
-from node.deciding import Deciding
-from node.readers import Readers
-from node.transactions import Transactions
+from cluster.transactions import table
+from cluster.transactions.table import TransactionTable
+from node.coordinator.transaction_coordinator import Deciding
+from node.partition.fetch import Readers
+from node.state.transactions import Transactions
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -41,7 +41,7 @@ MUTANTS = (
         "whoever has the name can commit",
         (),
         "A transaction that was replaced by another one of its name commits that one instead.",
-        (edit(transactions._is, ("return (transaction", "return True or (transaction")),),
+        (edit(table._is, ("return (transaction", "return True or (transaction")),),
         Layer.QUEUES,
         workload="transactions",
     ),

@@ -13,9 +13,9 @@ import trio
 from trio.testing import MockClock
 
 from gateways.http.limits import HttpLimits
-from gateways.http.pages import Pages
+from gateways.http.routes import Pages
 from gateways.http.server import HttpGateway
-from node.health import SERVING, Health
+from node.monitoring.health import SERVING, Health
 from tests.sim.disk import SimDisk
 from tests.sim.environment import sim_environment
 from tests.sim.network import Internet

@@ -13,7 +13,7 @@ from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.errors import PlaitError
 from plait.wire.frames import FrameReader, encode_frame
-from replication.actor import Promise
+from replication.runtime.actor import Promise
 
 
 @dataclass

@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 import plait
-from plait.client.outside import Outside
+from plait.client.environment import Outside
 from plait.wire import messages
 from tests.integration.test_cluster_simulated import ClientStream
 from tests.unit.gateways.native.raw import RawClient

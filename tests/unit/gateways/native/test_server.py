@@ -29,7 +29,7 @@ from tests.unit.gateways.native.scripted import (
     batch,
     give,
 )
-from tests.unit.gateways.native.test_consuming import leased
+from tests.unit.gateways.native.test_consume import leased
 
 
 class Served:

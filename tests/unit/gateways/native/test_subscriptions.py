@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.seek_waits import Position as Where
+from node.coordinator.seek_watchers import Position as Where
 from plait.wire import messages
 from plait.wire.messages import Ok
 from plait.wire.subscribing import FetchMatching, Position, Seek, Subscribe, Unsubscribe

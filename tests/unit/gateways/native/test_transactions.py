@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.transactions import Begun, Decision
+from cluster.transactions.table import Begun, Decision
 from plait.wire.errors import Unavailable
 from plait.wire.messages import Ok
 from plait.wire.transactions import BeginTransaction, EndTransaction

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from replication.machine import KIND_MEMBERSHIP, Entry, Proposal, Role
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote, last_agreeing
 from replication.raft.membership import Membership

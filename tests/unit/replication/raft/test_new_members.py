@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from replication.machine import KIND_MEMBERSHIP, Entry, Role
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership

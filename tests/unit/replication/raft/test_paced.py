@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from replication.machine import KIND_MEMBERSHIP, Entry, Proposal, Role
+from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.core import RaftCore
-from replication.raft.leading import PACED_LAG_ENTRIES
+from replication.raft.leader import PACED_LAG_ENTRIES
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendAnswer

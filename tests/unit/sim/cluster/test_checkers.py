@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from replication.machine import Entry
+from replication.machine.interface import Entry
 from replication.raft.messages import Append
 from tests.sim.cluster.checkers import GroupChecker, Operation
 from tests.sim.cluster.machine import ChainMachine, encode

@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from plait.client.messages import Leased
-from tests.history.deals import Deal, Deals
-from tests.history.prices import Price, Prices
+from tests.history.compaction_ledger import Price, Prices
+from tests.history.transaction_ledger import Deal, Deals
 from tests.sim.cluster.brokers.leases import LeaseChecker
 
 

@@ -1,0 +1,113 @@
+"""What clients of other protocols define, as one part of the catalogue.
+
+virtual hosts ─┬─ exchanges ── bindings ──> queues and topics
+               └─ permissions ── users
+
+What one of them needs of another is decided here: nothing is bound to what is not there, and nothing stays of what
+went. Pure, and changed by the catalogue alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from cluster.auth.users import Users
+from cluster.catalogue.topics import Topics
+from cluster.exchanges.table import Exchanges
+from cluster.exchanges.virtual_hosts import VirtualHosts
+from cluster.model.definition_commands import (
+    Bind,
+    ClearPermissions,
+    CreateVirtualHost,
+    DeclareExchange,
+    Definition,
+    DeleteExchange,
+    DeleteUser,
+    DeleteVirtualHost,
+    PutUser,
+    SetPermissions,
+    Unbind,
+)
+from cluster.model.names import unqualified
+from plait.wire.errors import InUse, NotFound
+
+NOTHING_DEFINED: tuple[list[Any], ...] = ([], [[], []], [[], []])
+"""What `Definitions.plain` gives in the beginning."""
+
+
+class Definitions:
+    """All of them."""
+
+    def __init__(self, topics: Topics) -> None:
+        """`topics`: the catalogue's."""
+        self._topics = topics
+        self.hosts = VirtualHosts()
+        self.exchanges = Exchanges()
+        self.users = Users()
+
+    def carry_out(self, command: Definition) -> bool:
+        """Whether the command has changed anything. Raises a PlaitError, having changed nothing."""
+        match command:
+            case CreateVirtualHost():
+                return self.hosts.create(command)
+            case DeleteVirtualHost():
+                return self._delete_host(command.name)
+            case PutUser():
+                return self.users.put(command)
+            case DeleteUser():
+                return self.users.delete(command)
+        self.hosts.find(command.host)
+        match command:
+            case DeclareExchange():
+                return self.exchanges.declare(command)
+            case DeleteExchange():
+                return self.exchanges.delete(command)
+            case Bind():
+                self._check_destination(command)
+                return self.exchanges.bind(command)
+            case Unbind():
+                return self.exchanges.unbind(command)
+            case SetPermissions():
+                return self.users.permit(command)
+            case ClearPermissions():
+                return self.users.clear(command)
+
+    def topic_deleted(self, name: str) -> None:
+        """There is no queue or topic of that name any more."""
+        self.exchanges.drop_queue(name)
+
+    def _delete_host(self, name: str) -> bool:
+        host = self.hosts.removable(name)
+        if any(unqualified(host.namespace, topic.name) is not None for topic in self._topics.all()):
+            raise InUse(
+                f"virtual host {name!r} has queues or topics (names that begin with {host.namespace}.); it was "
+                "not deleted: delete those first"
+            )
+        self.hosts.remove(name)
+        self.exchanges.drop_host(name)
+        self.users.drop_host(name)
+        return True
+
+    def _check_destination(self, command: Bind) -> None:
+        if command.to != "queue":
+            return
+        host = self.hosts.find(command.host)
+        topic = self._topics.get(command.destination)
+        if topic is None or topic.internal or unqualified(host.namespace, topic.name) is None:
+            raise NotFound(
+                f"there is no queue or topic {command.destination!r:.300} in virtual host {host.name!r}; nothing "
+                "was bound: create it first"
+            )
+
+    # snapshots
+
+    def plain(self) -> list[list[Any]]:
+        """All of it as plain values; equal states give equal ones."""
+        return [self.hosts.plain(), self.exchanges.plain(), self.users.plain()]
+
+    def become(self, hosts: Sequence[Any], exchanges: Sequence[Any], users: Sequence[Any]) -> None:
+        """What `plain` gave."""
+        self.hosts.become(hosts)
+        self.exchanges.become(*exchanges)
+        self.users.become(*users)

@@ -1,0 +1,232 @@
+"""The topics and queues of a cluster, their ids, and the groups of their partitions.
+
+name ──> Topic (id, settings) ──> a group per partition ──> its replicas (cluster/placement/assignment_table.py)
+
+Ids and groups come from counters that only rise: what is deleted and created again is something else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+import cbor2
+
+from cluster.model.commands import ChangeTopic, CreateTopic, DeleteTopic, ResizeTopic
+from cluster.model.names import check_queue_name, check_topic_name, is_internal
+from cluster.model.topic_settings import (
+    Kind,
+    QueueSettings,
+    Settings,
+    check_kind,
+    settings_changed,
+    settings_from,
+    settings_to_mapping,
+    settings_to_store,
+)
+from plait.wire.errors import AlreadyExists, LimitReached, NameInvalid, NotFound, SettingInvalid
+
+TOPICS_MAX = 100_000
+"""Topics and queues of a cluster."""
+PARTITIONS_TOTAL_MAX = 200_000
+"""Partitions of all topics and queues of a cluster together."""
+
+
+@dataclass(frozen=True, slots=True)
+class Topic:
+    """A topic or queue as the cluster knows it."""
+
+    topic_id: int
+    kind: Kind
+    name: str
+    settings: Settings
+    groups: tuple[int, ...]
+    """The group of each partition."""
+    created_ms: int
+
+    @property
+    def internal(self) -> bool:
+        """Whether it is one of the broker's own."""
+        return is_internal(self.name)
+
+
+class Topics:
+    """All of them. Changed by the catalogue alone."""
+
+    def __init__(self, first_group: int) -> None:
+        self._first_group = first_group
+        self._next_topic_id = 1
+        self._next_group = first_group
+        self._topics: dict[int, Topic] = {}  # in the order of ids, because they only rise
+        self._by_name: dict[str, Topic] = {}
+        self._by_group: dict[int, tuple[Topic, int]] = {}
+        self.exclusive: dict[str, dict[int, Topic]] = {}
+        """Queues that belong to a connection, by that, and by id."""
+        # a topic hardly ever changes once made, so its part of the snapshot is encoded once
+        self._encoded: dict[int, bytes] = {}
+
+    def get(self, name: str) -> Topic | None:
+        """The topic or queue of that name."""
+        return self._by_name.get(name)
+
+    def by_id(self, topic_id: int) -> Topic | None:
+        """The topic or queue of that id."""
+        return self._topics.get(topic_id)
+
+    def partition_of(self, group: int) -> tuple[Topic, int] | None:
+        """The topic and partition number that a group holds."""
+        return self._by_group.get(group)
+
+    def all(self, kind: Kind | None = None) -> Iterator[Topic]:
+        """All, or those of one kind, the internal ones too, in the order of creation."""
+        return (topic for topic in self._topics.values() if kind is None or topic.kind == kind)
+
+    def group_is_deleted(self, group: int) -> bool:
+        """Whether the group was given out and its topic deleted."""
+        return self._first_group <= group < self._next_group and group not in self._by_group
+
+    def is_deleted(self, topic_id: int) -> bool:
+        """Whether the topic was there and is not any more."""
+        return topic_id < self._next_topic_id and topic_id not in self._topics
+
+    # what commands ask for; each raises a PlaitError, and changes nothing
+
+    def created(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
+        """The topic, if it is there already; else what it is to be."""
+        kind = check_kind(command.kind)
+        (check_topic_name if kind == "topic" else check_queue_name)(command.name)
+        settings = settings_from(kind, command.settings)
+        _check_dead_letter(command.name, settings)
+        found = self._by_name.get(command.name)
+        if found is not None:
+            if found.kind == kind and found.settings == settings:
+                return found
+            raise AlreadyExists(_difference(found, kind, settings))
+        if len(self._topics) >= TOPICS_MAX or len(self._by_group) + settings.partitions > PARTITIONS_TOTAL_MAX:
+            raise LimitReached(
+                f"{command.name} was not created: a cluster has at most {TOPICS_MAX:,} topics and queues and "
+                f"{PARTITIONS_TOTAL_MAX:,} partitions; delete some first"
+            )
+        return kind, settings
+
+    def deleted(self, command: DeleteTopic) -> Topic:
+        """The topic that is to go."""
+        found = self._by_name.get(command.name)
+        if found is None or command.topic_id not in (0, found.topic_id):
+            raise NotFound(f"there is no topic or queue {command.name!r}; nothing was deleted")
+        if found.internal:
+            raise NameInvalid(f"{command.name} is the broker's own; it was not deleted")
+        return found
+
+    def resized(self, command: ResizeTopic) -> tuple[Topic, Settings]:
+        """The topic, and the settings that it is to have."""
+        found = self._by_name.get(command.name)
+        if found is None or found.internal:
+            raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
+        plain = settings_to_mapping(found.settings)
+        if command.partitions:
+            plain["partitions"] = command.partitions
+        if command.replicas:
+            plain["replicas"] = command.replicas
+        settings = settings_from(found.kind, plain)
+        more = settings.partitions - len(found.groups)
+        if more < 0:
+            raise SettingInvalid(
+                f"{found.name} has {len(found.groups)} partitions, and cannot have fewer: keys would move; "
+                "nothing was changed"
+            )
+        if len(self._by_group) + more > PARTITIONS_TOTAL_MAX:
+            raise LimitReached(
+                f"{found.name} was not changed: a cluster has at most {PARTITIONS_TOTAL_MAX:,} partitions"
+            )
+        return found, settings
+
+    def changed(self, command: ChangeTopic) -> tuple[Topic, Settings]:
+        """The topic, and the settings that it is to have."""
+        found = self._by_name.get(command.name)
+        if found is None or found.internal:
+            raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
+        settings = settings_changed(found.kind, found.settings, command.settings)
+        _check_dead_letter(found.name, settings)
+        return found, settings
+
+    # changing
+
+    def take_groups(self, count: int) -> tuple[int, ...]:
+        """So many groups that nobody has had."""
+        groups = tuple(range(self._next_group, self._next_group + count))
+        self._next_group += count
+        return groups
+
+    def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
+        """There is one more."""
+        topic = Topic(self._next_topic_id, kind, name, settings, tuple(groups), created_ms)
+        self._next_topic_id += 1
+        return self._keep(topic)
+
+    def grow(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
+        """It has these settings, and these groups besides."""
+        return self._keep(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
+
+    def remove(self, topic: Topic) -> None:
+        """It is gone."""
+        del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
+        if name := _connection_of(topic):
+            del self.exclusive[name][topic.topic_id]
+            if not self.exclusive[name]:
+                del self.exclusive[name]
+        for group in topic.groups:
+            del self._by_group[group]
+
+    def _keep(self, topic: Topic) -> Topic:
+        self._topics[topic.topic_id] = topic
+        self._by_name[topic.name] = topic
+        if name := _connection_of(topic):
+            self.exclusive.setdefault(name, {})[topic.topic_id] = topic
+        for partition, group in enumerate(topic.groups):
+            self._by_group[group] = (topic, partition)
+        self._encoded[topic.topic_id] = _encode(topic)
+        return topic
+
+    # snapshots
+
+    @property
+    def counters(self) -> tuple[int, int]:
+        """The next topic's id, and the next group."""
+        return self._next_topic_id, self._next_group
+
+    def encoded(self) -> list[bytes]:
+        """As parts of a snapshot."""
+        return list(self._encoded.values())
+
+    def become(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:
+        """What `counters` and `encoded` gave."""
+        self._next_topic_id, self._next_group = next_topic_id, next_group
+        for former in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
+            former.clear()
+        for each in encoded:
+            topic_id, kind, name, settings, groups, created_ms = cbor2.loads(each)
+            self._keep(Topic(topic_id, kind, name, settings_from(kind, settings), tuple(groups), created_ms))
+
+
+def _encode(topic: Topic) -> bytes:
+    settings = settings_to_store(topic.settings)
+    row = [topic.topic_id, topic.kind, topic.name, settings, topic.groups, topic.created_ms]
+    return cbor2.dumps(row, canonical=True)
+
+
+def _connection_of(topic: Topic) -> str | None:
+    return topic.settings.exclusive if isinstance(topic.settings, QueueSettings) else None
+
+
+def _check_dead_letter(name: str, settings: Settings) -> None:
+    if settings.dead_letter == name:
+        raise SettingInvalid(f"setting dead_letter: {name} cannot take its own dead letters")
+
+
+def _difference(found: Topic, kind: Kind, settings: Settings) -> str:
+    if found.kind != kind:
+        return f"{found.name} is a {found.kind}; no {kind} of that name was created"
+    ours, asked = settings_to_mapping(found.settings), settings_to_mapping(settings)
+    differing = [f"{key} is {ours[key]!r}, not {value!r}" for key, value in asked.items() if ours[key] != value]
+    return f"{kind} {found.name} exists with other settings: {', '.join(differing)}; nothing was changed"

@@ -1,0 +1,289 @@
+"""The consumers of a queue, each in all partitions at once; in those, too, that the queue gets while they consume.
+
+CONSUME ──> Attachment ── one Attending a partition ──> wherever that is led
+                └─────── and one more for each partition that the catalogue comes to have
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import structlog
+
+from cluster.catalogue.machine import Catalogue
+from cluster.model.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, check_features
+from cluster.model.topic_settings import LEASE_MS_MAX
+from node.delivery.record_state import Blame, Loss
+from node.delivery.subscription import Settled
+from node.dispatch.dispatcher import NOTHING_DELIVERED, Delivered, LeasedRun
+from node.records.entries import Command
+from node.routing.consumer_proxy import Attending
+from node.routing.rpc_client import Routes
+from node.rpc.partition import ApplyCommand, SettleLeases
+from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
+from replication.runtime.actor import Promise, rejected
+
+CLAIM_RECORDS_MAX = 10_000
+"""Records that a consumer takes over from others at once."""
+CLAIM_OFFSETS_MAX = 1_000
+"""Offsets of which a claim may say that it wants these: all of them are looked at."""
+
+Make = Callable[[int, int, int], Attending]
+"""A consumer of one partition: its number, its group, how many partitions there are."""
+
+
+class Attachment:
+    """One consumer's hold on all partitions of a queue or shared subscription."""
+
+    def __init__(
+        self,
+        routes: Routes,
+        attachments: Attachments,
+        topic_id: int,
+        subscription: str,
+        make: Make,
+        gone: Callable[[PlaitError], None],
+    ) -> None:
+        self.topic_id = topic_id
+        self.subscription_id = 0
+        """Of a topic's shared subscription; 0: it consumes a queue."""
+        self.departed: Callable[[bool], Promise[None]] | None = None
+        """Called when it is over: whether its owner has said so. Who waits for the end waits for this, too."""
+        self.on_timeout: Callable[[], bool] = lambda: False
+        """Called when a lease has timed out. If it returns True, nothing more is leased until `alive`."""
+        self._stalled = False
+        self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the one that is isolated
+        self._claims_uncounted = False
+        self._routes = routes
+        self._attachments = attachments
+        self._subscription = subscription
+        self._make = make
+        self._gone = gone
+        self._over = False
+        self._attached = False
+        self._paused = True
+        self._members: list[Attending] = []  # in the order of the partitions
+
+    def ended(self, error: PlaitError) -> None:
+        """One partition serves it no more: it is over in all of them, and its owner is told, once."""
+        if not self._over:
+            self.detach(excused=True)
+            try:
+                self._gone(error)
+            except Exception as defect:  # this can run while the catalogue applies an entry, and would fence it
+                structlog.get_logger("plait.node").error("request failed", exc_info=defect)
+
+    def settle(
+        self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
+    ) -> Promise[Settled]:
+        """Settle (lease_id, first, last) ranges. Actions: ack, return, release (uncounted), reject, extend.
+
+        `span_ms` is the new length of an extended lease from now on, or the delay of a return.
+        """
+        if not 0 <= partition < len(self._members):
+            return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
+        command: list[Any]
+        if action == "extend" and span_ms > LEASE_MS_MAX:
+            error = f"a lease lasts at most {LEASE_MS_MAX:,} ms from now, not {span_ms:,}; nothing was extended"
+            return rejected(SettingInvalid(error))
+        if self._suspect is not None and action != "extend":
+            for lease_id, _, _ in items:
+                self._end_isolation((partition, lease_id))
+        plain = [list(item) for item in items]
+        match action:
+            case "ack":
+                command = [Command.ACK.value, self._subscription, plain]
+            case "release" if (
+                self._attachments.catalogue.features >= ACCOUNTING_FEATURE and not self._claims_uncounted
+            ):
+                command = [Command.RELEASE.value, self._subscription, plain]
+            case "return" | "release":
+                command = [Command.RETURN.value, self._subscription, plain, span_ms]
+            case "reject":
+                command = [Command.REJECT.value, self._subscription, plain]
+            case _:
+                command = [Command.EXTEND.value, self._subscription, plain, span_ms]
+        return self._routes.ask(self._members[partition].group, SettleLeases(command))
+
+    def claim(
+        self, partition: int, ranges: Sequence[tuple[int, int]], idle_ms: int, limit: int, counts: bool
+    ) -> Promise[tuple[int, list[tuple[int, int, int]]]]:
+        """Take over records that others have held for so long: of these, or, where there are none, of all; at most
+        `limit`. The answer: lease id, [(first, last, deliveries), ...].
+
+        They are delivered as all others are, and may be more than it is to hold by its prefetch: it has asked for
+        them, and is given nothing else until it holds less. `counts`: it is another delivery.
+        """
+        if not 0 <= partition < len(self._members):
+            return rejected(NotFound(f"there is no partition {partition}; nothing was claimed"))
+        if sum(last - first + 1 for first, last in ranges) > CLAIM_OFFSETS_MAX:
+            error = f"ranges of more than {CLAIM_OFFSETS_MAX:,} offsets; nothing was claimed: name fewer, or none"
+            return rejected(BadRequest(error))
+        try:
+            check_features(DEPTH_FEATURE, self._attachments.catalogue.features)
+        except PlaitError as refusal:
+            return rejected(refusal)
+        self._claims_uncounted |= not counts
+        member, plain = self._members[partition], [list(each) for each in ranges]
+        command = [
+            *(Command.CLAIM, self._subscription, member.consumer_id, member.lease_ms),
+            *(plain, idle_ms, min(limit, CLAIM_RECORDS_MAX), counts),
+        ]
+        return self._routes.ask(member.group, ApplyCommand(command))
+
+    async def attach(self, groups: Sequence[int]) -> Attachment:
+        """Begin to consume, in all partitions or in none. Raises PlaitError."""
+        self._attachments.add(self)
+        topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # it may have more by now
+        self.grow(groups if topic is None else topic.groups)
+        try:
+            for consumer in self._members:  # there may come to be more meanwhile
+                consumer.come_with(self._members[0])
+                await consumer.attach()
+        except PlaitError:
+            self.detach()
+            raise
+        self._attached = True
+        self.resume()  # nothing is delivered before whoever attached has the attachment in hand
+        return self
+
+    def grow(self, groups: Sequence[int]) -> None:
+        """These are the partitions by now: it consumes those, too, that it did not know."""
+        for number in range(len(self._members), len(groups)):
+            consumer = self._make(number, groups[number], len(groups))
+            self._members.append(consumer)
+            consumer.timed_out, consumer.admits = self._timed_out, partial(self._admits, number)
+            consumer.come_with(self._members[0])
+            if self._attached:
+                consumer.throttle(self._members[0].throttled)
+                consumer.pause(self._is_paused(number))
+                consumer.lost(Unavailable("the partition is new, and nobody was asked yet"))  # so it looks for it
+
+    def pause(self) -> None:
+        """Lease nothing more to this consumer until `resume`."""
+        self._paused = True
+        self._update_paused()
+
+    def throttle(self, throttled: bool) -> None:
+        """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
+        if self._attachments.catalogue.features >= ACCOUNTING_FEATURE:
+            for consumer in self._members:
+                consumer.throttle(throttled)
+
+    def resume(self) -> None:
+        """Lease to this consumer again."""
+        self._paused = False
+        self._update_paused()
+
+    def alive(self) -> None:
+        """The client has shown a sign of life since its lease timed out."""
+        self._stalled = False
+        self._update_paused()
+
+    @property
+    def limits_deliveries(self) -> bool:
+        """Whether the queue or subscription has `max_deliveries`."""
+        catalogue, number = self._attachments.catalogue, self.subscription_id
+        source = catalogue.subscriptions.by_id(number) if number else catalogue.topic_by_id(self.topic_id)
+        return source is not None and bool(getattr(source.settings, "max_deliveries", None))
+
+    def _timed_out(self) -> None:
+        self._stalled = self._stalled or self.on_timeout()
+        self._suspect = None
+        self._update_paused()
+
+    def _admits(self, partition: int, leased: LeasedRun) -> bool:
+        """Each leader isolates suspects in its own partition. Let one through, and requeue those of the others."""
+        if self._claims_uncounted or not self._members[partition].prefetch:
+            return True
+        member, offset = self._members[partition], leased.run.first_offset
+        if self._is_paused(partition):
+            command = [Command.RELEASE.value, self._subscription, [[leased.lease_id, offset, offset]]]
+            self._routes.ask(member.group, SettleLeases(command))
+            return False
+        if len(self._members) > 1:
+            self._suspect = partition, leased.lease_id
+            member.call_later(leased.isolation_ms, partial(self._end_isolation, self._suspect))
+            self._update_paused()
+        return True
+
+    def _end_isolation(self, suspect: tuple[int, int]) -> None:
+        if self._suspect == suspect:
+            self._suspect = None
+            self._update_paused()
+
+    def _is_paused(self, partition: int) -> bool:
+        return self._paused or self._stalled or (self._suspect is not None and self._suspect[0] != partition)
+
+    def _update_paused(self) -> None:
+        for number, consumer in enumerate(self._members):
+            consumer.pause(self._is_paused(number))
+
+    def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool) -> Loss:
+        blame = Blame.NONE if excused else Blame.SOLE
+        if self._claims_uncounted:  # undoing such a delivery would undo that of the previous holder
+            return Loss(blame)
+        delivered = self._members[partition].delivered
+        if seen is None:
+            return Loss(blame, *delivered)
+        return Loss(Blame.ALL, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
+
+    def detach(
+        self, *, cancelled: bool = False, seen: Mapping[int, Delivered] | None = None, excused: bool = False
+    ) -> Promise[None]:
+        """End the consumer and requeue what it holds.
+
+        `cancelled`: the client asked for it. `seen`: by partition, the last record that the program saw; later
+        ones are requeued uncounted. `excused`: the broker is the cause, so nothing counts toward `max_deliveries`.
+        """
+        departed = self.departed if not self._over else None
+        self._over = True
+        self._attachments.remove(self)
+        done: Promise[None] = Promise()
+        ends = [
+            consumer.end(cancelled=cancelled, loss=self._loss(number, seen, excused))
+            for number, consumer in enumerate(self._members)
+        ]
+        left = len(ends)
+
+        def one_done(_: Promise[None]) -> None:
+            nonlocal left
+            left -= 1
+            if left == 0 and departed is not None:  # by now what it held may have become dead letters
+                departed(cancelled).then(done.take)
+            elif left == 0:
+                done.resolve(None)
+
+        for end in ends:
+            end.then(one_done)
+        return done
+
+
+class Attachments:
+    """All of this node's clients."""
+
+    def __init__(self, catalogue: Catalogue) -> None:
+        self.catalogue = catalogue
+        self._all: dict[Attachment, None] = {}
+
+    def add(self, attachment: Attachment) -> None:
+        """It begins."""
+        self._all[attachment] = None
+
+    def remove(self, attachment: Attachment) -> None:
+        """It is over."""
+        self._all.pop(attachment, None)
+
+    def look(self) -> None:
+        """The catalogue may have more partitions now."""
+        for attachment in list(self._all):
+            topic = self.catalogue.topic_by_id(attachment.topic_id)
+            number = attachment.subscription_id
+            if number and self.catalogue.subscriptions.by_id(number) is None:
+                attachment.ended(NotFound("the subscription was deleted; nothing more comes"))
+            elif topic is None:  # at once: a queue recreated under its name issues the same lease ids
+                attachment.ended(NotFound("the queue was deleted; nothing more comes"))
+            else:
+                attachment.grow(topic.groups)

@@ -1,0 +1,283 @@
+"""Shared subscriptions of topics as gateways see them: made, consumed, sought, deleted. A part of the broker.
+
+subscribe ──> catalogue ──> every partition has it ──> answer
+consume ──durable────────────────────────────────> attachment
+          └otherwise─> catalogue: one consumer more ──┘ ──over──> one less, said until it is heard
+
+The last consumer that cancels takes a subscription that is not durable along. If dead letters are on their way it
+only leaves, and the subscription goes when they are out (node/broker/ephemeral_subscriptions.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+import trio
+
+from cluster.catalogue.subscriptions import Subscription
+from cluster.catalogue.topics import Topic
+from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.names import check_subscription_name
+from cluster.model.subscription_commands import Attend, Depart, Subscribe, Unsubscribe
+from cluster.model.subscription_settings import settings_as_given, subscription_settings_from
+from node.broker.consumer import Attachment
+from node.broker.dead_letter_drain import LastLetters
+from node.broker.filtered_fetch import FetchFrom, fetch_filtered
+from node.coordinator.offsets import ANY_SEEK, NEVER_SOUGHT, known_seek
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.coordinator.seek_watchers import Position
+from node.metadata.service import Metadata
+from node.partition.discard_log import check_dead_letter
+from node.partition.fetch import Fetched
+from node.routing.rpc_client import Routes
+from node.rpc.groups import CommitTo, PositionOf, PositionsOf, SetPosition
+from node.rpc.partition import Find, SeekTo, SubscribeTo
+from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
+from plait.wire.filters import Filter
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+T = TypeVar("T")
+SUBSCRIBE_TIMES = 3
+"""How often a subscription is made that goes at once with its last consumer, before whoever wants it is told."""
+UNKNOWN_SEEK = -1
+"""`known` of whoever knows of no seek: the answer comes at once."""
+DEPART_AGAIN_MS = 250
+"""Wait before the catalogue is told again that a consumer is gone."""
+
+
+class SubscriptionMissing(NotFound):
+    """This node's catalogue has no shared subscription of that name."""
+
+
+class TopicSubscriptions:
+    """Those of all topics."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        routes: Routes,
+        clock: Clock,
+        soon: Callable[[str, Awaitable[Any]], Promise[Any]],
+        tasks: Tasks,
+    ) -> None:
+        """`soon`: carries out what has to wait, under a name."""
+        self._tasks = tasks
+        self._metadata = metadata
+        self._routes = routes
+        self._last_letters = LastLetters(metadata, routes)
+        self._clock = clock
+        self._soon = soon
+
+    def subscribe(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[dict[str, Any]]:
+        """Have a shared subscription of a topic; what it is. The same again is no error, other settings are.
+
+        Everything that is stored when this is answered comes after its beginning "end".
+        """
+        return self._soon("subscribe", self._subscribe(topic, name, settings))
+
+    def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
+        """Delete one; its consumers are told. Rejects with NotFound."""
+        return self._soon("unsubscribe", self._unsubscribe(topic, name, shared))
+
+    def seek(
+        self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
+    ) -> Promise[list[tuple[int, int]]]:
+        """Have one begin anew, in a partition or (-1) in all: (partition, offset) each. Nobody holds a record of
+        those any more; from there on all come again."""
+        return self._soon("seek", self._seek(topic, name, shared, partition, start, start_ms))
+
+    def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
+        """Where a stream subscription is; if its last seek is `known`, as soon as there is another one, or
+        `wait_ms` is over."""
+        return self._while_asked("position", self._position(topic, name, known, wait_ms))
+
+    async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
+        """Commit offset 0 for each stream subscription in the partitions that a resize is about to add.
+
+        Without a committed offset, a reader that starts at "end" could skip their first records. This runs before
+        the resize so that it cannot overwrite a reader's commit. It is best effort: a group with members refuses
+        it, and the SDK also detects added partitions itself.
+        """
+        added, listing = range(len(topic.groups), partitions), PositionsOf("", topic.topic_id)
+        coordinators = coordinator_groups(self._metadata.catalogue)
+        commits = []
+        for coordinator, listed in [(each, self._routes.ask(each, listing)) for each in coordinators]:
+            with suppress(PlaitError):
+                for name, stored in (await listed.wait()).items():
+                    if starts := [(number, 0) for number in added if number not in stored]:
+                        commit = CommitTo(name, topic.topic_id, starts, ANY_SEEK)
+                        commits.append(self._routes.ask(coordinator, commit))
+        for committed in commits:
+            with suppress(PlaitError):
+                await committed.wait()
+
+    def find(self, topic: Topic, name: str) -> Subscription:
+        """What the catalogue of this node has. Raises SubscriptionMissing, WrongKind."""
+        if topic.kind != "topic":
+            raise WrongKind(f"{topic.name} is a queue, and has no subscriptions; nothing was done")
+        found = self._metadata.catalogue.subscriptions.get(topic.topic_id, name)
+        if found is None:
+            raise SubscriptionMissing(
+                f"topic {topic.name} has no shared subscription {name!r}; nothing was done: create it first"
+            )
+        return found
+
+    async def attach(
+        self, found: Subscription, attachment: Attachment, consumer: str, groups: Sequence[int]
+    ) -> Attachment:
+        """Begin to consume one. Raises PlaitError."""
+        attachment.subscription_id = found.subscription_id
+        if not found.settings.durable:
+            attachment.departed = partial(self._depart, found.subscription_id, consumer)
+            try:
+                await self._metadata.ask(Attend(found.subscription_id, consumer, 0)).wait()
+            except PlaitError:
+                self._depart(found.subscription_id, consumer, False)  # it may have come to be one all the same
+                raise
+        return await attachment.attach(groups)
+
+    def fetch(
+        self, fetch: FetchFrom, wanted: Filter, offset: int, max_bytes: int, wait_ms: int
+    ) -> Promise[Fetched]:
+        """What matches of what `fetch` gives from an offset on; its `next_offset` says how far was looked."""
+        found = fetch_filtered(fetch, wanted, offset, max_bytes, wait_ms, self._clock, self._tasks)
+        return self._while_asked("fetch", found)
+
+    # inside
+
+    def _while_asked(self, name: str, look: Awaitable[T]) -> Promise[T]:
+        """As `soon`, for what changes nothing: it ends when nobody waits for the answer any more."""
+        scope = trio.CancelScope()
+
+        async def answer() -> T:
+            with scope:
+                return await look
+            raise Closed("nobody waits for the answer any more; nothing was done")
+
+        promise: Promise[T] = self._soon(name, answer())
+        promise.when_abandoned(scope.cancel)
+        return promise
+
+    async def _subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+        subscription_settings_from(settings)
+        for left in reversed(range(SUBSCRIBE_TIMES)):
+            await self._metadata.ask(Subscribe(name, subscription, dict(settings), 0)).wait()
+            topic = await self._topic(name)
+            try:
+                description = await self._subscribed(topic, subscription)
+                target = settings.get("dead_letter")
+                return description | check_dead_letter(self._metadata.catalogue, target, name, subscription)
+            except NotFound:  # its last consumer may have taken it along
+                if not left:
+                    raise
+        raise AssertionError("it has returned or raised")
+
+    async def _subscribed(self, topic: Topic, subscription: str) -> dict[str, Any]:
+        """See to it that all partitions have it. Raises NotFound."""
+        found = self.find(topic, subscription)
+        for asked in [self._routes.ask(group, SubscribeTo(found)) for group in topic.groups]:
+            await asked.wait()
+        return describe_subscription(found)
+
+    async def _unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
+        if shared:
+            await self._metadata.ask(Unsubscribe(name, subscription, 0)).wait()
+            return
+        topic = await self._topic(name)
+        if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
+            raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
+        await self._set(topic, subscription, [])
+
+    async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
+        if known > 0 and self._metadata.resolve(name) is None:
+            # retriable, so that a reader without a pinned name is still watching if the topic is recreated
+            raise Unavailable(f"there is no topic {name!r} at present; try again")
+        topic = await self._topic(name)
+        check_subscription_name(subscription)
+        coordinator = coordinator_of(self._metadata.catalogue, subscription)
+        if self._metadata.catalogue.features < DEPTH_FEATURE:  # nothing can be sought yet
+            if known == 0:
+                await self._clock.sleep_until(self._clock.monotonic_ns() + wait_ms * 1_000_000)
+            stored = await self._routes.ask(coordinator, PositionsOf(subscription, topic.topic_id)).wait()
+            return Position(0, list(stored[subscription].items()))
+        try:
+            last_seek, recreated = known_seek(known, topic.topic_id, self._metadata.catalogue.features), False
+        except StaleGeneration:
+            last_seek, recreated = UNKNOWN_SEEK, True
+        question = PositionOf(subscription, topic.topic_id, last_seek, wait_ms)
+        found = await self._routes.ask(coordinator, question).wait()
+        if recreated or found.sought < last_seek:  # the reader's offsets are of a deleted topic: rewind it
+            offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(found.offsets)
+            found = found._replace(offsets=list(offsets.items()))
+        return found._replace(sought=found.sought or NEVER_SOUGHT + topic.topic_id)
+
+    async def _set(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
+        check_subscription_name(subscription)
+        check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+        coordinator = coordinator_of(self._metadata.catalogue, subscription)
+        await self._routes.ask(coordinator, SetPosition(subscription, topic.topic_id, positions)).wait()
+
+    async def _seek(
+        self, name: str, subscription: str, shared: bool, partition: int, start: str | int, start_ms: int | None
+    ) -> list[tuple[int, int]]:
+        await self._metadata.confirm()
+        topic = await self._topic(name)
+        if partition >= len(topic.groups):
+            raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
+        numbers = range(len(topic.groups)) if partition < 0 else [partition]
+        if shared:
+            question = SeekTo(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
+            asked = [(number, self._routes.ask(topic.groups[number], question)) for number in numbers]
+            return [(number, await each.wait()) for number, each in asked]
+        at = start_ms if start_ms is not None else "end" if start == "end" else "start"
+        looked = [(number, self._routes.ask(topic.groups[number], Find(at))) for number in numbers]
+        located = [(number, await each.wait()) for number, each in looked]
+        wanted = start if type(start) is int and start_ms is None else None
+        positions = [
+            (number, each.offset if wanted is None else min(max(wanted, each.start), each.end))
+            for number, each in located
+        ]
+        await self._set(topic, subscription, positions)
+        return positions
+
+    async def _topic(self, name: str) -> Topic:
+        if self._metadata.resolve(name) is None:
+            await self._metadata.confirm()
+        topic = self._metadata.resolve(name)
+        if topic is None or topic.internal:
+            raise NotFound(f"there is no topic {name!r}; nothing was done: create it first")
+        if topic.kind != "topic":
+            raise WrongKind(f"{name} is a queue, and has no subscriptions; nothing was done")
+        return topic
+
+    def _depart(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
+        """Resolves when the catalogue knows."""
+        return self._soon("depart", self._tell(Depart(subscription_id, consumer, cancelled, 0)))
+
+    async def _tell(self, command: Depart) -> None:
+        """Say it until it is heard; if the node ends before, its next start says as much."""
+        while not self._routes.stopped:
+            if command.cancelled and await self._last_letters.of_subscription(command.subscription_id):
+                command = replace(command, cancelled=False)
+            try:
+                await self._metadata.ask(command).wait()
+                return
+            except PlaitError as error:
+                if not error.retriable:
+                    return
+            await self._clock.sleep_until(self._clock.monotonic_ns() + DEPART_AGAIN_MS * 1_000_000)
+
+
+def describe_subscription(found: Subscription) -> dict[str, Any]:
+    """As people see it, without its figures."""
+    return {
+        "subscription": found.name,
+        "kind": "shared",
+        "durable": found.settings.durable,
+        "settings": settings_as_given(found.settings),
+    }

@@ -1,0 +1,251 @@
+"""Transactions as gateways see them: topics and queues by name, every call answered by a promise.
+
+    begin ──> the id's coordinator                                         (producer id, epoch): the transaction
+    join  ──> the coordinator notes where it comes to ──> it is opened in each of these partitions
+    then  ──> Broker.publish with transactional batches, acknowledge, commit
+    end   ──> the coordinator decides, and tells all of them
+
+The coordinator knows of a partition before the transaction comes there, so whatever crashes, everything is ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.names import check_subscription_name, check_transaction_name
+from cluster.transactions.fences import LATE_MS
+from cluster.transactions.table import FENCED, TRANSACTION_MS_MAX, TRANSACTION_MS_MIN, Begun, Decision
+from node.coordinator.offsets import ANY_SEEK, known_seek
+from node.coordinator.registry import coordinator_groups, coordinator_of
+from node.delivery.subscription import Settled
+from node.metadata.service import Metadata
+from node.records.entries import Command
+from node.routing.rpc_client import Routes
+from node.rpc.partition import Question
+from node.rpc.transactions import ApplyInTransaction, BeginAt, EndAt, JoinAt, StageAt, TransactionsOf
+from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted, WrongKind
+from replication.runtime.actor import Promise
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionKey:
+    """Which transaction: its id, and what `begin` has answered."""
+
+    name: str
+    producer_id: int
+    epoch: int
+
+
+class BrokerTransactions:
+    """The facade of transactions; a part of Broker."""
+
+    def __init__(
+        self, metadata: Metadata, routes: Routes, soon: Callable[[str, Awaitable[Any]], Promise[Any]]
+    ) -> None:
+        """`soon`: carries out what has to wait, under a name."""
+        self._metadata = metadata
+        self._routes = routes
+        self._soon = soon
+
+    def begin(self, name: str, timeout_ms: int) -> Promise[Begun]:
+        """Begin a transaction under an id. One that is ongoing under it is given up, and its owner fenced.
+
+        It is given up by itself after `timeout_ms`. Rejects with NameInvalid, SettingInvalid, LimitReached, and
+        with Overloaded while the one before it is being ended.
+        """
+        return self._soon("begin", self._begin(name, timeout_ms))
+
+    def join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> Promise[None]:
+        """Bring a transaction to partitions, (name, number) each, before anything is done in it there.
+
+        Rejects with TransactionAborted or ProducerFenced if it is over, NotFound, BadRequest, Overloaded.
+        """
+        return self._soon("join", self._join(key, places))
+
+    def acknowledge(
+        self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
+    ) -> Promise[Settled]:
+        """Acknowledge leased records, [lease id, first, last] each, if the transaction is committed.
+
+        All of them, or none if a lease was lost. Rejects with TransactionAborted if it is over, or was not brought
+        there.
+        """
+        return self._soon("acknowledge", self._acknowledge(key, name, partition, subscription, items))
+
+    def commit(
+        self,
+        key: TransactionKey,
+        subscription: str,
+        member: str,
+        generation: int,
+        name: str,
+        positions: Sequence[tuple[int, int]],
+        sought: int = ANY_SEEK,
+    ) -> Promise[None]:
+        """Store positions of a stream subscription if the transaction is committed, and the last seek that the
+        reader has heard of is still the last one.
+
+        `member`, `generation`: see ConsumerGroups.commit; "": it is read by no group. Rejects as that does, and
+        as `join` does.
+        """
+        return self._soon("commit", self._commit(key, subscription, member, generation, name, positions, sought))
+
+    def end(self, key: TransactionKey, committed: bool, why: str = "") -> Promise[Decision]:
+        """Commit a transaction or give it up. Whatever was decided first stays, and is the answer.
+
+        May be asked again until there is an answer. Rejects with TransactionAborted or ProducerFenced if it was to
+        be committed and was given up before, and with OutcomeUnknown if nobody knows any more.
+        """
+        return self._soon("end", self._end(key, committed, why))
+
+    def names(self) -> Promise[list[dict[str, Any]]]:
+        """All transactions that have not ended."""
+        return self._soon("transactions", self._names())
+
+    def describe(self, name: str) -> Promise[dict[str, Any]]:
+        """The newest transaction of an id. Rejects with NotFound."""
+        return self._soon("transaction", self._describe(name))
+
+    # inside
+
+    async def _begin(self, name: str, timeout_ms: int) -> Begun:
+        check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+        check_transaction_name(name)
+        if not TRANSACTION_MS_MIN <= timeout_ms <= TRANSACTION_MS_MAX:
+            raise SettingInvalid(
+                f"a transaction lasts from {TRANSACTION_MS_MIN:,} to {TRANSACTION_MS_MAX:,} ms, not "
+                f"{timeout_ms:,}; nothing was begun"
+            )
+        producer_id, _ = await self._metadata.new_producer()
+        return await self._routes.ask(self._coordinator(name), BeginAt(name, producer_id, timeout_ms)).wait()
+
+    async def _join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> None:
+        groups = []
+        for name, number in places:
+            topic = await self._find(name)
+            if not 0 <= number < len(topic.groups):
+                raise NotFound(f"{name} has no partition {number}; nothing was done")
+            groups.append(topic.groups[number])
+
+        def begin(until_ms: int) -> Question[Any]:
+            return ApplyInTransaction([Command.BEGIN_TRANSACTION, key.producer_id, key.epoch, until_ms])
+
+        await self._come(key, groups, begin)
+
+    async def _come(
+        self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Question[Any]]
+    ) -> None:
+        """Have a transaction begin in groups; `begin`: what they are asked, by the time until which it may.
+
+        Those whose clocks are ahead of that are asked once more, with a time by their own clock, after the
+        coordinator has said again that it is ongoing (see cluster/transactions/fences.py).
+        """
+        until_ms = await self._join_groups(key, groups)
+        ahead: dict[int, int] = {}
+        for group, asked in [(group, self._routes.ask(group, begin(until_ms))) for group in groups]:
+            try:
+                await asked.wait()
+            except TransactionAborted as refused:
+                if "clock_ms" not in refused.details:
+                    raise
+                ahead[group] = refused.details["clock_ms"]
+        if ahead:
+            await self._join_groups(key, list(ahead))
+            again = [self._routes.ask(group, begin(clock_ms + LATE_MS)) for group, clock_ms in ahead.items()]
+            for asked in again:
+                await asked.wait()
+
+    async def _join_groups(self, key: TransactionKey, groups: Sequence[int]) -> int:
+        question = JoinAt(key.name, key.producer_id, key.epoch, groups)
+        return await self._routes.ask(self._coordinator(key.name), question).wait()
+
+    async def _acknowledge(
+        self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
+    ) -> Settled:
+        topic = await self._find(name)
+        if not 0 <= partition < len(topic.groups):
+            raise NotFound(f"{name} has no partition {partition}; nothing was done")
+        ranges = [list(item) for item in items]
+        command = [Command.TAKE_IN_TRANSACTION, key.producer_id, key.epoch, subscription, ranges]
+        records, lost = await self._routes.ask(topic.groups[partition], ApplyInTransaction(command)).wait()
+        return Settled(records, [(first, last) for first, last in lost])
+
+    async def _commit(
+        self,
+        key: TransactionKey,
+        subscription: str,
+        member: str,
+        generation: int,
+        name: str,
+        positions: Sequence[tuple[int, int]],
+        sought: int,
+    ) -> None:
+        check_subscription_name(subscription)
+        topic = await self._find(name)
+        if topic.kind != "topic":
+            raise WrongKind(f"{name} is a {topic.kind}; positions are in topics; nothing was done")
+        if any(not 0 <= number < len(topic.groups) or offset < 0 for number, offset in positions):
+            raise NotFound(f"{name} has no such partition or offset; no position was committed")
+        sought = known_seek(sought, topic.topic_id, self._metadata.catalogue.features)
+        if not positions:  # nothing is what the limit of those that wait would count
+            return
+
+        def stage(until_ms: int) -> Question[Any]:
+            whose = (key.producer_id, key.epoch, until_ms)
+            return StageAt(*whose, subscription, member, generation, topic.topic_id, positions, sought)
+
+        await self._come(key, [self._coordinator(subscription)], stage)
+
+    async def _end(self, key: TransactionKey, committed: bool, why: str) -> Decision:
+        question = EndAt(key.name, key.producer_id, key.epoch, committed, why)
+        decision = await self._routes.ask(self._coordinator(key.name), question).wait()
+        if committed and not decision.committed:
+            kind = ProducerFenced if decision.why == FENCED else TransactionAborted
+            raise kind(
+                f"the transaction {key.name} was given up before ({decision.why or 'it was asked for'}); nothing "
+                "of it was done: do it again in a new one",
+                why=decision.why,
+            )
+        return decision
+
+    async def _names(self) -> list[dict[str, Any]]:
+        groups = coordinator_groups(self._metadata.catalogue)
+        asked = [self._routes.ask(group, TransactionsOf("")) for group in groups]
+        rows = [self._with_names(row) for each in asked for row in await each.wait()]
+        return sorted(rows, key=lambda row: str(row["name"]))
+
+    async def _describe(self, name: str) -> dict[str, Any]:
+        check_transaction_name(name)
+        found = await self._routes.ask(self._coordinator(name), TransactionsOf(name)).wait()
+        if not found:
+            raise NotFound(f"there was no transaction with the id {name!r}, or it is long ago; nothing was done")
+        return self._with_names(found[0])
+
+    def _with_names(self, row: dict[str, Any]) -> dict[str, Any]:
+        """With the partitions that it may have been in, instead of their groups."""
+        catalogue = self._metadata.catalogue
+        places = []
+        for group in row.pop("groups"):
+            found = catalogue.partition_of(group)
+            if found is not None:
+                topic, number = found
+                places.append({"name": topic.name, "partition": number})
+        return {**row, "partitions": places}
+
+    def _coordinator(self, name: str) -> int:
+        return coordinator_of(self._metadata.catalogue, name)
+
+    async def _find(self, name: str) -> Topic:
+        topic = self._metadata.resolve(name)
+        if topic is None:  # this node may be behind
+            await self._metadata.confirm()
+            topic = self._metadata.resolve(name)
+        if topic is None or topic.internal:
+            raise NotFound(f"there is no topic or queue {name!r}; nothing was done: create it first")
+        return topic

@@ -1,0 +1,281 @@
+"""What the leader of a coordinator partition does for the transactions that belong there.
+
+    begin, join, end ──log──> the table ──decided──> every partition is told, until each has answered ──> finished
+                              the table ──ongoing──> time limit ──> given up
+
+Nothing of this is remembered: a new leader finds in the table what is ongoing and what is decided, and goes on.
+Whoever is told twice does nothing the second time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from cluster.consumer_groups.deadlines import Deadlines
+from cluster.transactions.commands import (
+    BeginTransaction,
+    EndTransaction,
+    FinishTransaction,
+    JoinTransaction,
+    encode_transaction_command,
+)
+from cluster.transactions.table import STATES, Begun, Decision, Transaction, TransactionTable
+from node.groups.command_replica import CommandedReplica
+from plait.wire.errors import NotFound, Overloaded, PlaitError
+from replication.group.driver import Group
+from replication.runtime.actor import Actor, Host, Promise
+
+FORMER_RETRY_MS = 20
+"""What is told to whoever begins a transaction while the one before it is being carried out."""
+FINISH_WAIT_MS = 3_000
+"""How long the answer to a decided transaction waits for the partitions to carry it out."""
+TELL_AGAIN_MS = 200
+"""When a partition that did not answer is told again."""
+NS_PER_MS = 1_000_000
+
+Told = tuple[str, int, int]
+"""(transactional id, producer id, epoch)."""
+Tell = Callable[[int, int, int, bool, int], Promise[None]]
+"""Tells a group, wherever it is led: producer id, epoch, committed, until when it could come there (ms)."""
+
+
+class Deciding(Actor):
+    """Of one coordinator partition."""
+
+    def __init__(
+        self,
+        host: Host,
+        replica: CommandedReplica,
+        table: TransactionTable,
+        tell: Tell,
+        wall_ms: Callable[[], int],
+    ) -> None:
+        super().__init__(host, f"{replica.name}/transactions")
+        self._replica = replica
+        self._table = table
+        self._tell_group = tell
+        self._wall_ms = wall_ms
+        self._limits: Deadlines[str] = Deadlines()
+        """Of what is ongoing."""
+        self._untold: dict[Told, set[int]] = {}
+        """Groups that have not answered yet."""
+        self._again: list[tuple[Told, int]] = []
+        """Those that are to be told again; group 0: that all have answered."""
+        self._waiting: dict[Told, list[Promise[Decision]]] = {}
+        """Who waits for a decision to be carried out."""
+        self._wait_ends: Deadlines[Told] = Deadlines()
+
+    @property
+    def group(self) -> Group | None:
+        """The group that is fenced if this actor fails."""
+        return self._replica.group
+
+    # what is asked
+
+    def begin(self, name: str, producer_id: int, timeout_ms: int) -> Promise[Begun]:
+        """Begin a transaction; whoever has one under this id is out. `producer_id`: see BeginTransaction.
+
+        Rejects with Overloaded while the former one is being given up or carried out.
+        """
+        promise: Promise[Begun] = Promise()
+
+        def begun(done: Promise[Begun | None]) -> None:
+            if done.error is not None:
+                promise.reject(done.error)
+            elif done.value is None:
+                promise.reject(
+                    Overloaded(
+                        f"the transaction before this one of {name} is being ended; nothing was begun; try again",
+                        reason="transaction",
+                        retry_after_ms=FORMER_RETRY_MS,
+                    )
+                )
+            else:
+                promise.resolve(done.value)
+
+        self._submit(BeginTransaction(name, producer_id, timeout_ms, self._wall_ms())).then(begun)
+        return promise
+
+    def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
+        """The transaction may come to these groups; until when (ms, by their clocks). Rejects with ProducerFenced,
+        LimitReached."""
+        promise: Promise[int] = Promise()
+
+        def joined(done: Promise[None]) -> None:
+            transaction = self._table.get(name)
+            if done.error is not None:
+                promise.reject(done.error)
+            else:
+                assert transaction is not None, "it joined just now"
+                promise.resolve(transaction.until_ms)
+
+        self._submit(JoinTransaction(name, producer_id, epoch, groups, self._wall_ms())).then(joined)
+        return promise
+
+    def end(self, name: str, producer_id: int, epoch: int, committed: bool, why: str) -> Promise[Decision]:
+        """Decide a transaction, unless it is decided; what it comes to, as soon as all partitions know or
+        FINISH_WAIT_MS are over. Rejects with OutcomeUnknown if nobody knows any more."""
+        promise: Promise[Decision] = Promise()
+        key = (name, producer_id, epoch)
+
+        def decided(done: Promise[Decision]) -> None:
+            if done.error is not None:
+                promise.reject(done.error)
+            elif done.result().finished or not self._replica.ready:
+                promise.resolve(done.result())
+            else:
+                self._waiting.setdefault(key, []).append(promise)
+                self._wait_ends.set(key, self.host.clock.monotonic_ns() + FINISH_WAIT_MS * NS_PER_MS)
+                self._look_soon()
+
+        self._submit(EndTransaction(name, producer_id, epoch, committed, why, self._wall_ms())).then(decided)
+        return promise
+
+    def described(self, name: str) -> list[dict[str, Any]]:
+        """A transaction, or ("") all that have not ended; the groups by their ids."""
+        names = [name] if name else sorted(self._table.unended)
+        found = ((each, self._table.get(each)) for each in names)
+        return [_described(each, transaction) for each, transaction in found if transaction is not None]
+
+    # what changes
+
+    def changed(self, name: str) -> None:
+        """A transaction may be another one now, or decided, or carried out."""
+        if self._replica.ready:
+            self.post(name, always=True)
+
+    def stands(self) -> None:
+        """This node leads the coordinator, or does not any more."""
+        self._limits.clear()
+        self._wait_ends.clear()
+        self._untold.clear()
+        self._again.clear()
+        for key in list(self._waiting):
+            self._answer(key)
+        if self._replica.ready:
+            for name in self._table.unended:
+                self.post(name, always=True)
+
+    def handle(self, messages: list[str | None]) -> None:
+        """Act on what has changed, and on what is due."""
+        if not self._replica.ready:
+            return
+        now_ns = self.host.clock.monotonic_ns()
+        for name in dict.fromkeys(messages):
+            if name is not None:
+                self._look(name, now_ns)
+        for name in self._limits.due(now_ns):
+            self._time_is_over(name)
+        for key in self._wait_ends.due(now_ns):
+            self._answer(key)
+        again, self._again = self._again, []
+        for key, group in again:
+            self._tell(key, group)
+        self._look_soon()
+
+    # inside
+
+    def _submit(self, command: Any) -> Promise[Any]:
+        return self._replica.submit(encode_transaction_command(command))
+
+    def _look(self, name: str, now_ns: int) -> None:
+        transaction = self._table.get(name)
+        if transaction is None:
+            return
+        key = (name, transaction.producer_id, transaction.epoch)
+        if transaction.is_decided:
+            self._limits.drop(name)
+            if key not in self._untold:
+                self._untold[key] = set(transaction.groups)
+                for group in sorted(transaction.groups):
+                    self._tell(key, group)
+        elif transaction.has_ended:
+            self._limits.drop(name)
+            self._untold.pop(key, None)
+            self._answer(key)
+        else:
+            left_ms = transaction.began_ms + transaction.timeout_ms - self._wall_ms()
+            left_ms = min(left_ms, transaction.timeout_ms)  # it may have begun by a clock that is far ahead
+            self._limits.set(name, now_ns + max(0, left_ms) * NS_PER_MS)
+
+    def _time_is_over(self, name: str) -> None:
+        transaction = self._table.get(name)
+        if transaction is not None and name in self._table.unended and not transaction.is_decided:
+            why = f"its time limit of {transaction.timeout_ms / 1_000:g} s was over"
+            self._submit(
+                EndTransaction(name, transaction.producer_id, transaction.epoch, False, why, self._wall_ms())
+            ).then(lambda done: self._look_again(name) if done.error is not None else None)
+
+    def _look_again(self, name: str) -> None:
+        """It could not be given up now: too many commands are under way, or somebody else leads."""
+        if self._replica.ready:
+            self._limits.set(name, self.host.clock.monotonic_ns() + TELL_AGAIN_MS * NS_PER_MS)
+            self._look_soon()
+
+    def _tell(self, key: Told, group: int) -> None:
+        """Tell a group what the transaction comes to; group 0: note that all know."""
+        name, producer_id, epoch = key
+        transaction = self._table.get(name)
+        if transaction is None or key not in self._untold or not transaction.is_decided:
+            return
+        if not group:
+            self._submit(FinishTransaction(*key, self._wall_ms())).then(partial(self._heard, key, group))
+            return
+        committed, until_ms = transaction.decision.committed, transaction.until_ms
+        self._tell_group(group, producer_id, epoch, committed, until_ms).then(partial(self._heard, key, group))
+
+    def _heard(self, key: Told, group: int, done: Promise[Any]) -> None:
+        untold = self._untold.get(key)
+        if untold is None or not self._replica.ready:
+            return
+        if done.error is not None and not isinstance(done.error, NotFound):  # what was deleted needs no telling
+            self._again.append((key, group))
+            self._set_alarm(self.host.clock.monotonic_ns() + TELL_AGAIN_MS * NS_PER_MS)
+            return
+        untold.discard(group)
+        if not group:  # it is written down just now, and the next one of its name may follow at once
+            del self._untold[key]
+            self._answer(key)
+        elif not untold:
+            self._tell(key, 0)
+
+    def _answer(self, key: Told) -> None:
+        self._wait_ends.drop(key)
+        transaction = self._table.get(key[0])
+        for promise in self._waiting.pop(key, ()):
+            if transaction is not None and (transaction.producer_id, transaction.epoch) == key[1:]:
+                promise.resolve(transaction.decision)
+            else:
+                promise.reject(_followed(key[0]))
+
+    def _look_soon(self) -> None:
+        times = [at for at in (self._limits.next_ns, self._wait_ends.next_ns) if at is not None]
+        if times:
+            self._set_alarm(min(times))
+
+    def _set_alarm(self, at_ns: int) -> None:
+        if self.alarm_ns is None or at_ns < self.alarm_ns:
+            self.host.alarm(at_ns, self, None)
+
+
+def _followed(name: str) -> PlaitError:
+    return Overloaded(
+        f"{name} has another transaction by now; ask again what came of this one",
+        reason="transaction",
+        retry_after_ms=FORMER_RETRY_MS,
+    )
+
+
+def _described(name: str, transaction: Transaction) -> dict[str, Any]:
+    return {
+        "name": name,
+        "state": STATES[transaction.state],
+        "producer_id": transaction.producer_id,
+        "epoch": transaction.epoch,
+        "began_ms": transaction.began_ms,
+        "timeout_ms": transaction.timeout_ms,
+        "why": transaction.why,
+        "groups": sorted(transaction.groups),
+    }

@@ -1,0 +1,51 @@
+"""Find the message that crashes its consumers by delivering suspects one at a time.
+
+A suspect is a record whose lease was lost to a crash or a timeout (`Window._lose`). Isolation is soft state and
+has a time limit, because a consumer may wait for a full batch before it settles anything. Ending it early is safe:
+a loss of several leases counts against none of them, and raises the limit for the next attempt.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from node.delivery.record_state import SUSPICION_MAX
+
+ISOLATION_MS = 2_000
+"""How long a consumer that holds a suspect gets no other message; four times longer after each further loss."""
+
+
+def isolation_ms(suspicion: int) -> int:
+    """The time limit for a record that has lost this many leases in a row."""
+    return ISOLATION_MS << 2 * (min(suspicion, SUSPICION_MAX) - 1) if suspicion else 0
+
+
+@dataclass(slots=True)
+class Isolation:
+    """Limits what the leader leases to one consumer while a subscription has suspects."""
+
+    retry_ms: int = 0
+    """After `limit` returned 0: the log time at which to ask again."""
+    _until_ms: int = 0
+    _draining_since_ms: int | None = None
+
+    def limit(self, now_ms: int, wanted: int, held: int, before: int, suspicion: int) -> int:
+        """How many of `wanted` records to lease to a consumer that holds `held`.
+
+        `before` ordinary records are next in line, followed by one with that `suspicion`.
+        """
+        if held and now_ms < self._until_ms:
+            self.retry_ms = self._until_ms
+            return 0
+        since_ms, self._draining_since_ms, self._until_ms = self._draining_since_ms, None, 0
+        if before:
+            return before
+        if not held:
+            self._until_ms = now_ms + isolation_ms(suspicion)
+            return 1
+        since_ms = now_ms if since_ms is None else since_ms
+        self.retry_ms = since_ms + isolation_ms(suspicion)
+        if now_ms >= self.retry_ms:
+            return wanted
+        self._draining_since_ms = since_ms
+        return 0

@@ -1,0 +1,70 @@
+"""Report discarded records in the metrics and the log, and warn about missing dead-letter queues."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import structlog
+
+from cluster.admission.rates import NS_PER_MS
+from cluster.catalogue.machine import Catalogue
+from node.delivery.discard_counts import COMPACTED, DELETED, PURGED, SEEK, DiscardCounts
+from node.partition.counters import Traffic
+from replication.runtime.actor import Actor, Host
+
+_logger = structlog.get_logger("plait.partition")
+
+DISCARD_LOG_INTERVAL_MS = 10_000
+"""Interval over which repeated discards of one queue or subscription are summed into one log line per reason."""
+_REQUESTED = frozenset({PURGED, SEEK, COMPACTED, DELETED})  # logged as info, not as warnings
+
+
+class DiscardLog(Actor):
+    """One per node. Logs the first discard at once, and later ones as sums when the interval ends."""
+
+    def __init__(self, host: Host) -> None:
+        super().__init__(host, "discard log")
+        self._pending: Counter[tuple[str, str, str]] = Counter()
+        self._logged: set[tuple[str, str, str]] = set()  # keys with a line in the current interval
+
+    def report(self, topic: str, counts: DiscardCounts, traffic: Traffic, *, leader: bool) -> None:
+        """Take a partition's unreported counts. Only a serving leader reports them, so followers and log replay
+        count nothing twice."""
+        for (subscription, reason), records in counts.unreported.items() if leader else ():
+            traffic.discarded_records[reason] += records
+            key = topic, subscription, reason
+            if key in self._logged:
+                self._pending[key] += records
+            else:
+                self._log(key, records)
+        counts.unreported.clear()
+
+    def handle(self, messages: list[Any]) -> None:
+        """End the interval."""
+        self._logged.clear()
+        for key, records in self._pending.items():
+            self._log(key, records)
+        self._pending.clear()
+
+    def _log(self, key: tuple[str, str, str], records: int) -> None:
+        if not self._logged:
+            self.host.alarm(self.host.clock.monotonic_ns() + DISCARD_LOG_INTERVAL_MS * NS_PER_MS, self, None)
+        self._logged.add(key)
+        topic, subscription, reason = key
+        log = _logger.info if reason in _REQUESTED else _logger.warning
+        log("messages discarded", **_source(topic, subscription), reason=reason, records=records)
+
+
+def check_dead_letter(
+    catalogue: Catalogue, target: str | None, topic: str, subscription: str = ""
+) -> dict[str, bool]:
+    """Log a warning if the dead-letter queue `target` does not exist. Returns extra response fields."""
+    if target is None or catalogue.topic(target) is not None:
+        return {}
+    _logger.warning("dead-letter queue does not exist", **_source(topic, subscription), target=target)
+    return {"dead_letter_missing": True}
+
+
+def _source(topic: str, subscription: str) -> dict[str, str]:
+    return {"topic": topic, "subscription": subscription} if subscription else {"queue": topic}

@@ -1,0 +1,101 @@
+"""What is asked of a partition's leader by those who only look (node/partition/browse.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from node.partition.browse import Held, Looking, Traced
+from node.partition.browse_cursor import Sought
+from node.partition.mailbox import Submit
+from node.records.entries import Command
+from node.rpc.partition import Place, Plain, Question, not_here, post
+from plait.wire.frames import decode_plain, encode_plain
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Buffer
+
+
+class _Look(Plain):
+    """All of them are one tuple of plain data, and are answered with a plain map."""
+
+    READS: ClassVar[bool] = True
+    wanted: tuple[Any, ...]
+
+    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
+        """Have it answered by a partition that is known to be led here."""
+        raise NotImplementedError
+
+    def here(self, place: Place, group: int, promise: Promise[dict[str, Any]]) -> None:
+        partition = place.partition_of(group)
+        if partition is None:
+            promise.reject(not_here(group))
+            return
+
+        def heard(done: Promise[int]) -> None:
+            if done.error is not None:
+                promise.reject(done.error)
+            else:
+                self.look(partition.looking, promise)
+
+        if not partition.consumers.soft:
+            partition.confirmed().then(heard)
+            return
+        first = Submit([Command.DUE])  # any command has the log know all leases
+        first.promise.then(lambda _: partition.confirmed().then(heard))
+        post(place, group, first, first.promise)
+
+    def words(self) -> list[Any]:
+        return []
+
+    def payload(self) -> Sequence[Buffer]:
+        return [encode_plain(list(self.wanted))]
+
+
+@dataclass(frozen=True, slots=True)
+class PeekAt(_Look):
+    """A page of messages."""
+
+    KIND: ClassVar[int] = 20
+    wanted: Sought
+
+    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
+        looking.peek(self.wanted, promise)
+
+    @classmethod
+    def read(cls, words: list[Any], payload: memoryview) -> PeekAt:
+        return cls(Sought(*decode_plain(bytes(payload))))
+
+
+@dataclass(frozen=True, slots=True)
+class PendingAt(_Look):
+    """A page of what is leased."""
+
+    KIND: ClassVar[int] = 21
+    wanted: Held
+
+    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
+        looking.pending(self.wanted, promise)
+
+    @classmethod
+    def read(cls, words: list[Any], payload: memoryview) -> PendingAt:
+        return cls(Held(*decode_plain(bytes(payload))))
+
+
+@dataclass(frozen=True, slots=True)
+class TraceOf(_Look):
+    """What has happened to one message."""
+
+    KIND: ClassVar[int] = 22
+    wanted: Traced
+
+    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
+        looking.trace(self.wanted, promise)
+
+    @classmethod
+    def read(cls, words: list[Any], payload: memoryview) -> TraceOf:
+        return cls(Traced(*decode_plain(bytes(payload))))
+
+
+LOOKING_QUESTIONS: tuple[type[Question[Any]], ...] = (PeekAt, PendingAt, TraceOf)
+"""Those of this module."""

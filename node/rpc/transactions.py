@@ -1,0 +1,167 @@
+"""What is asked for transactions, of coordinators and of partitions that they come to (see node/rpc/partition.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from cluster.transactions.commands import SettlePositions, StagePositions, encode_transaction_command
+from cluster.transactions.table import Begun, Decision
+from node.coordinator.group_coordinator import Coordinator
+from node.coordinator.offsets import ANY_SEEK, CommitPositions, encode_command
+from node.partition.mailbox import Submit
+from node.records.entries import Command
+from node.rpc.groups import QUESTIONS as OTHER_QUESTIONS
+from node.rpc.groups import WithPositions
+from node.rpc.partition import ApplyAgain, Done, OfCoordinator, Place, Question, certain, post
+from plait.wire.frames import decode_plain, encode_plain
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Buffer
+
+
+@dataclass(frozen=True, slots=True)
+class BeginAt(OfCoordinator[Begun]):
+    """Begin a transaction. Done twice, the second one ends the first."""
+
+    KIND: ClassVar[int] = 40
+    REPEATS: ClassVar[bool] = False
+    name: str
+    producer_id: int
+    """See BeginTransaction."""
+    timeout_ms: int
+
+    def act(self, coordinator: Coordinator) -> Promise[Begun]:
+        return coordinator.deciding.begin(self.name, self.producer_id, self.timeout_ms)
+
+    @staticmethod
+    def result(words: list[Any], payload: memoryview) -> Begun:
+        return Begun(*decode_plain(bytes(payload)))
+
+
+@dataclass(frozen=True, slots=True)
+class JoinAt(OfCoordinator[int]):
+    """A transaction is about to come to these groups; until when it may."""
+
+    KIND: ClassVar[int] = 41
+    name: str
+    producer_id: int
+    epoch: int
+    groups: Sequence[int]
+
+    def act(self, coordinator: Coordinator) -> Promise[int]:
+        return coordinator.deciding.join(self.name, self.producer_id, self.epoch, tuple(self.groups))
+
+    def words(self) -> list[Any]:
+        return [self.name, self.producer_id, self.epoch]
+
+    def payload(self) -> Sequence[Buffer]:
+        return [encode_plain(list(self.groups))]
+
+    @classmethod
+    def read(cls, words: list[Any], payload: memoryview) -> JoinAt:
+        name, producer_id, epoch = words
+        return cls(name, producer_id, epoch, decode_plain(bytes(payload)))
+
+
+@dataclass(frozen=True, slots=True)
+class EndAt(OfCoordinator[Decision]):
+    """Commit a transaction or give it up, unless that is decided; what it comes to."""
+
+    KIND: ClassVar[int] = 42
+    name: str
+    producer_id: int
+    epoch: int
+    committed: bool
+    why: str = ""
+
+    def act(self, coordinator: Coordinator) -> Promise[Decision]:
+        return coordinator.deciding.end(self.name, self.producer_id, self.epoch, self.committed, self.why)
+
+    @staticmethod
+    def result(words: list[Any], payload: memoryview) -> Decision:
+        return Decision(*decode_plain(bytes(payload)))
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionsOf(OfCoordinator[list[dict[str, Any]]]):
+    """The transactions of a coordinator: of one id, or ("") all that have not ended."""
+
+    KIND: ClassVar[int] = 43
+    READS: ClassVar[bool] = True
+    name: str
+
+    def act(self, coordinator: Coordinator) -> Promise[list[dict[str, Any]]]:
+        return certain(coordinator.replica.confirmed(), lambda: coordinator.deciding.described(self.name))
+
+
+@dataclass(frozen=True, slots=True)
+class StageAt(WithPositions):
+    """Positions of a subscription that count if the transaction is committed."""
+
+    KIND: ClassVar[int] = 44
+    producer_id: int
+    epoch: int
+    until_ms: int
+    subscription: str
+    member: str
+    generation: int
+    topic_id: int
+    positions: Sequence[tuple[int, int]]
+    sought: int = ANY_SEEK
+    """As in CommitTo."""
+
+    def act(self, coordinator: Coordinator) -> Promise[None]:
+        now_ms = coordinator.wall_ms()
+        # its time is that of the end: repeated, it is the same commit
+        commit = CommitPositions(self.subscription, self.topic_id, tuple(self.positions), 0, self.sought)
+        command = StagePositions(
+            self.producer_id,
+            self.epoch,
+            self.until_ms,
+            encode_command(commit),
+            self.member,
+            self.generation,
+            now_ms,
+        )
+        return coordinator.replica.submit(encode_transaction_command(command))
+
+
+@dataclass(frozen=True, slots=True)
+class ApplyInTransaction(ApplyAgain):
+    """As ApplyAgain, for what a transaction does in a partition."""
+
+    KIND: ClassVar[int] = 45
+
+
+@dataclass(frozen=True, slots=True)
+class EndIn(Done):
+    """What a transaction has come to, for a partition or a coordinator that it may have come to."""
+
+    KIND: ClassVar[int] = 46
+    producer_id: int
+    epoch: int
+    committed: bool
+    until_ms: int
+
+    def here(self, place: Place, group: int, promise: Promise[None]) -> None:
+        coordinator = place.coordinator(group)
+        whose = (self.producer_id, self.epoch, self.committed, self.until_ms)
+        if coordinator is None:
+            post(place, group, Submit([Command.END_TRANSACTION, *whose], promise=promise), promise)
+            return
+        command = SettlePositions(*whose, coordinator.wall_ms())
+        coordinator.replica.submit(encode_transaction_command(command)).then(promise.take)
+
+
+TRANSACTION_QUESTIONS: tuple[type[Question[Any]], ...] = (
+    BeginAt,
+    JoinAt,
+    EndAt,
+    TransactionsOf,
+    StageAt,
+    ApplyInTransaction,
+    EndIn,
+)
+QUESTIONS = OTHER_QUESTIONS | {each.KIND: each for each in TRANSACTION_QUESTIONS}
+"""Every question by its kind."""

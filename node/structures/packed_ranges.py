@@ -1,0 +1,100 @@
+"""A set of offsets as ranges of which there may be very many: 16 bytes each, in memory and in snapshots.
+
+    edges   first, last + 1, first, last + 1, ...   membership changes at each
+
+What is added or taken out lies near one of the ends, mostly: all that is behind it has to be moved.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+
+from node.structures.int_codec import pack, unpack
+from node.structures.ranges import Range, edges_of, subtract
+from node.structures.run_map import HIGHEST_OFFSET
+
+
+class PackedRanges:
+    """As RangeSet is, but that asking takes a little longer."""
+
+    __slots__ = ("_edges",)
+
+    def __init__(self, ranges: Iterable[Range] = ()) -> None:
+        """The ranges are tidy."""
+        self._edges = array("q", edges_of(ranges))
+
+    def __len__(self) -> int:
+        """How many ranges there are."""
+        return len(self._edges) // 2
+
+    def __bool__(self) -> bool:
+        return bool(self._edges)
+
+    def __iter__(self) -> Iterator[Range]:
+        """The ranges in order; the set must not change meanwhile."""
+        edges = self._edges
+        for at in range(0, len(edges), 2):
+            yield edges[at], edges[at + 1] - 1
+
+    def __contains__(self, offset: int) -> bool:
+        return bisect_right(self._edges, offset) % 2 == 1
+
+    @property
+    def first(self) -> int | None:
+        """The lowest offset, or None when the set is empty."""
+        return self._edges[0] if self._edges else None
+
+    def add(self, first: int, last: int) -> None:
+        """Put a range in, which is not empty."""
+        low = bisect_left(self._edges, first)
+        high = bisect_right(self._edges, last + 1, low)
+        edge = [] if low % 2 else [first]
+        self._edges[low:high] = array("q", edge if high % 2 else [*edge, last + 1])
+
+    def remove(self, ranges: Sequence[Range]) -> None:
+        """Take out what the set has of these, which are tidy: what lies behind them is moved once."""
+        if ranges:
+            at = bisect_right(self._edges, ranges[0][0])
+            at -= at % 2
+            touched = self.overlapping(ranges[0][0], ranges[-1][1])
+            self._edges[at : at + 2 * len(touched)] = array("q", edges_of(subtract(touched, ranges)))
+
+    def overlapping(self, first: int, last: int) -> list[Range]:
+        """The whole ranges that have an offset in first..last."""
+        edges = self._edges
+        low, high = bisect_right(edges, first), bisect_right(edges, last)
+        return [(edges[at], edges[at + 1] - 1) for at in range(low - low % 2, high, 2)]
+
+    def pieces(self, first: int, last: int) -> int:
+        """How many those are."""
+        return pieces_of(self._edges, first, last)
+
+    def stretch(self, first: int, ranges: int) -> int:
+        """An offset up to which, from `first` on, there are at most so many ranges."""
+        return stretch_of(self._edges, first, ranges)
+
+    def snapshot(self) -> bytes:
+        """Canonical bytes."""
+        return pack(self._edges)
+
+    @classmethod
+    def restored(cls, snapshot: bytes) -> PackedRanges:
+        """What `snapshot` described."""
+        found = cls()
+        found._edges = unpack(snapshot)
+        return found
+
+
+def pieces_of(edges: array[int], first: int, last: int) -> int:
+    """How many ranges with these edges have an offset in first..last."""
+    low, high = bisect_right(edges, first), bisect_right(edges, last)
+    return (high + high % 2 - low + low % 2) // 2
+
+
+def stretch_of(edges: array[int], first: int, ranges: int) -> int:
+    """An offset up to which, from `first` on, there are at most so many ranges with these edges."""
+    at = bisect_right(edges, first)
+    at += 2 * ranges - at % 2
+    return edges[at] if at < len(edges) else HIGHEST_OFFSET

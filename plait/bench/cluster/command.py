@@ -1,0 +1,74 @@
+"""`plait bench cluster`: measure a cluster of three brokers on this machine."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import astuple
+from pathlib import Path
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from plait.bench.cluster.plan import PARTS, Sizes
+from plait.bench.harness.results import Figure, give
+from plait.bench.harness.run import chosen, fresh_folder, sigterm_interrupts
+from plait.cli.common.session import usage
+from plait.config import exit_codes
+
+
+@sigterm_interrupts()
+def cluster(
+    *,
+    only: Annotated[list[str] | None, Parameter(negative="")] = None,
+    sizes: Annotated[Sizes | None, Parameter(name="*")] = None,
+    data: Path = Path("."),
+    profile: Path | None = None,
+    json: Annotated[bool, Parameter(negative="", show_default=False)] = False,
+) -> int:
+    """Measure a cluster: three brokers as processes on this machine, three replicas, and clients in others.
+
+    The brokers keep their data in a temporary folder, synced to disk as always. It takes about twenty minutes.
+
+    Parameters
+    ----------
+    only
+        Measure these parts only: batched, through, failover, join, queues, delivery; with commas, or given again.
+    data
+        The folder in which the temporary folder is made: its disk is what is measured.
+    profile
+        A folder for cProfile outputs of brokers and clients; everything is slower then.
+    json
+        JSON for programs.
+    """
+    parts = chosen(only, PARTS)
+    if isinstance(parts, str):
+        return usage(parts)
+    sizes = sizes or Sizes()
+    if min(astuple(sizes)) <= 0:
+        return usage("sizes must be greater than 0")
+    if profile is not None:
+        profile.mkdir(parents=True, exist_ok=True)
+    folder = fresh_folder("plait-bench-cluster-", data)
+    figures: list[Figure] = []
+    try:
+        return _measure(folder, sizes, profile, parts, figures)
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+        give(figures, json)
+
+
+def _measure(folder: Path, sizes: Sizes, profile: Path | None, parts: list[str], figures: list[Figure]) -> int:
+    """Add the figures of these parts, as they come. Returns the exit code."""
+    from plait.bench.cluster.suite import ClusterSuite
+    from plait.bench.harness.broker_process import BrokerFailed
+    from plait.bench.single.suite import LoadFailed
+
+    suite = ClusterSuite(folder, sizes, profile)
+    try:
+        for part in PARTS:
+            if part in parts:
+                figures.extend(suite.parts[part]())
+    except (BrokerFailed, LoadFailed) as error:
+        exit_codes.complain(f"the measurement failed: {error}", multiline=True)
+        return exit_codes.FAILED
+    return exit_codes.DONE

@@ -1,0 +1,203 @@
+"""`plait cluster`: how the nodes are, and what all of them are set to.
+
+What people write and read of the cluster's settings: sizes and durations with units, "none" for no limit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from cyclopts import App
+
+from plait import Client, SettingInvalid
+from plait.cli.common.options import DURATION, DURATION_MS, Options
+from plait.cli.common.output import print_json, print_table
+from plait.cli.common.session import usage, with_client
+from plait.config.settings import format_size, parse_size
+
+app = App(name="cluster", help="Show how the nodes of the cluster are, and set what all of them share.")
+
+COLUMNS = (
+    *("node", "name", "state", "address", "leads", "replicas", "under_replicated"),
+    *("backlog", "free_disk", "memory", "starts", "up", "version"),
+)
+LAGGING_COLUMNS = ("partition", "led_by", "lagging_on", "lag_entries")
+
+
+@app.command
+def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Show all nodes: who is heard, what each leads, what waits there, and which replicas do not keep up."""
+
+    async def work(client: Client) -> None:
+        found = await client.cluster_status()
+        if options.json:
+            print_json(found)
+            return
+        nodes = found["nodes"]
+        title = f"cluster {found['cluster_id']}, catalogue led by node {found['catalogue_leader'] or '-'}"
+        print_table([_row(node) for node in nodes], COLUMNS, title)
+        lagging = [_lag(node, each) for node in nodes for each in node.get("lagging", ())]
+        if lagging:
+            print()
+            print_table(lagging, LAGGING_COLUMNS)
+        for node in nodes:
+            for reason in node.get("not_ready", ()):
+                print(f"node {node['node']} is not ready: {reason}")
+
+    return with_client(options, work)
+
+
+@app.command(name="settings")
+def settings_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Show the settings that all nodes share. What was changed has a star."""
+
+    async def work(client: Client) -> None:
+        _show_settings(await client.cluster_settings(), options)
+
+    return with_client(options, work)
+
+
+@app.command(name="set")
+def set_(first: str, /, *more: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
+    """Change settings that all nodes share, while they serve: all that are named, or none.
+
+    Parameters
+    ----------
+    first
+        NAME=VALUE, or NAME= for its default. Sizes and durations may have units: 16MiB, 5m. none: no limit.
+    more
+        Further ones.
+    """
+
+    try:
+        texts = split([first, *more])
+    except ValueError as error:
+        return usage(str(error))
+
+    async def work(client: Client) -> None:
+        values, reset = parse(texts, await client.cluster_settings())
+        _show_settings(await client.change_cluster_settings(values, reset=reset), options, texts)
+
+    return with_client(options, work)
+
+
+def _show_settings(found: Sequence[Mapping[str, Any]], options: Options, only: Collection[str] = ()) -> None:
+    chosen = [each for each in found if not only or each["name"] in only]
+    if options.json:
+        print_json(chosen)
+    else:
+        print_table([row(each) for each in chosen], SETTING_COLUMNS)
+
+
+def _row(node: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "node": node["node"],
+        "name": node["name"],
+        "state": node["state"] if node["heard"] else f"{node['state']}, not heard",
+        "address": node["native"] or None,
+        "leads": node.get("leads"),
+        "replicas": node.get("replicas"),
+        "under_replicated": node.get("under_replicated"),
+        "backlog": node.get("backlog_records"),
+        "free_disk": _size(node.get("disk_free_bytes")),
+        "memory": _size(node.get("memory_bytes")),
+        "starts": node["incarnation"],
+        "up": _duration(node.get("uptime_s")),
+        "version": node.get("version"),
+    }
+
+
+def _lag(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "partition": each["partition"],
+        "led_by": node["node"],
+        "lagging_on": each["node"],
+        "lag_entries": each["lag_entries"],
+    }
+
+
+def _size(size_bytes: int | None) -> str | None:
+    """In whole MiB or GiB: nobody counts bytes here."""
+    if size_bytes is None:
+        return None
+    unit = 1 << 30 if size_bytes >= 10 << 30 else 1 << 20
+    return format_size(size_bytes // unit * unit)
+
+
+def _duration(seconds: int | None) -> str | None:
+    """The two largest units: "3d 4h", "12m 5s"."""
+    if seconds is None:
+        return None
+    parts: list[str] = []
+    for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
+        count, seconds = divmod(seconds, size)
+        if count or (parts and len(parts) < 2) or unit == "s":
+            parts.append(f"{count}{unit}")
+        if len(parts) == 2:
+            break
+    return " ".join(parts)
+
+
+NONE = "none"
+SETTING_COLUMNS = ("name", "value", "default", "unit", "what_it_does")
+
+
+def split(texts: Sequence[str]) -> dict[str, str]:
+    """Names with what they are to be, from "NAME=VALUE" and "NAME=". Raises ValueError."""
+    found: dict[str, str] = {}
+    for each in texts:
+        name, equals, text = each.partition("=")
+        name = name.strip().replace("-", "_")
+        if not equals or not name:
+            raise ValueError(f"a setting is written NAME=VALUE, or NAME= for its default, not {each!r}")
+        if name in found:
+            raise ValueError(f"setting {name} is named twice")
+        found[name] = text.strip()
+    return found
+
+
+def parse(texts: Mapping[str, str], known: Sequence[Mapping[str, Any]]) -> tuple[dict[str, int | None], list[str]]:
+    """(values, names of those that are to have their defaults). Raises SettingInvalid.
+
+    `known`: all settings, as the broker describes them. A name that is none of them is left to the broker, which
+    says what is nearest.
+    """
+    units = {each["name"]: each["unit"] for each in known}
+    values = {name: _value(name, text, units.get(name, "")) for name, text in texts.items() if text}
+    return values, [name for name, text in texts.items() if not text]
+
+
+def row(setting: Mapping[str, Any]) -> dict[str, Any]:
+    """A line of the table."""
+    over = f", unless {setting['over']} says otherwise" if setting["over"] else ""
+    return {
+        "name": setting["name"],
+        "value": _shown(setting["value"], setting["unit"]) + ("" if not setting["changed"] else " *"),
+        "default": _shown(setting["default"], setting["unit"]),
+        "unit": setting["unit"],
+        "what_it_does": setting["description"] + over,
+    }
+
+
+def _value(name: str, text: str, unit: str) -> int | None:
+    if text == NONE:
+        return None
+    duration = DURATION.fullmatch(text)
+    try:
+        if unit.startswith("bytes"):
+            return parse_size(text)
+        if unit == "seconds" and duration is not None:
+            return round(float(duration[1]) * DURATION_MS[duration[2]] / 1_000)
+        return int(text)
+    except ValueError:
+        expected = f"a number of {unit}" if unit else "a number"
+        raise SettingInvalid(
+            f"setting {name}: {text!r} is not {expected}, nor {NONE}; nothing was changed"
+        ) from None
+
+
+def _shown(value: int | None, unit: str) -> str:
+    if value is None:
+        return NONE
+    return format_size(value) if unit.startswith("bytes") else f"{value:,}"

@@ -1,0 +1,207 @@
+"""`plait publish`: one message from the command line, or a file of them as a stream."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from dataclasses import dataclass
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from plait import BadRequest, Client, Message, Producer, Queue, Topic
+from plait.cli.common.delivery_options import Wishes
+from plait.cli.common.message_format import LineInvalid, Lines, parse_line
+from plait.cli.common.options import NOT_GIVEN, Options, Size, flags_given, header_pair
+from plait.cli.common.output import Progress, print_json
+from plait.cli.common.session import usage, with_client
+from plait.client.accumulator import BATCH_BYTES
+from plait.config import exit_codes
+from plait.wire.errors import BatchInvalid, RecordTooLarge
+
+STANDARD_INPUT = "-"
+FIELD_WARNINGS_MAX = 20
+"""Unknown NDJSON fields that `plait publish` names in warnings."""
+
+
+def publish(
+    target: str,
+    message: str | None = None,
+    /,
+    *,
+    key: str | None = None,
+    tombstone: Annotated[bool, Parameter(negative="")] = False,
+    header: Annotated[list[str] | None, Parameter(negative="")] = None,
+    partition: int | None = None,
+    from_: Annotated[str | None, Parameter(name="--from", allow_leading_hyphen=True)] = None,
+    ndjson: Annotated[bool, Parameter(negative="")] = False,
+    batch: Size = NOT_GIVEN,
+    wishes: Wishes = Wishes(),  # noqa: B008 - frozen
+    options: Options = Options(),  # noqa: B008 - frozen
+) -> int:
+    """Publish to a queue or topic: MESSAGE, or with --from each line of a file.
+
+    It returns when everything is stored and synced. Nothing is published twice, even if the connection breaks.
+
+    Parameters
+    ----------
+    target
+        The queue or topic.
+    message
+        The text to publish; left out, --from says where messages come from.
+    key
+        Messages of one key go to one partition, in order.
+    tombstone
+        Instead of MESSAGE: there is nothing of that --key any more (for topics that are compacted).
+    header
+        A header, as NAME=VALUE; may be given again.
+    partition
+        The partition, by number.
+    from_
+        A file with a message on each line; - is standard input.
+    ndjson
+        Each line is JSON: {"value": ..., "key": ..., "headers": {...}}, as `plait consume --json` prints it.
+    batch
+        Bytes of the batches in which many messages travel. Default 256KiB.
+    """
+    in_lines = bool(header or flags_given(wishes))
+    wrong = _misused(message, key, from_, tombstone=tombstone, ndjson=ndjson, headers=in_lines)
+    if wrong:
+        return usage(wrong)
+    try:
+        headers = [*(header_pair(text) for text in header or ()), *wishes.headers()]
+        descriptor = _opened(from_)
+    except (ValueError, OSError) as error:
+        return usage(str(error))
+    except BadRequest as error:
+        return usage(error.message)
+    key_bytes = None if key is None else os.fsencode(key)
+    value = None if tombstone else os.fsencode(message or "")
+    pattern = None if ndjson else Message(value, key=key_bytes, headers=headers)
+    file = File(descriptor, pattern, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
+
+    only = pattern if from_ is None else None
+    return with_client(options, lambda client: _publish(client, target, only, file, options))
+
+
+async def _publish(client: Client, target: str, only: Message | None, file: File, options: Options) -> None:
+    to = await _target(client, target)
+    if only is not None:
+        await _one(to, only, file.partition, options)
+    else:
+        await _many(to, file, options)
+
+
+def _misused(
+    message: str | None, key: str | None, from_: str | None, *, tombstone: bool, ndjson: bool, headers: bool
+) -> str:
+    """What does not go together; "" if all does."""
+    if tombstone and (key is None or message is not None or from_ is not None):
+        return "--tombstone goes with --key, and takes the place of MESSAGE"
+    if not tombstone and (message is None) == (from_ is None):
+        return "say what to publish: either MESSAGE, or --from FILE (- is standard input)"
+    if ndjson and (from_ is None or key is not None or headers):
+        return (
+            "--ndjson goes with --from; keys and headers, those that ask for something, too, are in its lines: "
+            '{"value": ..., "headers": {"plait.delay": "60000"}}'
+        )
+    return ""
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A file of messages, and how they are published."""
+
+    descriptor: int
+    pattern: Message | None
+    """Has the key and headers of all; None: the lines are JSON and have their own."""
+    partition: int | None
+    batch_bytes: int
+
+
+async def _one(to: Queue | Topic, message: Message, partition: int | None, options: Options) -> None:
+    key, headers = message.key, message.headers
+    receipt = await to.publish(message.value, key=key, headers=headers, partition=partition)
+    if options.json:
+        found = {"partition": receipt.partition, "offset": receipt.offset, "timestamp_ms": receipt.timestamp_ms}
+        print_json(found)
+    else:
+        print(f"published to {to.name}, partition {receipt.partition}, offset {receipt.offset}")
+
+
+async def _many(to: Queue | Topic, file: File, options: Options) -> None:
+    begun = time.perf_counter()
+    async with to.producer(batch_bytes=file.batch_bytes) as producer:
+        try:
+            count = await _stream(producer, file)
+        except LineInvalid as error:
+            await producer.flush()  # raises if the broker refused an earlier line
+            raise BadRequest(f"{error}; the lines before it were published")
+    seconds = time.perf_counter() - begun
+    if options.json:
+        print_json({"published": count, "seconds": round(seconds, 3)})
+    else:
+        rate = f" ({count / seconds:,.0f} a second)" if seconds else ""
+        print(f"published {count:,} messages to {to.name} in {seconds:.2f} s{rate}")
+
+
+async def _target(client: Client, name: str) -> Queue | Topic:
+    found = await client.describe(name)
+    if found.kind == "queue":
+        return await client.queue(name, create=False)
+    return await client.topic(name, create=False)
+
+
+async def _stream(producer: Producer, file: File) -> int:
+    """Send every line. Returns how many messages there were."""
+    lines, pattern, partition = Lines(file.descriptor), file.pattern, file.partition
+    number = count = 0
+    warned: set[str] = set()
+    with Progress("publishing", _size(file.descriptor), unit="bytes") as progress:
+        while (portion := await lines.next()) is not None:
+            for line in portion:
+                number += 1
+                try:
+                    if pattern is not None:
+                        await producer.send(line, pattern.key, pattern.headers or None, None, partition)
+                        count += 1
+                    elif line.strip():
+                        message, unknown = parse_line(line, number)
+                        _warn_unknown(unknown, number, warned)
+                        await _send(producer, message, partition)
+                        count += 1
+                except (RecordTooLarge, BatchInvalid) as error:
+                    raise type(error)(f"stopped at line {number}: {error.message}") from None
+            progress.advance(sum(map(len, portion)) + len(portion))
+        await producer.flush()
+    return count
+
+
+def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
+    for name in names:
+        if name in warned or len(warned) > FIELD_WARNINGS_MAX:
+            continue
+        warned.add(name)
+        if len(warned) > FIELD_WARNINGS_MAX:
+            exit_codes.complain("warning: further unknown fields are not listed")
+        else:
+            exit_codes.complain(
+                f"warning: unknown field {name!r:.80} (first on line {number}) is not published; "
+                "move it into value or headers, or leave out --ndjson to publish whole lines"
+            )
+
+
+async def _send(producer: Producer, message: Message, partition: int | None) -> None:
+    await producer.send(message.value, message.key, message.headers, message.timestamp_ms, partition)
+
+
+def _opened(path: str | None) -> int:
+    if path is None or path == STANDARD_INPUT:
+        return sys.stdin.fileno()
+    return os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+
+
+def _size(descriptor: int) -> int | None:
+    """Bytes of a file, for the progress bar; None for a pipe."""
+    return os.fstat(descriptor).st_size or None

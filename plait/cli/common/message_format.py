@@ -1,0 +1,193 @@
+"""Lines and JSON in and out of messages: what `publish --from` reads and `consume` prints. Pure but for `Lines`.
+
+    {"value": "text" or any JSON, or "value_base64": "...", "key": ..., "headers": {...}, "timestamp_ms": ...}
+
+What `consume --json` prints is what `publish --ndjson` takes, so that the one can feed the other.
+"""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import os
+from typing import Any
+
+import msgspec
+import trio
+
+from plait import Leased, Message, Peeked, Received
+from plait.config.escaping import escape_json
+from plait.wire.builder import check_timestamp
+
+READ_BYTES = 1 << 18
+"""Read from a file or pipe at a time."""
+LINE_BYTES_MAX = 64 << 20
+"""Longest line: the largest record that any broker can be set to take."""
+MESSAGE_FIELDS = frozenset({"value", "value_base64", "key", "key_base64", "headers", "timestamp_ms"})
+BROKER_FIELDS = frozenset({"partition", "offset", "deliveries"})
+"""Printed by `consume --json` and ignored without a warning, because the broker assigns them."""
+
+
+class LineInvalid(Exception):
+    """A line is no message; the text says which line and why. Lines before it were published."""
+
+
+class Lines:
+    """Lines of a file or pipe as they come, without blocking the loop while there are none."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._partial = bytearray()
+        self._number = 1  # of the partial line
+
+    async def next(self) -> list[bytes] | None:
+        """Whole lines, without their ends; None at the end of the input. Raises LineInvalid."""
+        while data := await self._read():
+            first, *others = data.split(b"\n")
+            self._partial += first
+            if len(self._partial) > LINE_BYTES_MAX:
+                raise LineInvalid(f"line {self._number} is longer than {LINE_BYTES_MAX:,} bytes: split it")
+            if others:
+                lines = [bytes(self._partial), *others[:-1]]
+                self._partial = bytearray(others[-1])
+                self._number += len(lines)
+                return [line.removesuffix(b"\r") for line in lines]
+        last, self._partial = self._partial, bytearray()
+        return [bytes(last)] if last else None
+
+    async def _read(self) -> bytes:
+        try:
+            return await trio.to_thread.run_sync(os.read, self._descriptor, READ_BYTES, abandon_on_cancel=True)
+        except OSError as error:
+            raise LineInvalid(f"line {self._number} cannot be read: {error.strerror}") from None
+
+
+class _Name:
+    """A JSON member name that equals no other, so that a decoded object keeps repeated names."""
+
+    __slots__ = ("text",)
+
+    def __init__(self, _: type, text: str) -> None:
+        self.text = text
+
+
+_OBJECT = msgspec.json.Decoder(dict[_Name, msgspec.Raw], dec_hook=_Name)
+_NULL = b"null"
+
+
+def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
+    """The message on a line of NDJSON, and the names of its unknown fields. Raises LineInvalid."""
+    try:
+        line.decode()  # msgspec does not check the strings inside a Raw
+        fields: dict[str, bytes] = {}
+        unknown = []
+        for name, raw in _members(line.removeprefix(codecs.BOM_UTF8), "the line"):
+            if name in fields:
+                raise ValueError(f"{name} appears twice: remove one")
+            if name in MESSAGE_FIELDS:
+                fields[name] = raw
+            elif name not in BROKER_FIELDS:
+                unknown.append(name)
+        return _message(fields), unknown
+    except UnicodeDecodeError as error:
+        problem = f"not UTF-8 (byte {error.start}): convert the file, or use value_base64"
+    except RecursionError:
+        problem = "nested too deeply: pass the value as a string"
+    except msgspec.DecodeError as error:
+        problem = f"not JSON: {error}"
+    except ValueError as error:
+        problem = f"no message: {error}"
+    raise LineInvalid(f"line {number} is {problem}")
+
+
+def json_of(message: Received) -> bytes:
+    """A message as one line of NDJSON, without its end."""
+    return escape_json(msgspec.json.encode(fields_of(message)))
+
+
+def fields_of(message: Received) -> dict[str, Any]:
+    """A message as JSON has it."""
+    found: dict[str, Any] = {
+        "partition": message.partition,
+        "offset": message.offset,
+        "timestamp_ms": message.timestamp_ms,
+    }
+    if message.key is not None:
+        found |= _text("key", message.key)
+    found |= _text("value", message.value) if message.has_value else {"value": None}
+    if headers := message.header_items:  # not as a dict, because a name may repeat
+        members = (msgspec.json.encode({name: _header(value)})[1:-1] for name, value in headers)
+        found["headers"] = msgspec.Raw(b"{%b}" % b",".join(members))
+    if isinstance(message, Leased | Peeked):
+        found["deliveries"] = message.deliveries
+    return found
+
+
+def _members(raw: bytes, what: str) -> list[tuple[str, bytes]]:
+    """Names and undecoded values of a JSON object. Decoding the values would round numbers."""
+    try:
+        return [(name.text, bytes(value)) for name, value in _OBJECT.decode(raw).items()]
+    except msgspec.ValidationError:
+        raise ValueError(f"{what} must be a JSON object") from None
+
+
+def _message(fields: dict[str, bytes]) -> Message:
+    if "value" not in fields and "value_base64" not in fields:
+        raise ValueError('write {"value": ...}, or leave out --ndjson to publish each line as it is')
+    key, value = _field(fields, "key"), _field(fields, "value")
+    if value is None and key is None:
+        value = b""
+    headers = []
+    if (raw := fields.get("headers", _NULL)) != _NULL:
+        headers = [(name, _header_value(name, content)) for name, content in _members(raw, "headers")]
+    timestamp_ms = None
+    if (raw := fields.get("timestamp_ms", _NULL)) != _NULL:
+        if not raw.removeprefix(b"-").isdigit():
+            raise ValueError(f"timestamp_ms must be a whole number, got {raw.decode():.40}")
+        check_timestamp(timestamp_ms := int(raw))
+    return Message(value, key=key, headers=headers, timestamp_ms=timestamp_ms)
+
+
+def _field(fields: dict[str, bytes], name: str) -> bytes | None:
+    plain, encoded = fields.get(name, _NULL), fields.get(f"{name}_base64", _NULL)
+    if encoded == _NULL:
+        return _content(plain)
+    if plain != _NULL:
+        raise ValueError(f"it has both {name} and {name}_base64: remove one")
+    return _from_base64(encoded, f"{name}_base64")
+
+
+def _header_value(name: str, raw: bytes) -> bytes | None:
+    if raw.startswith(b"{"):
+        match _members(raw, name):
+            case [("base64", encoded)]:
+                return _from_base64(encoded, f"header {name!r:.60}")
+    return _content(raw)
+
+
+def _content(raw: bytes) -> bytes | None:
+    """The text of a string; any other JSON as written, without the whitespace between its tokens."""
+    if raw.startswith(b'"'):
+        return msgspec.json.decode(raw, type=str).encode()
+    return None if raw == _NULL else msgspec.json.format(raw, indent=-1)
+
+
+def _from_base64(raw: bytes, what: str) -> bytes:
+    try:
+        return base64.b64decode(msgspec.json.decode(raw, type=str), validate=True)
+    except (ValueError, msgspec.ValidationError):
+        raise ValueError(f"{what} must be a base64 string, got {raw.decode():.40}") from None
+
+
+def _text(name: str, value: bytes) -> dict[str, str]:
+    try:
+        return {name: value.decode()}
+    except UnicodeDecodeError:
+        return {f"{name}_base64": base64.b64encode(value).decode()}
+
+
+def _header(value: bytes | None) -> Any:
+    try:
+        return None if value is None else value.decode()
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(value or b"").decode()}

@@ -1,0 +1,350 @@
+"""Keeps segment files few and young: unlinks dead ones, merges small ones, rewrites those that are mostly dead.
+
+A part of a segment is dead when a durable snapshot covers it and none of its marks is live, or when its group is
+deleted. A new file has its parts under the same origins as the old ones: should both be found after a crash, the
+higher number counts.
+
+Of an entry with few live marks only those are copied, where the log's owner knows how (GroupLog.condense). A part
+remembers how many of its marks lived when it was written, so that it is rewritten again only when most of them
+have died since, however much room the rest takes: all that is written is a small multiple of what was there once.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from replication.machine.interface import Entry, Range
+from replication.machine.time_slice import Turns
+from replication.runtime.environment import Environment
+from replication.storage.disk_space import Space
+from replication.storage.extents import Stretch
+from replication.storage.flush import needed
+from replication.storage.log import Condense, GroupLog
+from replication.storage.ranges import count_within, touches
+from replication.storage.segment_files import SegmentFiles
+from replication.storage.segment_reader import Rotten
+from replication.storage.segment_writer import NewSegment
+from replication.storage.segments import Part
+from replication.storage.settings import StorageSettings
+
+LANE = "compaction"
+READ_BYTES = 512 * 1024
+"""Bytes of one read during compaction."""
+COMPACT_FILES_MAX = 64
+"""Files that are rewritten into one at a time."""
+COMPACT_BYTES_MAX = 16 << 20
+"""Live bytes that are rewritten at a time, as estimated; a larger file is done alone."""
+COMPACT_READ_BYTES_MAX = 64 << 20
+"""Size of the files that are rewritten at a time; a larger file is done alone."""
+COMPACT_SPACE_PERCENT = 25
+"""Share of the free disk space that a rewritten file may take, before the old ones go."""
+SMALL_FILE_BYTES = 256 * 1024
+"""Size under which files are merged once there are SMALL_FILES_MAX of them."""
+SMALL_FILES_MAX = 16
+"""Small files from which on merging them is worth a new file."""
+SURVEY_RANGES = 1_000
+"""Ranges of live marks from which on a thread counts them."""
+
+
+@dataclass(slots=True)
+class Compaction:
+    """Figures of what the janitor does."""
+
+    removed: int = 0
+    """Files that were unlinked."""
+    rewritten: int = 0
+    """Files of which others were made, with what lived in them."""
+    read_bytes: int = 0
+    written_bytes: int = 0
+    segment_bytes: int = 0
+    """In all files, as of the last round."""
+    live_bytes: int = 0
+    """About how much of that is needed."""
+
+
+class NoRoom(Exception):
+    """What is being written takes more of the disk than it may."""
+
+
+class Janitor:
+    """Looks after the segment files. `tidy` is called from time to time."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: StorageSettings,
+        segment_files: SegmentFiles,
+        space: Space,
+        logs: Callable[[], list[GroupLog]],
+        fail: Callable[[OSError], Exception],
+        save_manifest: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._environment = environment
+        self._settings = settings
+        self._files = segment_files
+        self._space = space
+        self._logs = logs
+        self._fail = fail
+        self._save_manifest = save_manifest
+        self._damaged: dict[int, None] = {}  # files that are never rewritten: what is left in them is evidence
+        self._needs: dict[
+            int, int
+        ] = {}  # bytes that these turned out to need on the disk, when it had not so many
+        self.compaction = Compaction()
+
+    async def tidy(self) -> None:
+        """One round. Raises StorageFailed."""
+        if not self._files.changed and not self._files.retired:
+            return
+        self._files.changed = False
+        try:
+            live_bytes = await self._survey()
+            await self._remove_retired()
+            chosen = self._choose(live_bytes)
+            if chosen:
+                await self._rewrite(chosen)
+                await self._remove_retired()
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise self._fail(error)
+
+    # ---- what is dead
+
+    async def _remove_retired(self) -> None:
+        if retired := set(self._files.retired):
+            await self._save_manifest()
+            self.compaction.removed += await self._files.remove_retired(retired)
+
+    async def _survey(self) -> dict[int, int]:
+        """Let go of dead parts and retire files without living ones; about how many bytes live in the others."""
+        live_bytes: dict[int, int] = {}
+        turns = Turns(self._environment.clock)
+        # a flush may add files during this, and those of one under way have no logs yet
+        seen = self._files.files.keys() - self._files.fresh.keys()
+        for log in self._logs():
+            dead = [part for part in log.parts if is_dead(log, part)]
+            if dead:
+                log.replace_parts(dead, ())
+            for number, size_bytes in await self._estimates(log):
+                live_bytes[number] = live_bytes.get(number, 0) + size_bytes
+            await turns.pause()
+        for number in sorted(seen):
+            if number in self._files.files and number not in live_bytes:
+                self._files.retire(number)
+        self.compaction.live_bytes = sum(live_bytes.values())
+        self.compaction.segment_bytes = sum(file.size_bytes for file in self._files.files.values())
+        return live_bytes
+
+    async def _estimates(self, log: GroupLog) -> list[tuple[int, int]]:
+        """For each part of a log its file, and about how many bytes of it are needed."""
+        count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
+        if log.live is None or len(log.live) < SURVEY_RANGES:
+            return count()
+        return await self._environment.tasks.offload(LANE, count)
+
+    def _choose(self, live_bytes: Mapping[int, int]) -> list[int]:
+        """Files to rewrite into one."""
+        candidates: list[int] = []
+        small: list[int] = []
+        room = self._room()
+        for number, file in self._files.files.items():
+            if number not in live_bytes or number in self._damaged or number in self._files.fresh:
+                continue
+            if self._needs.get(number, 0) > room:
+                continue
+            if file.size_bytes < SMALL_FILE_BYTES:
+                small.append(number)
+            elif live_bytes[number] * 100 < file.size_bytes * self._settings.compact_below_percent:
+                candidates.append(number)
+        if len(small) >= SMALL_FILES_MAX:
+            candidates += small
+        chosen: list[int] = []
+        left, unread = COMPACT_BYTES_MAX, COMPACT_READ_BYTES_MAX
+        for number in candidates[:COMPACT_FILES_MAX]:
+            if live_bytes[number] > room:
+                continue
+            left -= live_bytes[number]
+            unread -= self._files.files[number].size_bytes
+            if chosen and (left < 0 or unread < 0):
+                break
+            room -= live_bytes[number]
+            chosen.append(number)
+        return chosen
+
+    def _room(self) -> int:
+        """Bytes that a new file may take: the old ones go only when it is there."""
+        return self._space.free_bytes * COMPACT_SPACE_PERCENT // 100
+
+    # ---- rewriting
+
+    async def _rewrite(self, numbers: Sequence[int]) -> None:
+        new = NewSegment(self._environment, self._settings, self._files, LANE)
+        self._looked_ns = self._environment.clock.monotonic_ns()
+        replaced: list[tuple[GroupLog, Part]] = []
+        try:
+            for log in self._logs():
+                for part in [part for part in log.parts if part.number in numbers]:
+                    await self._copy(log, part, new)
+                    replaced.append((log, part))
+            number = await new.commit([])
+        except Rotten:
+            await new.abandon()
+            return
+        except NoRoom:
+            self._needs.update(dict.fromkeys(numbers, new.size_bytes))
+            await new.abandon()
+            return
+        except OSError:
+            await new.abandon()
+            raise
+        if number is not None:
+            self._files.add(number, new.salt, new.parts)
+        self._replace(replaced, new.parts)
+        for number in numbers:
+            self._files.retire(number)
+            self._needs.pop(number, None)
+        self.compaction.rewritten += len(numbers)
+        self.compaction.written_bytes += new.size_bytes
+        self._files.changed = True
+
+    async def _copy(self, log: GroupLog, part: Part, new: NewSegment) -> None:
+        """Copy what is needed of a part, as fast as is allowed.
+
+        Raises Rotten, and then the file is never touched again; NoRoom.
+        """
+        for first, last in list(part.shown):
+            index = first
+            while index <= last:
+                try:
+                    entries = await self._files.read_index(part, index, READ_BYTES)
+                except Rotten as error:
+                    if error.first_index > last:
+                        break  # in what another part has anew
+                    log.rotten(Stretch(part, first, last), error)
+                    self._damaged[part.number] = None
+                    raise
+                await self._pace(sum(len(entry.payload) for entry in entries))
+                kept = [entry for entry in entries if entry.index <= last]
+                if not kept:
+                    break
+                index = entries[-1].index + 1
+                add = partial(_add, new, part, kept, log.snapshot_index, log.live, log.condense)
+                await self._environment.tasks.offload(LANE, add)
+                if new.size_bytes > self._room():
+                    raise NoRoom
+
+    async def _pace(self, size_bytes: int) -> None:
+        """These were read: rest for as long as they may take, and know how much room there is meanwhile."""
+        self.compaction.read_bytes += size_bytes
+        clock, settings = self._environment.clock, self._settings
+        now_ns = clock.monotonic_ns()
+        await clock.sleep_until(now_ns + size_bytes * 1_000_000_000 // settings.compact_bytes_per_s)
+        if now_ns - self._looked_ns > settings.janitor_interval_ms * 1_000_000:
+            self._looked_ns = now_ns
+            await self._environment.tasks.offload("wal-files", self._space.look)
+
+    def _replace(self, replaced: Sequence[tuple[GroupLog, Part]], parts: Sequence[Part]) -> None:
+        """The logs have their entries in the new file now."""
+        made = {part.key: part for part in parts}
+        for log, old in replaced:
+            if any(part is old for part in log.parts):  # else it was deleted or died meanwhile
+                new = made.get(old.key)
+                log.replace_parts([old], [new] if new is not None else [])
+
+
+def _add(
+    new: NewSegment,
+    part: Part,
+    entries: Sequence[Entry],
+    keep_above: int,
+    live: Sequence[Range] | None,
+    condense: Condense | None,
+) -> None:
+    kept = [entry for entry in entries if needed(entry, keep_above, live)]
+    dead_marks = 0
+    for at, entry in enumerate(kept):
+        if live is None or entry.index > keep_above:
+            break
+        dead = entry.span - count_within(live, entry.mark, entry.mark + entry.span - 1)
+        if dead and condense is not None:
+            kept[at] = condense(entry, live)
+        dead_marks += dead
+    new.add(part.group, part.origin, kept, part.piece, dead_marks)
+
+
+def is_dead(log: GroupLog, part: Part) -> bool:
+    """True if nothing of the part is needed any more."""
+    if part.valid_last > log.snapshot_index or log.damages:
+        return False
+    return not part.marks or (log.live is not None and not touches(log.live, part.first_mark, part.last_mark))
+
+
+def _estimates(
+    parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
+) -> list[tuple[int, int]]:
+    """By the share of their marks that are live still."""
+    found: list[tuple[int, int]] = []
+    for part in parts:
+        size_bytes = part.size_bytes
+        if live is not None and part.valid_last <= snapshot_index and not damaged:
+            left = min(count_within(live, part.first_mark, part.last_mark), part.marks)
+            size_bytes = size_bytes * left // max(part.marks, 1)
+        found.append((part.number, size_bytes))
+    return found
+
+
+class Scrubber:
+    """Reads old segments slowly, to find rot before a consumer does."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: StorageSettings,
+        segment_files: SegmentFiles,
+        logs: Mapping[int, GroupLog],
+    ) -> None:
+        self._clock = environment.clock
+        self._bytes_per_s = settings.scrub_bytes_per_s
+        self._files = segment_files
+        self._logs = logs
+        self.bytes_read = 0
+        self.rounds = 0
+
+    async def run(self) -> None:
+        """Go round until cancelled."""
+        while self._bytes_per_s:
+            await self._clock.sleep_until(self._clock.monotonic_ns() + SCRUB_PAUSE_MS * 1_000_000)
+            for group in list(self._logs):
+                await self.scrub(group)
+            self.rounds += 1
+
+    async def scrub(self, group: int) -> None:
+        """Read all that a group has in segments; what has rotted is noted as its damage."""
+        log = self._logs.get(group)
+        index = 0
+        while log is not None:
+            stretch = log.stretches.of_index(index + 1)
+            if stretch is None:
+                return
+            index = max(index + 1, stretch.first)
+            try:
+                entries = await self._files.read_index(stretch.part, index, SCRUB_READ_BYTES)
+                index = min(entries[-1].index if entries else stretch.last, stretch.last)
+            except Rotten as error:
+                if error.first_index <= stretch.last:
+                    log.rotten(stretch, error)
+                entries, index = [], min(error.last_index, stretch.last)
+            entries_bytes = sum(len(entry.payload) for entry in entries)
+            self.bytes_read += entries_bytes
+            pause_ns = max(entries_bytes, 1) * 1_000_000_000 // self._bytes_per_s
+            await self._clock.sleep_until(self._clock.monotonic_ns() + pause_ns)
+            log = self._logs.get(group)
+
+
+SCRUB_PAUSE_MS = 3_600_000
+"""Rest between two rounds of the scrub."""
+SCRUB_READ_BYTES = 128 * 1024
+"""What the scrub reads at a time."""

@@ -1,0 +1,203 @@
+"""Settings that were confirmed hold under a new leader whose node has not heard of them."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+import trio
+
+from node.broker.facade import Broker
+from node.groups.preferred_leader import Leading
+from node.groups.registry import Groups
+from node.partition.actor import Partition
+from node.partition.queue_lifecycle import CUT_OFF_MS
+from node.records.entries import Command
+from node.rpc.partition import ApplyAgain
+from node.state.machine import PartitionState
+from plait.wire.errors import NotLeader
+from replication.machine.interface import finished
+from replication.runtime.actor import Promise
+from tests.integration.clusters import until
+from tests.integration.nodes import batch_of
+from tests.integration.test_cluster_simulated import HOSTS, World, simulate
+
+WHILE_S = 5
+"""Simulated time in which a leader does whatever it is going to."""
+
+
+def replica(world: World, node_id: int, name: str) -> Partition:
+    return next(each for each in world.nodes[node_id].replicas.all_partitions() if each.topic.name == name)
+
+
+@asynccontextmanager
+async def led_from_behind(
+    world: World, name: str, change: Callable[[Broker], Promise[Any]]
+) -> AsyncIterator[Partition]:
+    """Something is changed; then a node leads whose catalogue applies nothing from before that until the end."""
+    await world.nodes[1].broker.describe(name).wait()  # waits for the first leader
+    leader = world.leader(name)
+    behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
+        await change(world.nodes[leader].broker).wait()
+        await trio.sleep(0.1)  # the partition follows
+        patch.setattr(Leading, "_preferred", lambda *_: 0)  # leaders stay where they are
+        successor = replica(world, behind, name)
+        await replica(world, leader, name).group.transfer(successor.group.replica).wait()
+        await until(lambda: successor.group.ready)
+        yield successor
+
+
+async def _pause(world: World) -> None:
+    async with world.client() as client:
+        queue = await client.queue("jobs", lease_ms=2_000)
+        await queue.publish(b"one")
+        async with queue.consume(auto_extend=False) as consumer:
+            await anext(consumer)
+            async with led_from_behind(world, "jobs", lambda broker: broker.change("jobs", {"paused": True})):
+                with trio.move_on_after(WHILE_S) as nothing:
+                    await anext(consumer)
+                assert nothing.cancelled_caught, "its lease is over, and the queue is paused"
+            await queue.resume()
+            assert (await anext(consumer)).deliveries == 2
+
+
+def test_a_paused_queue_stays_paused() -> None:
+    simulate(0, _pause)
+
+
+async def _catch_up(world: World) -> None:
+    async with world.client() as client:
+        await client.queue("jobs")
+        async with led_from_behind(
+            world, "jobs", lambda broker: broker.change("jobs", {"lease_ms": 5_000})
+        ) as successor:
+            term = successor.group.term
+            assert isinstance(successor.failure, NotLeader)
+        await client.topic("another")  # the catalogue goes on
+        await until(lambda: successor.failure is None)
+        assert (successor.group.term, successor.topic.settings.lease_ms) == (term, 5_000)
+
+
+def test_a_leader_serves_as_soon_as_its_node_has_heard() -> None:
+    simulate(0, _catch_up)
+
+
+async def _keep_longer(world: World) -> None:
+    async with world.client() as client:
+        topic = await client.topic("events", retention_ms=2_000)
+        await topic.publish(b"one")
+        async with led_from_behind(
+            world, "events", lambda broker: broker.change("events", {"retention_ms": 3_600_000})
+        ) as successor:
+            await trio.sleep(WHILE_S)
+            assert successor.state.start_offset == 0
+            assert not successor.group.ready, "it does not keep the partition waiting"
+        await client.topic("another")  # the catalogue goes on
+        assert [message.value async for message in topic.read(to_end=True)] == [b"one"]
+        restored = finished(PartitionState.restored(successor.state.snapshot()))
+        assert restored.heeded_version == successor.state.heeded_version > 0
+
+
+def test_a_topic_that_is_to_keep_more_loses_nothing() -> None:
+    simulate(0, _keep_longer)
+
+
+async def _change_while_opening(world: World) -> None:
+    gates = [trio.Event(), trio.Event(), trio.Event()]
+    open_group = Groups.open
+
+    async def slowly(groups: Groups, group: int, number: int, machine: Partition, *more: Any, eager: bool) -> None:
+        await gates[machine.number].wait()
+        await open_group(groups, group, number, machine, *more, eager=eager)
+
+    broker = world.nodes[1].broker
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Groups, "open", slowly)
+        broker.create("topic", "events", {"partitions": 3, "retention_ms": 2_000})
+        await trio.sleep(WHILE_S)
+        await world.nodes[1].metadata.change("events", {"retention_ms": 3_600_000}, broker.limits.max_record_bytes)
+        await trio.sleep(WHILE_S)
+        gates[0].set()
+        gates[1].set()
+        await broker.publish("events", 1, batch_of(b"one"), "client").wait()
+        await trio.sleep(3 * WHILE_S)
+        assert (await broker.locate("events", 1, "start").wait()).offset == 0
+
+
+def test_a_replica_begins_with_what_was_changed_while_others_were_opened() -> None:
+    simulate(0, _change_while_opening)
+
+
+async def _grow_unheard(world: World) -> None:
+    async with world.client() as client:
+        await client.queue("jobs", dead_letter="dead", expires_ms=20_000)
+        await trio.sleep(WHILE_S)
+        leader = world.leader("jobs")
+        behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
+        node = world.nodes[leader]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
+            patch.setattr(Leading, "_preferred", lambda *_: 0)
+            await (
+                replica(world, leader, "jobs").group.transfer(replica(world, behind, "jobs").group.replica).wait()
+            )
+            grown = await node.metadata.resize("jobs", 2, 0)
+            await node.broker.publish("jobs", 1, batch_of(b"one"), "client").wait()
+            await node.routes.ask(grown.groups[1], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
+            await trio.sleep(CUT_OFF_MS / 1_000 + WHILE_S)
+            assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
+        dead = await client.queue("dead")
+        await until(lambda: node.metadata.catalogue.topic("jobs") is None)
+        assert [message.value for message in await dead.peek()] == [b"one"]
+
+
+def test_an_unused_queue_waits_for_dead_letters_of_partitions_that_its_leader_has_not_heard_of() -> None:
+    simulate(0, _grow_unheard)
+
+
+async def _unsubscribe(world: World) -> None:
+    async with world.client() as client:
+        await client.topic("events")
+        await world.nodes[1].broker.shared.subscribe("events", "audit", {"start": "beginning"}).wait()
+        await trio.sleep(WHILE_S)
+        async with led_from_behind(
+            world, "events", lambda broker: broker.shared.unsubscribe("events", "audit", True)
+        ) as successor:
+            await trio.sleep(WHILE_S)
+            assert not successor.state.subscribed
+
+
+def test_a_subscription_that_was_deleted_does_not_come_back() -> None:
+    simulate(0, _unsubscribe)
+
+
+async def _end_unheard(world: World) -> None:
+    async with world.client() as client:
+        await client.queue("other")  # the cluster is up
+        behind = next(each for each in world.nodes.values() if not each.metadata.replica.ready)
+        node = next(each for each in world.nodes.values() if each.metadata.replica.ready)
+        await behind.broker.create("queue", "jobs", {"exclusive": behind.broker.exclusives.begin("owner")}).wait()
+        await trio.sleep(WHILE_S)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Leading, "_preferred", lambda *_: 0)
+            leader = replica(world, world.leader("jobs"), "jobs")
+            if world.leader("jobs") == behind.node_id:
+                await leader.group.transfer(replica(world, node.node_id, "jobs").group.replica).wait()
+            patch.setattr(behind.metadata.replica.group, "_catching_up", True)
+            await node.broker.change("jobs", {"dead_letter": "dead"}).wait()
+            await node.broker.publish("jobs", 0, batch_of(b"one"), "client").wait()
+            await node.routes.ask(leader.topic.groups[0], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
+            behind.broker.exclusives.end("owner")
+            await trio.sleep(WHILE_S)
+            assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
+        dead = await client.queue("dead")
+        await until(lambda: node.metadata.catalogue.topic("jobs") is None)
+        assert [message.value for message in await dead.peek()] == [b"one"]
+
+
+def test_an_exclusive_queue_waits_for_dead_letters_that_the_node_of_its_connection_has_not_heard_of() -> None:
+    simulate(0, _end_unheard)

@@ -1,0 +1,97 @@
+"""Which blocks of a write-ahead log can go bad so that it is noticed: those that a later word says were synced.
+
+    block ✔ │ block ✔ │ block │ block     ──> the first two: the third says so, and is known to be synced itself
+                                              for the last one nobody vouches: if it is bad it passes for torn
+
+Most of a log file is padding (blocks begin at sectors): a bit that turns round anywhere in it is missed by nobody.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from random import Random
+
+from replication.storage.wal_format import (
+    BLOCK_HEADER_BYTES,
+    FIRST_BLOCK,
+    BlockHeader,
+    FileHeader,
+    decode_block_header,
+    decode_file_header,
+)
+from replication.storage.wal_scan import Block, scan_file
+from tests.sim.disk import SimDisk
+
+LOG_FOLDER = "wal/"
+STRETCH = (1, 1, 1, 3)
+"""How many blocks go bad at once: behind three nobody says whose they were."""
+
+
+@dataclass(frozen=True, slots=True)
+class LogBlock:
+    """One that was synced."""
+
+    name: str
+    """Of its file."""
+    header: BlockHeader
+
+    @property
+    def known_bytes(self) -> int:
+        """Its header and table, which say what is in it."""
+        return BLOCK_HEADER_BYTES + self.header.table_bytes
+
+    @property
+    def used_bytes(self) -> int:
+        """All of it but the padding."""
+        return self.known_bytes + self.header.payload_bytes
+
+
+def vouched_blocks(disk: SimDisk) -> list[LogBlock]:
+    """Of all log files, oldest first."""
+    headers = dict(_headers(disk))
+    found: list[LogBlock] = []
+    for name, header in headers.items():
+        after = next((each for each in headers.values() if each.previous_number == header.number), None)
+        blocks = list(_blocks(disk, name, header, after))
+        synced = after.previous_seq if after is not None else _vouched(blocks, _vouched(blocks))
+        found += [LogBlock(name, block) for block in blocks if block.seq <= synced]
+    return found
+
+
+def rot_in_log(disk: SimDisk, random: Random) -> str:
+    """Have a bit or some blocks of the log go bad; what was done, "" where there was nothing."""
+    blocks = vouched_blocks(disk)
+    if not blocks:
+        return ""
+    at = random.randrange(len(blocks))
+    block = blocks[at]
+    if random.random() < 0.5:
+        position = block.header.position + random.randrange(block.used_bytes)
+        disk.flip(block.name, position, random.randrange(8))
+        return f"{block.name} flip {position} in block {block.header.seq}"
+    bad = blocks[at : at + random.choice(STRETCH)]
+    for each in bad:
+        disk.spoil(each.name, each.header.position, random.randbytes(each.used_bytes))
+    return f"{block.name} spoil blocks {block.header.seq} to {bad[-1].header.seq}"
+
+
+def _vouched(blocks: list[BlockHeader], last_seq: int | None = None) -> int:
+    """The last block that is synced, in the words of those up to `last_seq`."""
+    return max((block.durable_seq for block in blocks if last_seq is None or block.seq <= last_seq), default=0)
+
+
+def _headers(disk: SimDisk) -> Iterator[tuple[str, FileHeader]]:
+    for name in disk.names():
+        if name.startswith(LOG_FOLDER) and name.endswith(".wal"):
+            header = decode_file_header(disk.content(name)[:FIRST_BLOCK])
+            if header is not None:
+                yield name, header
+
+
+def _blocks(disk: SimDisk, name: str, header: FileHeader, after: FileHeader | None) -> Iterator[BlockHeader]:
+    content = memoryview(disk.content(name))
+    for item in scan_file(content, header, after).items:
+        found = decode_block_header(content, item.position, header.seed) if isinstance(item, Block) else None
+        if found is not None:
+            yield found

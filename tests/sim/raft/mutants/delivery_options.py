@@ -1,0 +1,153 @@
+"""Mutants of what messages ask for: times, groups, ids, dead letters. Brokers with such a queue show them."""
+
+from __future__ import annotations
+
+from node.delivery.attributes import Specials
+from node.delivery.inflight_window import Window
+from node.delivery.subscription import SharedSubscription
+from node.partition.browse_cursor import by_offset
+from node.records.delivery_options import specials_of
+from node.state.dead_letter_outbox import Outbox, kept
+from node.state.dedup import DedupTable
+from node.state.machine import PartitionState
+from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+
+MUTANTS = (
+    Mutant(
+        "delayed messages come at once",
+        (),
+        "A message that is to come later is placed as one that is ready.",
+        (edit(SharedSubscription.place, ("later = special.deliver_at_ms > stamp_ms", "later = False")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "a restored replica forgets what is to come later",
+        (),
+        "The schedule is not in the snapshot: nobody knows when its messages are due.",
+        (edit(Specials.snapshot, ("self.schedule.snapshot()", "Timetable().snapshot()")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "what has expired is leased",
+        (),
+        "A lease takes what it is told to, however late.",
+        (edit(Specials.leasable, ("if when_ms <= stamp_ms]", "if when_ms < 0]")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "what somebody holds expires",
+        (),
+        "A message that is leased is given up when its time is over, and may be acknowledged as well.",
+        (
+            edit(Window._enter, ("if state.kind in FREE:", "if state.kind in (*FREE, LEASED):")),
+            edit(Window._leave, ("if state.kind in FREE and", "if state.kind in (*FREE, LEASED) and")),
+        ),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "groups are not kept",
+        (),
+        "All messages of a group can be leased at once.",
+        (edit(Specials.lanes, ("if not traits.group:", "if True:")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "a returned message lets its group go on",
+        (),
+        "The next one of a group is ready when the first one comes back.",
+        (
+            edit(
+                Window._come_back,
+                (
+                    "self._enter(first, last, returned(state, stamp_ms, delay_ms, counts))",
+                    "self._enter(first, last, returned(state, stamp_ms, delay_ms, counts)); "
+                    "self._let_groups_go_on(first, last)",
+                ),
+            ),
+        ),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "an id is never known again",
+        (),
+        "Two messages with one id are both delivered.",
+        (edit(DedupTable.record, ("return known[1]", "return None")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "no end of deliveries",
+        (),
+        "A message comes back however often it was delivered.",
+        (edit(Window._come_back, ("if most and counts", "if False and counts")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "what is rejected is gone",
+        (),
+        "A message that its consumer gives up does not reach the dead-letter queue.",
+        (edit(Window._give_up, ("if self.rules.dead_letters if", "if False if")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "what a full queue gives up is gone",
+        (),
+        "A full queue makes room, and its dead-letter queue gets nothing of that.",
+        (
+            edit(
+                SharedSubscription.give_up_oldest,
+                ("self._to_dead_letters(first, last, UNDELIVERED, OVERFLOW)", "self._finish(first, last)"),
+            ),
+        ),
+        Layer.QUEUES,
+        workload="leases",
+    ),
+    Mutant(
+        "what is done is shown as ready",
+        (),
+        "Who looks into a queue sees what was acknowledged.",
+        (edit(by_offset, ("first = max(offset, shared.end)", "first = offset")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "a dead letter is moved again",
+        (),
+        "What is known to be in the dead-letter queue stays in the outbox.",
+        (edit(Outbox.done, ("self._waiting.popleft()", "self._waiting[0]")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "dead letters expire in the queue of the dead",
+        (),
+        "A dead letter still asks for the times that it had in its own queue.",
+        (edit(kept, ("if header[0] not in ONCE", "if True")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "what is given up is forgotten",
+        (),
+        "Messages that are given up are dead-letter pending for ever: the outbox does not hear of them.",
+        (edit(PartitionState._after, ("if shared.given_up_now:", "if False:")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "time to live counts from the wrong moment",
+        (),
+        "A message expires so long after it is stored, though it could not be delivered until then.",
+        (edit(specials_of, ("deliver_at_ms + ttl_ms", "stamp_ms - 1 + ttl_ms // 2")),),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+)

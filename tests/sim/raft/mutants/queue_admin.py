@@ -1,0 +1,39 @@
+"""What clients and operators do with messages, done wrong."""
+
+from __future__ import annotations
+
+from node.delivery.subscription import SharedSubscription
+from node.state.dead_letter_outbox import Outbox
+from node.state.handlers import redriven
+from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
+
+MUTANTS = (
+    Mutant(
+        "whoever claims takes everything",
+        (),
+        "A claim takes messages from consumers that were given them just now.",
+        (
+            edit(SharedSubscription._idle, ("state.leased_ms <= since_ms", "True")),
+            edit(SharedSubscription._held_since, ("run[2].leased_ms > since_ms", "False")),
+        ),
+        Layer.QUEUES,
+        workload="wishes",
+    ),
+    Mutant(
+        "dead letters that were taken back stay on their way",
+        (),
+        "The queue of the dead never hears that they have arrived.",
+        (edit(redriven, ("state.shared[subscription].given_up(first, last)", "pass")),),
+        Layer.QUEUES,
+        workload="redrives",
+    ),
+    Mutant(
+        "whoever stops a redrive has all of it back",
+        (),
+        "What may have been sent already is given back, too, and is there twice.",
+        (edit(Outbox.take_back, ("if not self._waiting and not head:", "if False:")),),
+        Layer.QUEUES,
+        workload="redrives",
+    ),
+)
+"""Shown by what tests/history/admin_clients.py does."""

@@ -1,0 +1,71 @@
+"""Hashes of passwords: the form that others know, and what is no hash."""
+
+from __future__ import annotations
+
+import hmac
+from base64 import b64decode
+from hashlib import pbkdf2_hmac, sha256
+
+import pytest
+
+from cluster.auth.passwords import HASH_CHARACTERS_MAX, ITERATIONS_DEFAULT, SALT_BYTES, check_hash, hashed, matches
+from plait.wire import errors
+
+
+def test_the_right_password_matches_and_others_do_not():
+    kept = hashed("grün & blau", b"0123456789abcdef")
+    assert matches("grün & blau", kept)
+    assert not matches("gruen & blau", kept)
+    assert not matches("", kept)
+    assert not matches("grün & blau", "")
+    assert check_hash(kept) == kept
+    assert len(kept) <= HASH_CHARACTERS_MAX
+    assert str(ITERATIONS_DEFAULT) in kept
+
+
+def test_the_same_password_with_another_salt_is_another_hash():
+    assert hashed("a", b"1" * SALT_BYTES, 1_000) != hashed("a", b"2" * SALT_BYTES, 1_000)
+
+
+def test_what_is_kept_checks_a_client_of_scram():
+    """The example of RFC 7677, 3."""
+    salt = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
+    kept = hashed("pencil", salt, 4_096)
+    stored, server = kept.split("$")[2].split(":")
+    message = (
+        b"n=user,r=rOprNGfwEbeRWgbNEkqO,"
+        b"r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,"
+        b"c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
+    )
+    proof = b64decode("dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=")
+    signature = hmac.digest(b64decode(stored), message, "sha256")
+    key = bytes(one ^ other for one, other in zip(proof, signature, strict=True))
+    assert sha256(key).digest() == b64decode(stored)
+    assert hmac.digest(b64decode(server), message, "sha256") == b64decode(
+        "6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
+    )
+    assert pbkdf2_hmac("sha256", b"pencil", salt, 4_096) not in (b64decode(stored), b64decode(server))
+
+
+@pytest.mark.parametrize("password", ["", "x" * 1_025, "\ud800"])
+def test_some_texts_are_no_passwords(password):
+    with pytest.raises(errors.BadRequest):
+        hashed(password, b"salt")
+
+
+@pytest.mark.parametrize(
+    "kept",
+    [
+        "pencil",
+        "SCRAM-SHA-256$4096:AA==$AA==",
+        "SCRAM-SHA-256$0:AA==$AA==:AA==",
+        "SCRAM-SHA-256$9999999:AA==$AA==:AA==",
+        "SCRAM-SHA-256$4096:A$AA==:AA==",
+        "SCRAM-SHA-256$4096:AA==$AA==:AA==\n",
+        "SCRAM-SHA-256$4096:" + "A" * HASH_CHARACTERS_MAX + "$AA==:AA==",
+    ],
+)
+def test_what_is_no_hash_is_refused_and_not_shown(kept):
+    with pytest.raises(errors.BadRequest) as caught:
+        check_hash(kept)
+    assert kept not in str(caught.value)

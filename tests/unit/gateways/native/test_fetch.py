@@ -1,0 +1,133 @@
+"""Fetches of one connection: how many read at once, who waits in line, and that nobody waits for ever."""
+
+from __future__ import annotations
+
+import pytest
+
+from plait.wire import messages
+from plait.wire.batch import BatchLimits
+from plait.wire.errors import NotFound
+from plait.wire.messages import Ok
+from plait.wire.subscribing import FetchMatching
+from replication.runtime.actor import Promise
+from tests.unit.gateways.native.scripted import Asked, Fetched, ScriptedBroker, Talk, batch, errors, give
+
+ONE = batch(bytes(600))
+FOUND = Fetched(0, 100, 1, [ONE])
+SOMETHING = Fetched(0, 100, 0, [])
+NOTHING = Fetched(0, 0, 0, [])
+
+
+def talking(reads: int = 2, **limits: int) -> Talk:
+    """`reads`: how many may read at once, half of them before it is known that there is something."""
+    return Talk(ScriptedBroker(BatchLimits(max_batch_bytes=1_000)), fetch_in_flight_bytes=reads * 1_000, **limits)
+
+
+def fetches(first: int, count: int, wait_ms: int = 50) -> list[messages.Request]:
+    """Of partitions that are numbered as the requests are."""
+    return [messages.Fetch(number, "t", number, 0, 10, wait_ms) for number in range(first, first + count)]
+
+
+def asked(talk: Talk, since: int = 0) -> list[tuple[int, int, int]]:
+    """(partition, max_bytes, wait_ms) of each question."""
+    return [
+        (each.arguments[1], each.arguments[3], each.arguments[4]) for each in talk.broker.calls("fetch")[since:]
+    ]
+
+
+def question(talk: Talk, partition: int, max_bytes: int) -> Asked:
+    """The last such question."""
+    calls = talk.broker.calls("fetch")
+    return next(each for each in reversed(calls) if each.arguments[1::2][:2] == (partition, max_bytes))
+
+
+def numbers(answers: list[messages.Answer]) -> list[int]:
+    return [each.correlation for each in answers if isinstance(each, Ok)]
+
+
+def test_only_so_many_read_at_once_and_the_others_take_nothing_before_their_turn() -> None:
+    talk = talking(reads=2)
+    assert talk.say(*fetches(2, 4)) == []
+    assert asked(talk) == [(2, 10, 50), (3, 0, 50), (4, 0, 50), (5, 0, 50)]
+    for partition in (4, 3, 5):
+        give(question(talk, partition, 0).promise, SOMETHING)
+    assert asked(talk, 4) == [(4, 10, 0)]  # what waits already for something does not hold it up
+    give(question(talk, 4, 10).promise, FOUND)
+    assert asked(talk, 5) == [(3, 10, 0)]
+    give(question(talk, 3, 10).promise, FOUND)
+    give(question(talk, 5, 10).promise, FOUND)
+    assert numbers(talk.heard()) == [4, 3, 5]
+    give(question(talk, 2, 10).promise, NOTHING)
+    assert numbers(talk.say(*fetches(6, 1))) == [2]
+    assert asked(talk, 7) == [(6, 10, 50)]
+
+
+def test_nobody_reads_while_the_client_does_not() -> None:
+    talk = talking(reads=2, outbox_bytes_high=500, outbox_bytes_low=400)
+    talk.say(*fetches(2, 3))
+    give(question(talk, 2, 10).promise, FOUND)
+    for partition in (3, 4):
+        give(question(talk, partition, 0).promise, SOMETHING)
+    assert talk.session.outbox.crowded
+    assert len(asked(talk)) == 3
+    assert numbers(talk.heard()) == [2]
+    assert asked(talk, 3) == [(3, 10, 0)]
+    give(question(talk, 3, 10).promise, FOUND)
+    assert len(asked(talk)) == 4
+    assert numbers(talk.heard()) == [3]
+    assert asked(talk, 4) == [(4, 10, 0)]
+
+
+@pytest.mark.parametrize("found", [NOTHING, FOUND])
+def test_what_comes_without_a_turn_is_given_as_it_is(found: Fetched) -> None:
+    """Nothing, when the time is over; and a batch, from a node of a version that gives one in any case."""
+    talk = talking()
+    talk.say(*fetches(2, 2))
+    give(question(talk, 3, 0).promise, found)
+    assert numbers(talk.heard()) == [3]
+    assert len(asked(talk)) == 2
+
+
+def test_refusals_do_not_hold_up_the_line_however_many_there_are() -> None:
+    talk = talking()
+    talk.say(*fetches(2, 250))
+    waiting = talk.broker.calls("fetch")[1:]
+    for each in waiting:
+        give(each.promise, SOMETHING)
+    talk.broker.answers = {"fetch": NotFound("deleted")}
+    give(question(talk, 3, 10).promise, NotFound("deleted"))
+    assert errors(talk.heard()) == [(number, "not_found") for number in range(3, 252)]
+    assert talk.session.fetching.reading == 0
+
+
+def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
+    talk = talking()
+    talk.say(FetchMatching(2, "t", 2, 0, 10, 50, False, {"pattern": "eu"}), *fetches(3, 1))
+    fetch = talk.broker.calls("shared.fetch")[0].arguments[0]
+    first: Promise[Fetched] = fetch(0, 50)
+    assert asked(talk) == [(3, 10, 50), (2, 0, 50)]
+    give(question(talk, 2, 0).promise, SOMETHING)
+    give(question(talk, 2, 10).promise, FOUND)
+    assert first.value is FOUND
+    assert talk.session.fetching.reading == 1
+    fetch(1, 50)
+    assert talk.session.fetching.reading == 0
+    give(question(talk, 2, 0).promise, SOMETHING)
+    assert talk.session.fetching.reading == 1
+    give(talk.broker.calls("shared.fetch")[0].promise, FOUND)
+    assert talk.session.fetching.reading == 0
+    assert numbers(talk.heard()) == [2]
+
+
+def test_a_line_ends_with_its_connection() -> None:
+    talk = talking()
+    talk.say(*fetches(2, 4))
+    for partition in (3, 4):
+        give(question(talk, partition, 0).promise, SOMETHING)
+    talk.session.close()
+    assert question(talk, 3, 10).promise.abandoned
+    assert question(talk, 5, 0).promise.abandoned
+    give(question(talk, 3, 10).promise, FOUND)
+    give(question(talk, 5, 0).promise, SOMETHING)
+    assert len(asked(talk)) == 5
+    assert talk.heard() == []

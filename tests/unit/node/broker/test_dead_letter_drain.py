@@ -1,0 +1,45 @@
+"""A consumer that cancels takes its subscription along only where no dead letter can come to be meanwhile."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from cluster.model.commands import CreateTopic
+from cluster.model.subscription_commands import Attend, Depart, Subscribe
+from node.broker.subscriptions import TopicSubscriptions
+from node.partition.describe import Figures
+from replication.runtime.actor import Promise
+from tests.unit.cluster.logged_catalogue import modern
+
+
+def answered(value: Any) -> Promise[Any]:
+    promise: Promise[Any] = Promise()
+    promise.resolve(value)
+    return promise
+
+
+@pytest.mark.parametrize(("leased", "attached", "stays"), [(0, 0, False), (1, 0, True), (0, 1, True)])
+async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_along(
+    leased: int, attached: int, stays: bool
+) -> None:
+    house = modern()
+    house.value(CreateTopic("topic", "events", {}, 3))
+    house.value(Subscribe("events", "passing", {"durable": False, "dead_letter": "failed"}, 4))
+    number = house.catalogue.version
+    for consumer in ("1.1.1", "1.1.2"):
+        house.value(Attend(number, consumer, 5))
+
+    def overtaken(command: Depart) -> Promise[Any]:
+        """Since the partition has answered, the other one has given up what it could, and left."""
+        house.value(Depart(number, "1.1.2", False, 6))
+        return answered(house.value(command))
+
+    figures = Figures({}, {"passing": (1, leased, attached)})
+    metadata: Any = SimpleNamespace(catalogue=house.catalogue, ask=overtaken, confirm=answered(None).wait)
+    routes: Any = SimpleNamespace(stopped=False, ask=lambda group, question: answered(figures))
+    unused: Any = None
+    await TopicSubscriptions(metadata, routes, unused, unused, unused)._tell(Depart(number, "1.1.1", True, 6))
+    assert (house.catalogue.subscriptions.by_id(number) is not None) == stays

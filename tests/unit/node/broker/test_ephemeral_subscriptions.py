@@ -1,0 +1,107 @@
+"""Subscriptions that are not durable go when nobody has consumed them for a while, and not before."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import trio
+from trio.testing import MockClock
+
+from cluster.model.commands import Command, CreateTopic
+from cluster.model.subscription_commands import Attend, Depart, Subscribe
+from node.broker.ephemeral_subscriptions import VANISH_MS, Vanishing
+from plait.wire.errors import Unavailable
+from replication.runtime.actor import Host, Promise, rejected
+from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.replication.runtime.test_actor import TrioClock
+
+ALMOST_S = VANISH_MS / 1_000 - 2
+
+
+class Cluster:
+    """A catalogue that this node leads, with a subscription that is not durable."""
+
+    def __init__(self, host: Host) -> None:
+        self.house: House = modern()
+        self.house.value(CreateTopic("topic", "events", {}, 3))
+        self.house.value(Subscribe("events", "passing", {"durable": False}, 4))
+        self.house.value(Subscribe("events", "lasting", {}, 4))
+        self.number = self.house.catalogue.version - 1
+        self.letters_wait = False
+        self.vanishing = Vanishing(host, self.house.catalogue, self.submit)
+
+    def submit(self, command: Command) -> Promise[Any]:
+        if self.letters_wait:
+            return rejected(Unavailable("dead letters wait"))
+        promise: Promise[Any] = Promise()
+        promise.resolve(self.do(command))
+        return promise
+
+    def do(self, command: Command) -> Any:
+        value = self.house.value(command)
+        self.vanishing.look()
+        return value
+
+    @property
+    def names(self) -> list[str]:
+        topic = self.house.catalogue.topic("events")
+        assert topic is not None
+        return list(self.house.catalogue.subscriptions.of_topic(topic.topic_id))
+
+
+@asynccontextmanager
+async def cluster() -> AsyncIterator[Cluster]:
+    async with trio.open_nursery() as nursery:
+        host = Host(TrioClock(), lambda actor, error: None)
+        nursery.start_soon(host.run)
+        yield Cluster(host)
+        nursery.cancel_scope.cancel()
+
+
+async def test_one_that_nobody_consumes_goes_and_the_durable_ones_stay(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        it.vanishing.standing(True)
+        await trio.sleep(ALMOST_S)
+        assert it.names == ["passing", "lasting"]
+        await trio.sleep(5)
+        assert it.names == ["lasting"]
+        assert it.vanishing.alarm_ns is None, "nothing is left to be watched"
+
+
+async def test_a_consumer_that_was_there_meanwhile_begins_the_time_anew(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        it.vanishing.standing(True)
+        await trio.sleep(ALMOST_S)
+        it.do(Attend(it.number, "1.1.1", 5))
+        it.do(Depart(it.number, "1.1.1", False, 6))
+        await trio.sleep(ALMOST_S)
+        assert it.names == ["passing", "lasting"]
+        it.do(Attend(it.number, "1.1.2", 7))
+        await trio.sleep(10 * ALMOST_S)
+        assert it.names == ["passing", "lasting"]
+
+
+async def test_a_new_leader_begins_to_wait_anew(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        it.vanishing.standing(True)
+        await trio.sleep(ALMOST_S)
+        it.vanishing.standing(False)
+        await trio.sleep(ALMOST_S)
+        it.vanishing.standing(True)
+        await trio.sleep(ALMOST_S)
+        assert it.names == ["passing", "lasting"]
+        await trio.sleep(5)
+        assert it.names == ["lasting"]
+
+
+async def test_one_whose_dead_letters_wait_stays_until_they_are_out(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        it.letters_wait = True
+        it.vanishing.standing(True)
+        await trio.sleep(10 * ALMOST_S)
+        assert it.names == ["passing", "lasting"]
+        it.letters_wait = False
+        await trio.sleep(5)
+        assert it.names == ["lasting"]

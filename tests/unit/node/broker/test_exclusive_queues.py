@@ -1,0 +1,154 @@
+"""Queues that belong to a connection: who has them deleted, and when."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cluster.model.commands import Command, CreateTopic, Declare, DeleteTopic
+from node.broker.exclusive_queues import DELETES_MAX, LETTERS_OUT_MS, Exclusives
+from node.groups.leader_hints import Whereabouts
+from plait.wire.errors import Unavailable
+from replication.runtime.actor import Host, Promise, rejected
+from tests.unit.cluster.logged_catalogue import modern
+
+
+class Hands:
+    """A clock that is set by hand."""
+
+    def __init__(self) -> None:
+        self.now_ns = 0
+
+    def monotonic_ns(self) -> int:
+        return self.now_ns
+
+
+class Node:
+    """One that has the catalogue, and asks for deletions, which are carried out unless told otherwise."""
+
+    def __init__(self, node_id: int = 1, leads: bool = True) -> None:
+        self.house = modern()
+        self.leads = leads
+        self.refuses = False
+        self.letters_wait = False
+        self.clock = Hands()
+        self.host = Host(self.clock, lambda actor, error: None)  # type: ignore[arg-type]  # all that it needs of a clock
+        self.exclusives = Exclusives(
+            self.host,
+            self.house.catalogue,
+            lambda: (node_id, 1),
+            Whereabouts(self.house.catalogue).newest_start,
+            lambda: self.leads,
+            self.submit,
+            self.part,
+        )
+
+    def submit(self, command: Command) -> Promise[Any]:
+        if self.refuses:
+            return rejected(Unavailable("nobody leads"))
+        assert isinstance(command, DeleteTopic)
+        promise: Promise[Any] = Promise()
+        promise.resolve(self.house.value(command))
+        return promise
+
+    def part(self, command: DeleteTopic) -> Promise[Any]:
+        return rejected(Unavailable("dead letters wait")) if self.letters_wait else self.submit(command)
+
+    def create(self, queue: str, connection: str) -> None:
+        made = self.house.value(CreateTopic("queue", queue, {"exclusive": connection}, 5))
+        self.exclusives.created(made.settings)
+
+    def turn(self) -> list[str]:
+        """Have it do what it has to do; the queues that are left."""
+        self.exclusives.drain()
+        return [topic.name for topic in self.house.catalogue.topics("queue")]
+
+
+def test_queues_go_with_their_connection_and_others_stay() -> None:
+    node = Node()
+    for queue, client in (("a", "native/1"), ("b", "native/1"), ("c", "native/2")):
+        node.create(queue, node.exclusives.begin(client))
+    assert node.turn() == ["a", "b", "c"]
+    node.exclusives.end("native/1")
+    assert node.turn() == ["c"]
+
+
+def test_one_that_is_made_when_its_connection_is_over_goes_at_once() -> None:
+    node = Node()
+    name = node.exclusives.begin("native/1")
+    node.exclusives.end("native/1")
+    node.turn()
+    node.create("late", name)
+    assert node.turn() == []
+
+
+def test_it_is_tried_until_it_is_done() -> None:
+    node = Node()
+    node.create("a", node.exclusives.begin("native/1"))
+    node.refuses = True
+    node.exclusives.end("native/1")
+    assert node.turn() == ["a"]
+    assert node.exclusives.alarm_ns is not None
+    node.refuses = False
+    assert node.turn() == []
+    node.turn()
+
+
+def test_a_queue_waits_for_its_dead_letters_but_not_for_ever() -> None:
+    node = Node()
+    for queue in ("a", "b"):
+        node.create(queue, node.exclusives.begin(f"native/{queue}"))
+        node.exclusives.end(f"native/{queue}")
+        node.letters_wait = True
+        assert node.turn() == [queue]
+        if queue == "a":
+            node.letters_wait = False
+            assert node.turn() == []
+    node.clock.now_ns += LETTERS_OUT_MS * 1_000_000 - 1
+    assert node.turn() == ["b"]
+    node.clock.now_ns += 1
+    assert node.turn() == []
+
+
+class SlowNode(Node):
+    """Dead letters wait in all queues but "free", and it takes until after the turn to find that out."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asked: list[Promise[Any]] = []
+
+    def part(self, command: DeleteTopic) -> Promise[Any]:
+        if command.name == "free":
+            return self.submit(command)
+        self.asked.append(Promise())
+        return self.asked[-1]
+
+    def turn(self) -> list[str]:
+        left = super().turn()
+        while self.asked:
+            self.asked.pop().reject(Unavailable("dead letters wait"))
+        return left
+
+
+def test_queues_that_wait_for_their_dead_letters_keep_no_others_waiting() -> None:
+    for client in ("native/1", "native/2"):
+        node = SlowNode()
+        for number in range(DELETES_MAX):
+            node.create(f"a{number}", node.exclusives.begin("native/1"))
+        node.create("free", node.exclusives.begin(client))
+        node.exclusives.end("native/1")
+        node.exclusives.end(client)
+        node.turn()
+        assert "free" not in node.turn()
+
+
+def test_whoever_leads_the_catalogue_deletes_those_of_dead_nodes() -> None:
+    node = Node(node_id=2, leads=False)
+    node.create("a", "1.1.native/1")
+    node.exclusives.look()
+    assert node.turn() == ["a"], "node 1 lives"
+    node.house.value(Declare(1, 1, True, 9))
+    node.exclusives.look()
+    assert node.turn() == ["a"], "it is for another one to do that"
+    node.leads = True
+    node.exclusives.look()
+    assert node.turn() == []

@@ -1,0 +1,89 @@
+"""Readers that wait to hear of a seek: answered once, when there was one or their time is over."""
+
+from __future__ import annotations
+
+import pytest
+
+from node.coordinator import seek_watchers
+from node.coordinator.offsets import CommitPositions, StreamPositions, decode_command, encode_command
+from node.coordinator.seek_watchers import Position, SeekWaits
+from plait.wire.errors import LimitReached, NotLeader, StaleGeneration
+from replication.machine.interface import finished
+from replication.runtime.actor import Promise
+
+PLACE = ("billing", 7)
+
+
+class Waits:
+    """The waits, and the positions that they tell."""
+
+    def __init__(self) -> None:
+        self.positions = StreamPositions()
+        self.index = 0
+        self.waits = SeekWaits(
+            lambda name, topic: Position(self.positions.sought(name, topic), self.positions.positions(name, topic))
+        )
+
+    def ask(self, known: int, until_ns: int = 100) -> Promise[Position]:
+        promise: Promise[Position] = Promise()
+        self.waits.ask(PLACE, known, until_ns, 0, promise)
+        return promise
+
+    def commit(self, offset: int, sought: int = -1, *, is_seek: bool = False) -> int:
+        self.index += 1
+        command = CommitPositions(*PLACE, ((0, offset),), 5, sought, is_seek)
+        assert decode_command(encode_command(command)) == command
+        self.positions.apply_command(self.index, encode_command(command))
+        if is_seek:
+            self.waits.sought(PLACE)
+        return self.index
+
+
+def test_who_knows_of_the_last_seek_waits_for_the_next_one() -> None:
+    it = Waits()
+    it.commit(9, 0)
+    first, second = it.ask(0), it.ask(0)
+    assert not first.done
+    sought = it.commit(3, is_seek=True)
+    assert first.result() == second.result() == Position(sought, [(0, 3)])
+    assert it.ask(0).result().sought == sought
+    assert not it.ask(sought).done
+
+
+def test_a_commit_of_somebody_who_has_not_heard_of_a_seek_counts_for_nothing() -> None:
+    it = Waits()
+    it.commit(9, 0)
+    sought = it.commit(3, is_seek=True)
+    with pytest.raises(StaleGeneration) as refused:
+        it.commit(10, 0)
+    assert refused.value.details == {"sought": True}
+    assert it.positions.positions(*PLACE) == [(0, 3)]
+    it.commit(4, sought)
+    restored = finished(StreamPositions.restored(finished(it.positions.snapshot())))
+    assert finished(restored.snapshot()) == finished(it.positions.snapshot())
+    assert (restored.sought(*PLACE), restored.positions(*PLACE)) == (sought, [(0, 4)])
+
+
+def test_waits_end_with_their_time_and_with_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    it = Waits()
+    short, long = it.ask(0, 50), it.ask(0, 100)
+    assert it.waits.next_ns == 50
+    it.waits.due(60)
+    assert (short.result(), long.done) == (Position(0, []), False)
+    monkeypatch.setattr(seek_watchers, "SEEK_WAITS_MAX", 1)
+    assert isinstance(it.ask(0).error, LimitReached)
+    it.waits.fail(NotLeader("gone"))
+    assert isinstance(long.error, NotLeader)
+    it.waits.sought(PLACE)
+
+
+def test_who_is_gone_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(seek_watchers, "SEEK_WAITS_MAX", 2)
+    it = Waits()
+    gone, stays = it.ask(0), it.ask(0)
+    gone.abandon()
+    new, refused = it.ask(0), it.ask(0)
+    assert isinstance(refused.error, LimitReached)
+    sought = it.commit(3, is_seek=True)
+    assert stays.result().sought == new.result().sought == sought
+    assert not gone.done

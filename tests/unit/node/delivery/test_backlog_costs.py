@@ -1,0 +1,99 @@
+"""What few messages cost does not depend on how many others wait: counted in calls, not in seconds."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Any
+
+from node.delivery.attributes import Special
+from node.delivery.subscription import DUE_RUNS_MAX, SharedSubscription
+from node.dispatch.lease_selector import LeaseChooser
+
+FEW, MANY = 500, 10_000
+LEASES = 200
+
+
+def calls(work: Callable[[], Any]) -> int:
+    """How many functions of Python it calls, each step of a generator counted."""
+    count = 0
+
+    def note(frame: FrameType, event: str, argument: object) -> None:
+        nonlocal count
+        count += event == "call"
+
+    before = sys.getprofile()
+    sys.setprofile(note)
+    try:
+        work()
+    finally:
+        sys.setprofile(before)
+    return count
+
+
+def waiting(records: int) -> SharedSubscription:
+    """So many messages wait, each with another priority than its neighbours; those between them are done."""
+    queue = SharedSubscription()
+    for offset in range(0, 2 * records, 2):
+        queue.place(0, Special(offset, offset, priority=offset % 10))
+        queue.skip(offset + 1, offset + 1)
+    return queue
+
+
+def test_leases_cost_the_same_however_many_messages_wait() -> None:
+    def cost(records: int) -> int:
+        queue = waiting(records)
+
+        def work() -> None:
+            for number in range(LEASES):
+                offset = 2 * number
+                queue.lease(1, number, "1.1.1", [(offset, offset)], 1_000 + number)
+                queue.return_(1, [(number, offset, offset)])
+
+        return calls(work)
+
+    assert cost(MANY) < 1.1 * cost(FEW)
+
+
+def test_a_new_leader_chooses_at_once_however_many_messages_wait() -> None:
+    def cost(records: int) -> int:
+        queue = waiting(records)
+        return calls(lambda: LeaseChooser(queue).choose(10, 2 * records))
+
+    assert cost(MANY) == cost(FEW)
+
+
+def test_messages_that_expire_while_somebody_has_them_cost_nothing_until_they_come_back() -> None:
+    def held(records: int) -> SharedSubscription:
+        queue = SharedSubscription()
+        for offset in range(records):
+            queue.place(0, Special(offset, offset, expires_at_ms=100 + offset))
+        queue.lease(1, 1, "1.1.1", [(0, records - 1)], 1_000_000)
+        return queue
+
+    few, many = held(FEW), held(MANY)
+    assert calls(lambda: many.due(500_000)) == calls(lambda: few.due(500_000))
+    assert many.next_deadline_ms() == 1_000_001, "the end of their lease"
+    many.return_(500_000, [(1, 0, MANY - 1)])
+    assert many.due(500_000) == DUE_RUNS_MAX
+    assert many.would_lease(500_000, [(0, many.end - 1)]) == [], "all of them have expired"
+
+
+def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_held_before_them() -> None:
+    def cost(records: int) -> int:
+        queue = waiting(records)
+        for number in range(records - 10):
+            queue.lease(1, number, "1.1.1", [(2 * number, 2 * number)], 1_000 + number)
+        queue.drop_oldest(1, 1, 2 * records)
+        return calls(lambda: queue.drop_oldest(1, queue.older(1, 2 * records), 2 * records))
+
+    assert cost(MANY) == cost(FEW)
+
+
+def test_a_queue_that_has_far_more_than_it_may_lets_go_of_it_little_by_little() -> None:
+    def cost(records: int) -> int:
+        queue = waiting(records)
+        return calls(lambda: queue.drop_oldest(1, queue.older(records, 2 * records), 2 * records))
+
+    assert cost(MANY) == cost(FEW)

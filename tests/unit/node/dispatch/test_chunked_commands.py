@@ -1,0 +1,258 @@
+"""What may have much to do is done in steps, each an entry of its own, whoever leads meanwhile."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from cluster.model.features import DEPTH_FEATURE, FEATURES
+from node.delivery.attributes import Special
+from node.delivery.subscription import SharedSubscription
+from node.dispatch.command_chunks import (
+    ENTRY_RANGES_MAX,
+    FIRST_RUNS,
+    STEPS_TOGETHER,
+    Waiting,
+    have,
+    have_all,
+    in_entries,
+)
+from node.records.entries import Command, decode_commands, encode_commands
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from node.structures.ranges import tidy
+from node.structures.run_map import BLOCK_BOUNDARIES_MAX
+from plait.wire.errors import NotLeader
+from tests.unit.node.memory_log import batch_entry, command_entry
+
+PIECES = 1_500
+STAMP_MS = 10
+
+
+class Leader:
+    """Proposes what `have` wants, turn by turn. Two replicas apply each entry, one of them just restored."""
+
+    def __init__(self, is_queue: bool = True) -> None:
+        self.state = PartitionState(is_queue)
+        self.commands: list[Waiting] = []
+        self.index = 0
+        self.changed: list[int] = []
+        """Runs of records whose state has changed, by entry."""
+        self.turns = 0
+        self.answers: list[Any] = []
+
+    def do(self, *command: Any, stamp_ms: int = STAMP_MS) -> Any:
+        self.index += 1
+        return self.state.apply(command_entry(self.index, stamp_ms, list(command)))[0]
+
+    def have(self, *command: Any, features: int = FEATURES) -> None:
+        have(self.commands, list(command), self.answers.append, features)
+
+    def turn(self) -> None:
+        commands, self.commands[:] = list(self.commands), []
+        self.turns += 1
+        for part in in_entries(commands, self.state.costs):
+            self.index += 1
+            entry = command_entry(self.index, STAMP_MS, *[command for command, _ in part])
+            before, other = self._pieces(), PartitionState(self.state.is_queue)
+            other.restore(self.state.snapshot())
+            results = self.state.apply(entry)
+            assert other.apply(entry) == results
+            assert other.snapshot() == self.state.snapshot()
+            self.changed.append(len(before ^ self._pieces()))
+            for (_, waiter), result in zip(part, results, strict=True):
+                waiter(result)
+
+    def finish(self) -> None:
+        while self.commands:
+            self.turn()
+
+    def _pieces(self) -> set[Any]:
+        return {(name, run) for name, shared in self.state.shared.items() for run in shared.runs()}
+
+
+def scattered(consumers: int = 1) -> Leader:
+    """Consumers hold every other record of a queue, each a run of its own."""
+    leader = Leader()
+    records = 2 * PIECES
+    leader.state.apply(batch_entry(1, 0, *[b"x"] * records))
+    leader.index = 1
+    share = records // consumers
+    for number in range(consumers):
+        first = number * share
+        lease_id, _ = leader.do(Command.LEASE, "", f"1.1.{number}", 1_000, [[first, first + share - 1]])
+        leader.do(Command.ACK, "", [[lease_id, at, at] for at in range(first, first + share, 2)])
+    assert leader.state.shared[""].range_count == PIECES
+    return leader
+
+
+def is_back(leader: Leader) -> bool:
+    shared = leader.state.shared[QUEUE_SUBSCRIPTION]
+    return shared.returned_within() == tidy((at, at) for at in range(1, 2 * PIECES, 2)) and not shared.consumers()
+
+
+def test_what_a_consumer_held_in_many_pieces_comes_back_a_few_at_a_time() -> None:
+    leader = scattered()
+    leader.have(Command.CONSUMER_GONE, "1.1.0")
+    leader.turn()
+    assert leader.answers == [], "it is told when all is back"
+    leader.finish()
+    assert leader.answers == [None]
+    assert is_back(leader)
+    assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX, "each run is another one afterwards"
+    assert leader.turns < 8, "steps are proposed together where there are many"
+
+
+def test_so_does_what_the_consumers_of_a_node_held() -> None:
+    leader = scattered(consumers=30)
+    leader.have(Command.NODE_RESTARTED, 1, 2)
+    leader.finish()
+    assert (leader.answers, is_back(leader)) == ([None], True)
+    assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX
+
+
+def test_so_does_what_was_leased_until_now() -> None:
+    leader = scattered()
+    leader.do(Command.EXTEND, "", [[leader.state.shared[""].runs()[0][2].lease_id, 0, 2 * PIECES]], 0)
+    leader.have(Command.DUE)
+    leader.finish()
+    assert (leader.answers, is_back(leader)) == ([None], True)
+    assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX
+
+
+def test_delayed_messages_are_ready_a_few_at_a_time_each_at_its_own_time() -> None:
+    leader = Leader()
+    shared = leader.state.shared[QUEUE_SUBSCRIPTION]
+    for at in range(400):
+        shared.place(0, Special(at, at, deliver_at_ms=1 + at % 7, priority=at % 3))
+    leader.state.next_offset = 400
+    leader.have(Command.DUE)
+    leader.finish()
+    assert shared.returned_count + 400 - shared.end == 400
+    assert max(leader.changed) <= 3 * ENTRY_RANGES_MAX, "a run, and its neighbours"
+
+
+@pytest.mark.parametrize("wish", [{"priority": 1}, {"group": "a"}, {"expires_at_ms": 900}])
+def test_what_messages_ask_for_counts(wish: dict[str, Any]) -> None:
+    """They are one range on lease, and yet each is to be seen to."""
+    leader = Leader()
+    shared = leader.state.shared[QUEUE_SUBSCRIPTION]
+    for at in range(3 * ENTRY_RANGES_MAX):
+        own = {name: f"{at}" if name == "group" else value + at % 2 for name, value in wish.items()}
+        shared.place(0, Special(at, at, **own))
+    leader.state.next_offset = 3 * ENTRY_RANGES_MAX
+    leader.do(Command.LEASE, "", "1.1.1", 1_000, [[0, 3 * ENTRY_RANGES_MAX - 1]])
+    leader.have(Command.CONSUMER_GONE, "1.1.1")
+    leader.turn()
+    assert shared.returned_count in (FIRST_RUNS, FIRST_RUNS + 1)
+    leader.turn()
+    assert shared.returned_count <= FIRST_RUNS + ENTRY_RANGES_MAX + 2
+    leader.finish()
+    assert leader.answers == [None]
+    assert not shared.leased_count
+
+
+def test_steps_go_on_with_what_is_left_when_another_one_leads() -> None:
+    """Whoever asked asks the new leader, which knows nothing of the steps that were done."""
+    leader = scattered()
+    leader.have(Command.CONSUMER_GONE, "1.1.0")
+    leader.turn()
+    leader.turn()
+    leader.commands[-1][1](NotLeader("another one leads"))
+    assert isinstance(leader.answers.pop(), NotLeader)
+    leader.commands.clear()
+    leader.have(Command.CONSUMER_GONE, "1.1.0")
+    leader.finish()
+    assert (leader.answers, is_back(leader)) == ([None], True)
+
+
+def test_many_that_hold_little_share_an_entry_and_whoever_waits_for_all_is_told_once() -> None:
+    commands: list[Waiting] = []
+    answers: list[Any] = []
+    have_all(commands, [[Command.CONSUMER_GONE, f"1.1.{n}"] for n in range(25)], answers.append, FEATURES)
+    parts = list(in_entries(commands, lambda *_: 1))
+    assert [len(part) for part in parts] == [10, 10, 5]
+    for _, waiter in commands:
+        assert answers == []
+        waiter(False)
+    assert answers == [None]
+    have_all(commands, [], answers.append, FEATURES)
+    assert answers == [None, None]
+
+
+def test_an_error_of_any_is_that_of_all() -> None:
+    commands: list[Waiting] = []
+    answers: list[Any] = []
+    have_all(
+        commands, [[Command.CONSUMER_GONE, "1.1.1"], [Command.CONSUMER_GONE, "1.1.2"]], answers.append, FEATURES
+    )
+    error = NotLeader("another one leads")
+    commands[0][1](error)
+    commands[1][1](False)
+    assert answers == [error]
+
+
+def test_the_more_there_is_the_more_steps_are_under_way() -> None:
+    commands: list[Waiting] = []
+    have(commands, [Command.DUE], lambda _: None, FEATURES)
+    sizes = []
+    for _ in range(8):
+        sizes.append((len(commands), commands[0][0][-1]))
+        told = commands[-1][1]
+        commands.clear()
+        told(True)
+    assert sizes[0] == (1, FIRST_RUNS)
+    assert sizes[1:] == [(min(1 << n, STEPS_TOGETHER), ENTRY_RANGES_MAX) for n in range(7)]
+
+
+@pytest.mark.parametrize(
+    "command", [[Command.DUE], [Command.CONSUMER_GONE, "1.1.1"], [Command.NODE_RESTARTED, 1, 2]]
+)
+def test_older_nodes_are_told_what_they_know(command: list[Any]) -> None:
+    commands: list[Waiting] = []
+    have(commands, command, lambda _: None, DEPTH_FEATURE - 1)
+    assert [each for each, _ in commands] == [command]
+
+
+def test_steps_are_plain_data() -> None:
+    commands: list[Waiting] = []
+    have(commands, [Command.DUE], lambda _: None, FEATURES)
+    assert decode_commands(encode_commands(1, [commands[0][0]]))[1] == [[Command.DUE_STEP, FIRST_RUNS]]
+
+
+def test_a_subscription_gives_the_same_back_in_steps_as_at_once() -> None:
+    for most in (1, 3, 1_000):
+        one, other = SharedSubscription(), SharedSubscription()
+        for each in (one, other):
+            for number in range(4):
+                each.lease(1, number, f"1.1.{number % 2}", [(number, number + 20), (40 + number, 60)], 100)
+            each.ack(2, [(0, 5, 5), (1, 21, 21), (2, 22, 22)])
+        count = one.consumer_gone(3, "1.1.0")
+        held = other.leased_by("1.1.0")
+        while runs := other.give_up_leases(3, "1.1.0", most):
+            assert runs <= most
+        assert count == held
+        assert one.snapshot() == other.snapshot()
+
+
+def test_a_snapshot_takes_small_steps_and_is_of_the_moment_in_which_it_was_begun() -> None:
+    leader = Leader()
+    shared = leader.state.shared[QUEUE_SUBSCRIPTION]
+    records = 5_000
+    for at in range(records):
+        shared.place(0, Special(at, at, deliver_at_ms=20 + at % 7, priority=at % 3, expires_at_ms=900 + at))
+        leader.state.dedup.record(f"{at}", at, 0, 1_000)
+    leader.state.next_offset = records
+    expected = leader.state.snapshot()
+    steps, count = leader.state.frozen(), 0
+    snapshot = None
+    while snapshot is None:
+        try:
+            next(steps)
+        except StopIteration as end:
+            snapshot = end.value
+        count += 1
+        leader.do(Command.DUE_STEP, 10, stamp_ms=30)
+        leader.state.dedup.record(f"new {count}", 0, 0, 1_000)
+    assert snapshot == expected != leader.state.snapshot()
+    assert count > 3 * records // BLOCK_BOUNDARIES_MAX, "blocks of each table one by one"

@@ -1,0 +1,113 @@
+"""Commands are cut so that no log entry names many ranges, and who asked hears of them as of one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from node.delivery.subscription import Settled
+from node.dispatch import command_chunks
+from node.dispatch.command_chunks import Waiter, Waiting, in_entries
+from node.records.entries import Command
+from node.state.machine import PartitionState
+from plait.wire.errors import OutcomeUnknown
+from tests.unit.node.memory_log import batch_entry, command_entry
+
+
+@pytest.fixture(autouse=True)
+def _small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command_chunks, "ENTRY_RANGES_MAX", 3)
+
+
+def one(subscription: str, first: int, last: int) -> int:
+    """Every range costs the same."""
+    return 1
+
+
+def in_portions(command: list[Any], waiter: Waiter) -> list[Waiting]:
+    return [each for part in in_entries([(command, waiter)], one) for each in part]
+
+
+def ignore(_: Any) -> None:
+    """Nobody waits."""
+
+
+def lease(ranges: int) -> list[Any]:
+    return [Command.LEASE, "", "1.1.1", 100, [(at * 2, at * 2) for at in range(ranges)]]
+
+
+def test_what_settles_many_ranges_does_so_in_portions_and_is_answered_once() -> None:
+    answers: list[Any] = []
+    items = [[7, at * 2, at * 2] for at in range(8)]
+    parts = in_portions([Command.RETURN, "", items, 50], answers.append)
+    assert [command for command, _ in parts] == [
+        [Command.RETURN, "", items[:3], 50],
+        [Command.RETURN, "", items[3:6], 50],
+        [Command.RETURN, "", items[6:], 50],
+    ]
+    results = [Settled(3, []), Settled(1, [(6, 6), (8, 8)]), Settled(1, [(9, 12)])]
+    for (_, told), result in zip(parts, results, strict=True):
+        assert answers == []
+        told(result)
+    assert answers == [Settled(5, [(6, 6), (8, 12)])]
+
+
+def test_an_error_of_one_portion_is_that_of_all() -> None:
+    answers: list[Any] = []
+    parts = in_portions([Command.ACK, "", [[7, at * 2, at * 2] for at in range(8)]], answers.append)
+    unknown = OutcomeUnknown("who knows")
+    for (_, told), result in zip(parts, [Settled(3, []), unknown, Settled(2, [])], strict=True):
+        told(result)
+    assert answers == [unknown]
+
+
+@pytest.mark.parametrize("command", [lease(9), [Command.ACK, "", [[7, 1, 2]]], [Command.DUE]])
+def test_other_commands_stay_whole(command: list[Any]) -> None:
+    assert in_portions(command, ignore) == [(command, ignore)]
+
+
+def test_commands_share_an_entry_until_it_names_enough() -> None:
+    due, ack = [Command.DUE], [Command.ACK, "", [[7, 1, 2], [7, 4, 5]]]
+    commands = [lease(1), lease(1), due, ack, lease(2), lease(9), due, due, due, due]
+    entries = [[command for command, _ in part] for part in in_entries([(each, ignore) for each in commands], one)]
+    assert entries == [[lease(1), lease(1), due], [ack], [lease(2)], [lease(9)], [due, due, due], [due]]
+    assert list(in_entries([], one)) == []
+
+
+def test_what_cannot_be_cut_has_an_entry_of_its_own_if_it_takes_long() -> None:
+    """Clients ask for as many of these at once as they like."""
+    take = [Command.TAKE_IN_TRANSACTION, 7, 0, "", [[7, at, at] for at in (0, 2, 4)]]
+    claim = [Command.CLAIM, "", "1.1.1", 100, [], 0, 10_000, True]
+    purge = [Command.PURGE, "", 0, 10, False]
+    commands = [take, take, claim, claim, purge, [Command.DUE]]
+    entries = [[command for command, _ in part] for part in in_entries([(each, ignore) for each in commands], one)]
+    assert entries == [[each] for each in commands]
+
+
+def test_a_range_counts_for_what_it_costs() -> None:
+    """As many messages, each of which asks for something else."""
+    ack = [Command.ACK, "", [[7, 0, 0], [7, 2, 3], [7, 5, 9], [7, 11, 11]]]
+    entries = list(in_entries([(ack, ignore), (lease(1), ignore)], lambda _, first, last: last - first + 1))
+    items = [[item for command, _ in part for item in command[2]] for part in entries[:-1]]
+    assert items == [[[7, 0, 0], [7, 2, 3]], [[7, 5, 9]]]
+    assert [command[0] for command, _ in entries[-1]] == [Command.ACK, Command.LEASE]
+
+
+def test_one_range_that_names_many_pieces_is_cut() -> None:
+    """A consumer that has acknowledged every other message gives back all others at once, and says so twice."""
+    state = PartitionState(is_queue=True)
+    state.apply(batch_entry(1, 0, *[b"x"] * 40))
+    ((lease_id, _),) = state.apply(command_entry(2, 1, [Command.LEASE, "", "1.1.1", 100, [[0, 29]]]))
+    state.apply(command_entry(3, 1, [Command.ACK, "", [[lease_id, each, each] for each in range(0, 30, 2)]]))
+    answers: list[Any] = []
+    command = [Command.RETURN, "", [[lease_id, 0, 39], [lease_id, 5, 1 << 62]], 0]
+    entries = list(in_entries([(command, answers.append)], state.costs, state.cut))
+    for number, part in enumerate(entries, 4):
+        before = state.shared[""].leased_count
+        results = state.apply(command_entry(number, 1, *[command for command, _ in part]))
+        assert before - state.shared[""].leased_count <= 3
+        for (_, told), result in zip(part, results, strict=True):
+            told(result)
+    lost = [(each, each) for each in range(0, 30, 2)]
+    assert answers == [Settled(15, [*lost, (30, 1 << 62)])]

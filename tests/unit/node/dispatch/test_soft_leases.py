@@ -1,0 +1,472 @@
+"""Soft leases: what is told of them in sentences, and any history of a queue that has them.
+
+A history is a list of (step, number, number).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from cluster.model.topic_settings import Leases
+from node.delivery.record_state import UNDELIVERED
+from node.delivery.subscription import Settled, SharedSubscription
+from node.dispatch import soft_leases as soft_module
+from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer, Terms
+from node.partition.browse_cursor import Piece, by_delivery
+from node.partition.mailbox import Attach
+from node.records.entries import Command
+from node.state.machine import QUEUE_SUBSCRIPTION
+from plait.wire.delivery import Delivery
+from plait.wire.errors import InUse
+from replication.machine.interface import finished
+from tests.unit.node.soft_queue import LEASES_MS, PREFETCH, Queue, commands_of, soft_queue
+
+
+def test_a_soft_lease_goes_out_without_a_word_in_the_log_and_its_ack_is_one() -> None:
+    queue, _ = soft_queue()
+    assert queue.group.proposed == []
+    assert queue.shared.leased_count == 0
+    asked = queue.ack(1, 2)
+    assert commands_of(queue) == [Command.ACK_SOFT]
+    assert not asked.done, "no answer before the disk"
+    queue.commit()
+    assert asked.result() == Settled(2, [])
+    queue.drain()
+
+
+def test_what_is_held_for_long_is_written_down_and_outlives_its_leader() -> None:
+    queue, name = soft_queue()
+    queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
+    queue.turn()
+    assert commands_of(queue) == [Command.MAKE_DURABLE]
+    queue.commit()
+    assert (queue.shared.leased_by(name), queue.soft.records(QUEUE_SUBSCRIPTION)) == (2, 0)
+    queue.change_leader()
+    queue.commit()
+    asked = queue.ack(1, 2)
+    queue.commit()
+    assert asked.result() == Settled(2, [])
+    queue.drain()
+
+
+def test_a_new_leader_delivers_again_and_refuses_the_leases_of_the_former_one() -> None:
+    queue, _ = soft_queue()
+    lease_id = queue.holds[1].lease_id
+    queue.change_leader()
+    queue.commit()
+    assert queue.holds[1].lease_id > lease_id
+    assert queue.holds[1].deliveries == 1, "nobody knows of the first delivery"
+    asked = queue.ask([Command.ACK, QUEUE_SUBSCRIPTION, [[lease_id, 1, 2]]])
+    queue.commit()
+    assert asked.result() == Settled(0, [(1, 2)])
+    queue.drain()
+
+
+def test_what_was_leased_softly_is_free_when_its_leader_leads_again_without_consumers() -> None:
+    queue, _ = soft_queue()
+    queue.clients.clear()
+    queue.change_leader()
+    assert by_delivery(queue.shared, (9, 0), 3) == Piece(1, 2, UNDELIVERED), "it is shown as what comes next"
+    queue.drain()
+
+
+def test_an_ack_that_the_former_leader_has_proposed_counts_if_it_is_committed() -> None:
+    for survives in (0, 1):
+        queue, _ = soft_queue()
+        asked = queue.ack(1, 2)
+        queue.change_leader(survives)
+        queue.commit()
+        assert asked.error is not None
+        assert queue.partition.state.backlog_records() == (0 if survives else 2)
+        queue.drain()
+
+
+def test_a_return_counts_the_delivery_and_touches_no_other_lease() -> None:
+    queue, _ = soft_queue()
+    queue.come()
+    queue.publish(Delivery())
+    queue.commit()
+    lease_id = queue.holds[2].lease_id
+    queue.holds[2].over = True
+    queue.ask([Command.RETURN, QUEUE_SUBSCRIPTION, [[lease_id, 2, 2]], 0])
+    assert commands_of(queue) == [Command.MAKE_DURABLE, Command.RETURN]
+    queue.commit()
+    assert (queue.holds[2].deliveries, queue.holds[3].deliveries) == (2, 1)
+    assert queue.soft.holds(queue.holds[3].lease_id)
+    queue.drain()
+
+
+def test_nobody_acknowledges_what_a_lease_does_not_hold() -> None:
+    queue, _ = soft_queue(6)
+    lease_id = queue.holds[1].lease_id
+    queue.ask([Command.ACK, QUEUE_SUBSCRIPTION, [[lease_id, 0, 2]]])
+    queue.commit()
+    assert queue.partition.state.backlog_records() == 3
+    queue.publish(Delivery())
+    queue.commit()
+    asked = queue.ask([Command.ACK, QUEUE_SUBSCRIPTION, [[lease_id, 6, 6]]])
+    queue.commit()
+    assert asked.result() == Settled(0, [(6, 6)])
+    queue.done |= dict.fromkeys((1, 2))
+    queue.drain()
+
+
+def test_a_purge_spares_what_is_leased_softly() -> None:
+    queue, _ = soft_queue(PREFETCH + 3)
+    asked = queue.ask([Command.PURGE, QUEUE_SUBSCRIPTION, 0, 100, False])
+    queue.commit()
+    assert asked.result()[0] == 2
+    queue.doubtful |= dict.fromkeys((PREFETCH + 1, PREFETCH + 2))
+    queue.drain()
+
+
+def test_nothing_is_leased_softly_while_a_command_is_under_way_that_may_touch_it() -> None:
+    queue, _ = soft_queue(1)
+    queue.ask([Command.PURGE, QUEUE_SUBSCRIPTION, 0, 1, False])
+    queue.publish(Delivery())
+    assert commands_of(queue) == [Command.PURGE, Command.LEASE]
+    queue.commit()
+    queue.publish(Delivery())
+    queue.commit()
+    assert [queue.soft.holds(queue.holds[at].lease_id) for at in (1, 2)] == [False, True]
+    queue.drain()
+
+
+def test_leases_that_cannot_be_written_now_are_written_later() -> None:
+    queue, _ = soft_queue()
+    queue.group.full = True
+    queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
+    queue.turn()
+    assert queue.soft.records(QUEUE_SUBSCRIPTION) == 2
+    queue.group.full = False
+    queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
+    queue.turn()
+    queue.commit()
+    assert queue.shared.leased_count == 2
+    queue.drain()
+
+
+def test_a_consumer_that_comes_back_is_given_what_it_lacks_and_nothing_twice() -> None:
+    for lacks in (False, True):
+        queue, name = soft_queue()
+        client = queue.clients[name]
+        lease_id, last = client.delivered
+        if lacks:
+            queue.holds.clear()
+        queue.attach(name, LEASES_MS[1], (lease_id - 1, last) if lacks else client.delivered)
+        assert commands_of(queue) == [Command.MAKE_DURABLE, Command.DUE_STEP], (
+            "a former leader could not have it known"
+        )
+        queue.commit()
+        assert sorted(queue.holds) == ([1, 2] if lacks else [0, 1, 2])
+        queue.ack(1, 2)
+        queue.commit()
+        assert (queue.clients[name].consumer.reserved, client.consumer.reserved) == (0, 0)
+        queue.drain()
+
+
+@pytest.mark.parametrize("leases", ["durable", "soft"])
+def test_a_consumer_that_comes_back_while_it_is_being_leased_something_holds_no_more_than_before(
+    leases: Leases,
+) -> None:
+    queue = Queue(leases=leases)
+    queue.publish(*[Delivery()] * 20)
+    queue.commit()
+    queue.group.silent = True
+    name = queue.come()
+    for _ in range(3):
+        queue.leave(name)
+        queue.attach(name, LEASES_MS[1], NOTHING_DELIVERED)
+    queue.group.speak()
+    queue.turn()
+    queue.commit()
+    assert len(queue.held_by(name)) == PREFETCH
+    for offset in queue.held_by(name):
+        queue.ack(offset)
+    queue.commit()
+    assert queue.partition.consumers.soft.records("") + queue.shared.leased_count == PREFETCH
+
+
+def test_a_leader_hands_out_nothing_softly_until_a_majority_says_that_it_leads() -> None:
+    for leads in (True, False):
+        queue, _ = soft_queue(1)
+        queue.group.silent = True
+        queue.publish(Delivery())
+        queue.commit()
+        assert 1 not in queue.holds
+        if leads:
+            queue.group.speak()
+            queue.turn()
+            assert queue.soft.holds(queue.holds[1].lease_id)
+        else:
+            queue.change_leader()
+        queue.group.speak()
+        queue.drain()
+
+
+def test_what_waits_for_the_word_of_a_majority_is_not_given_to_who_has_left() -> None:
+    queue, name = soft_queue(1)
+    queue.group.silent = True
+    queue.publish(Delivery())
+    queue.commit()
+    queue.go(name)
+    queue.commit()
+    queue.group.speak()
+    queue.turn()
+    assert (queue.shared.leased_count, queue.soft.records(QUEUE_SUBSCRIPTION), queue.shared.promised.count) == (
+        0,
+        0,
+        0,
+    )
+    queue.drain()
+
+
+def test_what_is_left_of_a_lease_in_many_pieces_is_written_down_in_portions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    queue, name = soft_queue(PREFETCH + 1)
+    queue.ack(2)
+    queue.ack(4)
+    queue.commit()
+    monkeypatch.setattr(soft_module, "ENTRY_RANGES_MAX", 2)
+    queue.clock.now_ms += soft_module.SOFT_MS + 1
+    queue.turn()
+    assert commands_of(queue) == [Command.MAKE_DURABLE] * 2
+    queue.commit()
+    assert (queue.shared.leased_by(name), queue.soft.records(QUEUE_SUBSCRIPTION)) == (3, 0)
+    queue.change_leader()
+    asked = queue.ack(1, 5)
+    queue.commit()
+    assert asked.result() == Settled(3, [(2, 2), (4, 4)])
+    queue.drain()
+
+
+def test_a_restored_replica_gives_back_in_the_same_steps_what_was_written_down_late() -> None:
+    """Its lease has a lower id than others that the log knew before."""
+    for claims in (False, True):
+        shared = SharedSubscription()
+        shared.lease(0, 20, "1.1.1", [(0, 4)], 1_000)
+        shared.make_durable(0, 10, "1.1.1", [(5, 9)], 1_000)
+        restored = finished(SharedSubscription.restored(shared.snapshot()))
+        for each in (shared, restored):
+            if claims:
+                each.claim(500, 30, "1.1.2", [], 1_000, 100, 3, True)
+            else:
+                each.give_up_leases(500, "1.1.1", 1)
+        assert shared.snapshot() == restored.snapshot()
+
+
+def test_nobody_is_the_only_consumer_while_another_one_holds_something_softly() -> None:
+    queue, name = soft_queue()
+    queue.leave(name)
+    alone = Consumer(
+        "1.1.9", QUEUE_SUBSCRIPTION, 1, 0, lambda runs: None, lambda error: None, Terms(exclusive=True)
+    )
+    asked = Attach(alone, NOTHING_DELIVERED)
+    queue.partition.post(asked)
+    queue.turn()
+    assert isinstance(asked.promise.error, InUse)
+    queue.drain()
+
+
+def test_what_was_promised_is_not_ready_when_a_redrive_gives_it_back() -> None:
+    queue, name = soft_queue(5)
+    queue.go(name)
+    queue.commit()
+    queue.ask([Command.REDRIVE, QUEUE_SUBSCRIPTION, ["token", "elsewhere", "", "", 100, False]])
+    queue.commit()
+    picks = [["elsewhere/0/9", [[1, 1], [3, 3]]]]
+    queue.ask([Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, 1, queue.partition.state.redrive.at, 5, picks, []])
+    queue.ask([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])
+    queue.come()
+    assert commands_of(queue) == [Command.REDRIVE_STEP, Command.REDRIVE_STOP, Command.LEASE]
+    queue.commit(2)
+    queue.come()
+    queue.commit()
+    assert queue.holds[3].consumer == "1.1.2", "nobody else was given it"
+    queue.doubtful[1] = None  # it is on its way
+    queue.ask([Command.REDRIVEN, QUEUE_SUBSCRIPTION, 1, "elsewhere/0/9", 1, 1])
+    queue.commit()
+    queue.drain()
+
+
+def test_settings_change_while_leases_are_out() -> None:
+    queue, _ = soft_queue()
+    queue.leases = "durable"
+    queue.partition.change(queue._topic())
+    queue.publish(Delivery())
+    queue.commit()
+    assert queue.shared.leased_count == 3, "no lease of the log goes out before it knows those of before"
+    queue.ack(1, 2)
+    queue.commit()
+    queue.drain()
+
+
+# any history
+
+
+def publish(queue: Queue, a: int, b: int) -> None:
+    kinds = [Delivery()] * 4 + [
+        Delivery(group="g"),
+        Delivery(priority=3),
+        Delivery(ttl_ms=30),
+        Delivery(delay_ms=20),
+    ]
+    wish = kinds[b % len(kinds)]
+    queue.publish(*[wish] * (1 + a % 4))
+
+
+def commit_some(queue: Queue, a: int, b: int) -> None:
+    queue.commit(1 + a % 3)
+
+
+def commit_all(queue: Queue, a: int, b: int) -> None:
+    queue.commit()
+
+
+def time_passes(queue: Queue, a: int, b: int) -> None:
+    queue.clock.now_ms += (0, 1, 5, 20, 45, 1_100)[a % 6]
+    queue.turn()
+
+
+def come(queue: Queue, a: int, b: int) -> None:
+    if len(queue.clients) < 4:
+        queue.come(LEASES_MS[a % 2])
+
+
+def some(queue: Queue, a: int) -> list[int]:
+    held = [offset for offset, hold in queue.holds.items() if offset not in queue.done and not hold.over]
+    return sorted(held)[a % len(held) :] if held else []
+
+
+def ack(queue: Queue, a: int, b: int) -> None:
+    for offset in some(queue, a)[:1]:
+        queue.ack(offset, offset + b % 3)
+
+
+def give_back(queue: Queue, a: int, b: int) -> None:
+    for offset in some(queue, a)[:1]:
+        hold = queue.holds[offset]
+        hold.over = True
+        queue.ask([Command.RETURN, QUEUE_SUBSCRIPTION, [[hold.lease_id, offset, offset]], (0, 0, 30)[b % 3]])
+
+
+def extend(queue: Queue, a: int, b: int) -> None:
+    for offset in some(queue, a)[:1]:
+        hold = queue.holds[offset]
+        hold.until_ms = min(hold.until_ms, queue.clock.now_ms + 60)
+        queue.ask([Command.EXTEND, QUEUE_SUBSCRIPTION, [[hold.lease_id, offset, offset]], 60])
+
+
+def of_clients(queue: Queue, a: int) -> Iterable[str]:
+    return list(queue.clients)[a % max(1, len(queue.clients)) :][:1]
+
+
+def go(queue: Queue, a: int, b: int) -> None:
+    for name in of_clients(queue, a):
+        queue.go(name)
+
+
+def come_back(queue: Queue, a: int, b: int) -> None:
+    for name in of_clients(queue, a):
+        client = queue.clients[name]
+        if b % 2:
+            queue.leave(name)
+        queue.attach(name, client.consumer.lease_ms, client.delivered)
+
+
+def purge(queue: Queue, a: int, b: int) -> None:
+    free = [offset for offset in range(queue.partition.state.next_offset) if not queue._is_held(offset)]
+    queue.doubtful |= dict.fromkeys(free)
+    queue.ask([Command.PURGE, QUEUE_SUBSCRIPTION, 0, queue.partition.state.next_offset, False])
+
+
+def claim(queue: Queue, a: int, b: int) -> None:
+    for name in of_clients(queue, a):
+        queue.claim(name, b % 30, 1 + b % 4)
+
+
+def change_leader(queue: Queue, a: int, b: int) -> None:
+    queue.change_leader(a % (len(queue.group.proposed) + 1))
+
+
+def change_settings(queue: Queue, a: int, b: int) -> None:
+    queue.leases = ("soft", "soft", "durable")[a % 3]
+    queue.partition.change(queue._topic())
+    queue.turn()
+
+
+def no_majority(queue: Queue, a: int, b: int) -> None:
+    queue.group.full = not queue.group.full and a % 2 == 0
+
+
+def silence(queue: Queue, a: int, b: int) -> None:
+    if queue.group.silent:
+        queue.group.speak()
+        queue.turn()
+    else:
+        queue.group.silent = True
+
+
+STEPS = (
+    *[publish] * 5,
+    *[commit_some] * 4,
+    *[commit_all] * 6,
+    *[ack] * 7,
+    *[give_back] * 2,
+    *[time_passes] * 3,
+    *[come] * 2,
+    come_back,
+    extend,
+    go,
+    purge,
+    claim,
+    change_leader,
+    change_settings,
+    no_majority,
+    *[silence] * 2,
+)
+"""As often as they are named here."""
+HISTORIES = st.lists(
+    st.tuples(st.sampled_from(STEPS), st.integers(0, 999), st.integers(0, 999)), min_size=20, max_size=80
+)
+
+
+@given(HISTORIES)
+@settings(max_examples=150)
+def test_within_one_leadership_soft_leases_are_like_all_others_and_nothing_is_ever_lost(
+    history: list[tuple[Any, int, int]],
+) -> None:
+    live_through(history)
+
+
+def test_what_is_due_is_chosen_once_though_a_leader_says_so_twice() -> None:
+    """The first time too much is under way, and nobody says yet who leads."""
+    steps = [(publish, 3, 7), (come, 1, 0), (no_majority, 0, 0), (silence, 0, 0), (commit_all, 0, 0)]
+    live_through([*steps, (time_passes, 4, 0), (no_majority, 0, 0), (publish, 2, 0), (commit_all, 0, 0)])
+
+
+def live_through(history: list[tuple[Any, int, int]]) -> None:
+    """Every step, and then everything must arrive."""
+    queue = Queue()
+    queue.come()
+    for step, a, b in history:
+        step(queue, a, b)
+    queue.group.full = False
+    queue.group.speak()
+    queue.turn()
+    queue.drain()
+
+
+def test_few_ranges_are_soft_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(soft_module, "SOFT_RANGES_MAX", 1)
+    queue, _ = soft_queue(2)
+    queue.publish(Delivery())
+    queue.commit()
+    assert (queue.soft.records(QUEUE_SUBSCRIPTION), queue.shared.leased_count) == (0, 2)
+    queue.drain()

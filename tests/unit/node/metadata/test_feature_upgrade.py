@@ -1,0 +1,151 @@
+"""The catalogue says what all nodes know: when they do, and behind no older node's start."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import cast
+
+import trio
+from trio.testing import MockClock
+
+from cluster.catalogue.machine import Catalogue, Result
+from cluster.model.commands import (
+    Bootstrap,
+    ChangeNode,
+    Command,
+    Reassign,
+    RegisterNode,
+    RemoveNode,
+    WentOver,
+    encode_command,
+)
+from cluster.model.features import AGREED_FEATURE, FEATURES
+from node.groups.command_replica import CommandedReplica
+from node.metadata.feature_upgrade import Upgrading
+from plait.wire.errors import NotLeader
+from replication.group.driver import Group
+from replication.machine.interface import Entry, Proposal, Role, RoleChange
+from replication.runtime.actor import Host, Promise
+from tests.unit.replication.runtime.test_actor import TrioClock
+
+OLD = AGREED_FEATURE - 1
+
+
+class Cluster:
+    """The catalogue of three nodes of an older version, led here; `commit` is the other nodes' word."""
+
+    def __init__(self, host: Host) -> None:
+        self.catalogue = Catalogue()
+        self.replica = CommandedReplica(host, "metadata", self, lambda name, _: NotLeader(name), lambda: None)
+        self.replica.driven_by(cast(Group, self))
+        self.replica.role_changed(RoleChange(1, Role.LEADER, True))
+        self.upgrading = Upgrading(host, self.catalogue, self.replica)
+        self.log: list[Entry] = []
+        self.applied = 0
+
+    async def do(self, command: Command) -> Result:
+        """Have a command applied, and let everyone act on it."""
+        asked = self.submit(command)
+        while not asked.done:
+            await trio.sleep(0.001)
+            self.commit()
+        result: Result = await asked.wait()
+        return result
+
+    async def start(self, node: int, start: int, features: int) -> Result:
+        return await self.do(RegisterNode(node, f"n{node}", start, start, features=features))
+
+    def submit(self, command: Command) -> Promise[Result]:
+        return self.replica.submit(encode_command(command))
+
+    async def settle(self) -> None:
+        """Time goes by, and whatever is proposed is committed."""
+        for _ in range(100):
+            await trio.sleep(0.1)
+            self.commit()
+
+    def commit(self, entries: int = 1_000) -> None:
+        ready = self.log[self.applied :][:entries]
+        self.applied += len(ready)
+        self.replica.apply(ready)
+
+    # what the replica has of a group
+
+    def propose(self, proposals: Sequence[Proposal], expected_term: int) -> int:
+        first = len(self.log) + 1
+        for index, each in enumerate(proposals, first):
+            self.log.append(Entry(index, expected_term, each.kind, each.mark, each.span, each.payload))
+        return first
+
+    # what the group has of the catalogue
+
+    def apply_command(self, index: int, command: bytes) -> Result:
+        result = self.catalogue.apply_command(index, command)
+        if result.changed:
+            self.upgrading.look()
+        return result
+
+    def snapshot(self) -> bytes:
+        return self.catalogue.snapshot()
+
+    def restore(self, state: bytes) -> None:
+        self.catalogue.restore(state)
+
+
+@asynccontextmanager
+async def cluster() -> AsyncIterator[Cluster]:
+    async with trio.open_nursery() as nursery:
+        host = Host(TrioClock(), lambda actor, error: None)
+        nursery.start_soon(host.run)
+        it = Cluster(host)
+        await it.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
+        for node in (1, 2, 3):
+            await it.start(node, 1, OLD)
+        yield it
+        assert host.failures == 0
+        nursery.cancel_scope.cancel()
+
+
+async def test_it_is_said_as_soon_as_the_last_node_is_upgraded(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        for node in (1, 2, 3):
+            await it.settle()
+            assert it.catalogue.features == OLD
+            await it.start(node, 2, FEATURES)
+        await it.settle()
+        assert (it.catalogue.features, it.upgrading.alarm_ns) == (FEATURES, None)
+        late = await it.start(2, 3, OLD)
+        assert "version" in str(late.error)
+
+
+async def test_it_is_said_when_the_last_older_node_was_removed(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        for node in (1, 2):
+            await it.start(node, 2, FEATURES)
+        await it.do(ChangeNode(3, "leaving", 3))
+        for group, assignment in list(it.catalogue.assignments.items()):
+            await it.do(Reassign(group, assignment.epoch, [[1, 1], [2, 1]], [], 4))
+            await it.do(WentOver(group, assignment.epoch + 1, 5))
+        await it.settle()
+        assert it.catalogue.features == OLD
+        assert (await it.do(RemoveNode(3, 6))).error is None
+        await it.settle()
+        assert it.catalogue.features == FEATURES
+
+
+async def test_an_older_node_whose_start_is_under_way_does_not_meet_it(autojump_clock: MockClock) -> None:
+    async with cluster() as it:
+        for node in (1, 2):
+            await it.start(node, 2, FEATURES)
+        it.submit(RegisterNode(3, "n3", 7, 2, features=FEATURES))
+        it.submit(RegisterNode(2, "n2", 7, 3, features=OLD))  # it goes back to the version that it had
+        await trio.sleep(1)
+        it.commit(1)
+        await trio.sleep(1)
+        assert (it.catalogue.features_known, len(it.log) - it.applied) == (FEATURES, 1)
+        await it.settle()
+        assert (it.catalogue.features, len(it.log) - it.applied) == (OLD, 0)
+        await it.start(2, 4, FEATURES)
+        await it.settle()
+        assert it.catalogue.features == FEATURES

@@ -1,0 +1,116 @@
+"""What a node notices about itself: stalls, short space, refusals; each is a line, and no flood."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import trio
+from structlog.testing import capture_logs
+from trio.testing import MockClock
+
+from cluster.admission.limits import NodePressure
+from cluster.catalogue.cluster_settings import ClusterSettings
+from node.groups.leadership_log import Standings
+from node.monitoring.resource_monitor import REFUSALS_MS, STALL_MS, WATCH_INTERVAL_MS, Watch, space_of
+from replication.runtime.environment import Environment, Memory
+from replication.storage.store import Store
+from tests.unit.replication.runtime.test_actor import TrioClock
+
+
+class Disk:
+    pressure = "none"
+    wanted = (0, 0)
+
+    def want_space(self, low_bytes: int, critical_bytes: int) -> None:
+        self.wanted = (low_bytes, critical_bytes)
+
+
+class LateClock(TrioClock):
+    late_s = 0.0
+
+    async def sleep_until(self, deadline_ns: int) -> None:
+        await super().sleep_until(deadline_ns + round(self.late_s * 1e9))
+
+
+class World:
+    def __init__(self) -> None:
+        self.clock = LateClock()
+        self.shared = ClusterSettings()
+        self.used = 0
+
+    def memory(self) -> Memory:
+        return Memory(self.used, 1_000)
+
+
+def watch(world: World, disk: Disk, pressure: NodePressure) -> Watch:
+    standings = Standings(alone=lambda: True)
+    return Watch(
+        cast(Environment, world), cast(Store, disk), pressure, standings, lambda: world.shared, shares_space=True
+    )
+
+
+async def test_the_disk_and_the_memory_are_what_admission_is_told(autojump_clock: MockClock) -> None:
+    world, disk, pressure = World(), Disk(), NodePressure()
+    world.used = 300
+    with capture_logs() as lines:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch(world, disk, pressure).run)
+            await trio.sleep(1)
+            assert (pressure.storage, pressure.memory_percent) == ("none", 50)
+            disk.pressure = "low"
+            await trio.sleep(1)
+            assert pressure.storage == "low"
+            disk.pressure = "none"
+            await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+    assert [line["event"] for line in lines] == [
+        "disk space is short, this node takes no more publishes",
+        "there is disk space again",
+    ]
+
+
+async def test_a_loop_that_stands_still_is_noticed(autojump_clock: MockClock) -> None:
+    world = World()
+    looking = watch(world, Disk(), NodePressure())
+    with capture_logs() as lines:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(looking.run)
+            await trio.sleep(1)
+            assert looking.lag_ms < WATCH_INTERVAL_MS
+            world.clock.late_s = 2 * STALL_MS / 1_000
+            await trio.sleep(1.15)
+            world.clock.late_s = 0.0
+            await trio.sleep(1)
+            nursery.cancel_scope.cancel()
+    assert looking.stalls == 1
+    assert looking.lag_ms >= STALL_MS
+    assert [line["event"] for line in lines] == ["loop stalled"]
+
+
+async def test_refusals_are_told_in_sums(autojump_clock: MockClock) -> None:
+    pressure = NodePressure()
+    with capture_logs() as lines:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch(World(), Disk(), pressure).run)
+            await trio.sleep(REFUSALS_MS / 1_000)
+            for _ in range(1_000):
+                pressure.refused["backlog"] = pressure.refused.get("backlog", 0) + 1
+                await trio.sleep(REFUSALS_MS / 1_000 / 500)
+            await trio.sleep(2 * REFUSALS_MS / 1_000)
+            nursery.cancel_scope.cancel()
+    told: list[Any] = [line["backlog"] for line in lines if line["event"] == "publishes refused"]
+    assert sum(told) == 1_000
+    assert len(told) <= 4
+
+
+async def test_what_is_too_much_is_as_the_cluster_is_set_at_that_moment(autojump_clock: MockClock) -> None:
+    world, disk, pressure = World(), Disk(), NodePressure()
+    world.used = 300
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch(world, disk, pressure).run)
+        await trio.sleep(1)
+        assert (pressure.memory_percent, disk.wanted) == (50, space_of(ClusterSettings().min_free_bytes))
+        world.shared = ClusterSettings(memory_percent=30, min_free_bytes=1_000)
+        await trio.sleep(1)
+        assert (pressure.memory_percent, disk.wanted) == (100, (1_000, 370))
+        nursery.cancel_scope.cancel()

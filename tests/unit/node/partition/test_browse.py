@@ -1,0 +1,316 @@
+"""Looking into a partition: every page against the slow model, whatever the history, the limits and the disk."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+import pytest
+import trio
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
+
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.partition import browse as looking_module
+from node.partition import browse_cursor
+from node.partition.browse import Held, Looking, Traced
+from node.partition.browse_cursor import Sought, has_header
+from node.rpc.browse import PeekAt, PendingAt, TraceOf
+from node.state.machine import PartitionState
+from plait.wire.batch import BatchBuilder, Record
+from plait.wire.errors import NotFound, Overloaded, PlaitError, StorageDamaged
+from plait.wire.fields import I63_MAX
+from replication.runtime.actor import Promise
+from replication.storage.log import GroupLog
+from tests.unit.node.delivery.attributes_model import DONE, NEW, SCHEDULED, Cell
+from tests.unit.node.delivery.test_attributes_model import HISTORIES, History
+from tests.unit.node.memory_log import MemoryLog, entry_with
+from tests.unit.node.partition.test_fetch import NurseryTasks
+
+ALL = Sought("", "offset", 9, 0, 1_000, "", "", None, 0, I63_MAX)
+HELD = Held("", 0, 1_000, "", 0)
+BATCH_RECORDS = 3
+WORDS = {LEASED: "leased", DELAYED: "delayed", SCHEDULED: "delayed", DEAD_LETTER_PENDING: "dead-letter"}
+
+
+class Place:
+    """A partition whose state has any history, with a log of small batches."""
+
+    def __init__(self, history: History) -> None:
+        self.history = history
+        self.state = PartitionState(is_queue=True)
+        self.state.shared[""] = history.steady
+        self.state.next_offset = history.next_offset
+        entries = []
+        for first in range(0, history.next_offset, BATCH_RECORDS):
+            builder = BatchBuilder(compression="gzip" if first % 2 else "none")
+            for offset in range(first, min(first + BATCH_RECORDS, history.next_offset)):
+                builder.append(b"v%d" % offset, headers=self.headers(offset), timestamp_ms=self.timestamp(offset))
+            entries.append(entry_with(len(entries) + 1, first, builder.build()))
+            self.state.milestones.note(first, BATCH_RECORDS, 100, 0, self.timestamp(first + BATCH_RECORDS))
+        self.log = MemoryLog(entries)
+
+    @staticmethod
+    def headers(offset: int) -> list[tuple[str, bytes]]:
+        return [("third", b"%d" % (offset % 2))] if offset % 3 == 0 else []
+
+    @staticmethod
+    def timestamp(offset: int) -> int:
+        return 5_000 + offset // 2 * 10
+
+    def look(self, work: Callable[[Looking], Awaitable[Any]]) -> Any:
+        """Do something with a new Looking, in a loop of its own."""
+
+        async def run() -> Any:
+            async with trio.open_nursery() as nursery:
+                log, tasks = cast(GroupLog, self.log), NurseryTasks(nursery)
+                looking = Looking("jobs/0", self.state, log, tasks, lambda: self.history.stamp)
+                try:
+                    return await work(looking)
+                except PlaitError as error:  # carried out of the nursery, which would wrap it
+                    refusal = error
+            raise refusal
+
+        return trio.run(run)
+
+
+async def messages(looking: Looking, sought: Sought) -> list[dict[str, Any]]:
+    """All pages."""
+    found: list[dict[str, Any]] = []
+    while True:
+        promise: Promise[dict[str, Any]] = Promise()
+        looking.peek(sought, promise)
+        page = await promise.wait()
+        assert len(page["messages"]) <= sought.limit
+        found += page["messages"]
+        if page["after"] is None:
+            return found
+        assert page["after"][0] < sought.priority or page["after"][1] > sought.offset, "it does not go on"
+        sought = sought._replace(priority=page["after"][0], offset=page["after"][1])
+
+
+async def leases(looking: Looking, held: Held) -> list[dict[str, Any]]:
+    """All pages."""
+    found: list[dict[str, Any]] = []
+    while True:
+        promise: Promise[dict[str, Any]] = Promise()
+        looking.pending(held, promise)
+        page = await promise.wait()
+        assert len(page["ranges"]) <= held.limit
+        found += page["ranges"]
+        if page["after"] is None:
+            return found
+        held = held._replace(offset=page["after"][1])
+
+
+def lived(history: Any) -> History:
+    state = History()
+    for command, a, b in history:
+        command(state, a, b)
+        state.steady.given_up_now.clear()
+        state.reborn.given_up_now.clear()
+    return state
+
+
+def expected_words(history: History) -> dict[int, str]:
+    """What each record that is there is, by the slow model."""
+    eligible, found = history.model.eligible(), {}
+    for offset, cell in enumerate(history.model.cells):
+        if cell.kind in (NEW, RETURNED):
+            if not 0 < cell.expires_ms <= history.stamp:
+                found[offset] = "ready" if offset in eligible else "waiting"
+        elif cell.kind != DONE:
+            found[offset] = WORDS[cell.kind]
+    return found
+
+
+@pytest.fixture(params=["wide", "narrow"])
+def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With bounds that are never met, or always."""
+    if request.param == "narrow":
+        for name, value in {"LOOK_RECORDS": 4, "STEP_RECORDS": 2, "STEP_RUNS": 2, "LOOK_RUNS": 3}.items():
+            for module in (looking_module, browse_cursor):
+                monkeypatch.setattr(module, name, value, raising=False)
+
+
+@given(history=HISTORIES, limit=st.integers(1, 9), cold=st.integers(0, 60), first=st.integers(0, 20))
+@example(history=[(History.place, 3, 0), (History.take_out, 0, 0)], limit=1, cold=0, first=0)
+@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_a_peek_shows_every_message_as_the_slow_model_has_it(
+    bounds: None, history: Any, limit: int, cold: int, first: int
+) -> None:
+    place = Place(lived(history))
+    place.log.hot_from = cold
+    before, words = place.history.steady.snapshot(), expected_words(place.history)
+    cells = place.history.model.cells
+    found = place.look(lambda looking: messages(looking, ALL._replace(limit=limit, offset=first)))
+    assert [(each["offset"], each["state"]) for each in found] == [
+        each for each in words.items() if each[0] >= first
+    ]
+    for each in found:
+        cell = cells[each["offset"]]
+        assert each["value"] == b"v%d" % each["offset"]
+        assert each["deliveries"] == cell.deliveries
+        assert each.get("consumer", "") == cell.consumer
+        leaves = cell.kind == DEAD_LETTER_PENDING  # its delay is kept in case it stays, but it is not coming
+        assert each.get("until_ms", NEVER_MS) == (NEVER_MS if leaves else cell.until_ms)
+        assert each.get("expires_at_ms", 0) == cell.expires_ms
+    for word in ("ready", "waiting", "leased", "delayed", "dead-letter"):
+        seen = place.look(lambda looking, word=word: messages(looking, ALL._replace(limit=limit, state=word)))
+        assert [each["offset"] for each in seen] == [offset for offset, each in words.items() if each == word]
+    assert place.history.steady.snapshot() == before
+
+
+@given(history=HISTORIES, limit=st.integers(1, 9))
+@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_what_comes_next_is_shown_in_the_order_of_delivery(bounds: None, history: Any, limit: int) -> None:
+    place = Place(lived(history))
+    words = expected_words(place.history)
+    found = place.look(lambda looking: messages(looking, ALL._replace(order="delivery", limit=limit)))
+    assert [each["offset"] for each in found] == [
+        offset for offset in place.history.model.eligible() if offset in words
+    ]
+
+
+@given(history=HISTORIES, limit=st.integers(1, 4), idle_ms=st.integers(0, 8))
+@settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_what_is_pending_is_listed_with_its_owner(bounds: None, history: Any, limit: int, idle_ms: int) -> None:
+    place = Place(lived(history))
+    cells = place.history.model.cells
+    for consumer in ("", "1.1.1"):
+        wanted = Held("", 0, limit, consumer, idle_ms)
+        found = place.look(lambda looking, wanted=wanted: leases(looking, wanted))
+        listed = {offset: each for each in found for offset in range(each["first"], each["last"] + 1)}
+        assert all(each["idle_ms"] >= idle_ms for each in found)
+        for offset, each in listed.items():
+            cell = cells[offset]
+            assert (each["consumer"], each["lease_id"]) == (cell.consumer, cell.lease_id)
+            assert each["deliveries"] == cell.deliveries
+            assert each.get("deadline_ms", NEVER_MS) == cell.until_ms
+        mine = [
+            offset for offset, cell in enumerate(cells) if cell.kind == LEASED and consumer in ("", cell.consumer)
+        ]
+        assert list(listed) == mine if idle_ms == 0 else set(listed) <= set(mine)
+
+
+def published(records: int) -> Place:
+    history = History()
+    history.model.cells += [Cell()] * records
+    return Place(history)
+
+
+def offsets(place: Place, sought: Sought) -> list[int]:
+    found = place.look(lambda looking: messages(looking, sought))
+    return [each["offset"] for each in found]
+
+
+def test_messages_are_found_by_header_and_by_time() -> None:
+    place = published(12)
+    assert offsets(place, ALL._replace(header="third")) == [0, 3, 6, 9]
+    assert offsets(place, ALL._replace(header="third", value=b"1")) == [3, 9]
+    assert offsets(place, ALL._replace(header="thir")) == []
+    assert offsets(place, ALL._replace(since_ms=5_020, until_ms=5_040)) == [4, 5, 6, 7]
+    assert offsets(place, ALL._replace(since_ms=5_040, header="third")) == [9]
+
+
+def test_a_look_that_finds_nothing_ends_at_its_bound_and_says_where_to_go_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(browse_cursor, "LOOK_RECORDS", 6)
+    place = published(12)
+
+    async def once(looking: Looking) -> dict[str, Any]:
+        promise: Promise[dict[str, Any]] = Promise()
+        looking.peek(ALL._replace(header="none has it"), promise)
+        return await promise.wait()
+
+    assert place.look(once) == {"messages": [], "after": (0, 6), "records_read": 6}
+
+
+def test_a_large_message_fills_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(browse_cursor, "PAGE_BYTES", 1)
+    place = published(3)
+
+    async def once(looking: Looking) -> dict[str, Any]:
+        promise: Promise[dict[str, Any]] = Promise()
+        looking.peek(ALL, promise)
+        return await promise.wait()
+
+    found = place.look(once)
+    assert ([each["offset"] for each in found["messages"]], found["after"]) == ([0], (0, 1))
+
+
+def test_a_record_that_is_done_while_it_is_read_is_left_out_and_a_lost_one_is_told() -> None:
+    place = published(6)
+    place.log.hot_from = 6
+    reading = place.log.read_marks
+
+    async def gone_meanwhile(mark: int, max_bytes: int) -> Any:
+        if mark == 0:
+            place.history.steady.drop(0, 2)
+            del place.log.entries[0]
+        return await reading(mark, max_bytes)
+
+    place.log.read_marks = gone_meanwhile  # type: ignore[method-assign]  # what another task would do
+    assert offsets(place, ALL) == [3, 4, 5]
+    place.log.damaged = True
+    with pytest.raises(StorageDamaged):
+        offsets(place, ALL)
+
+
+def test_only_so_many_look_at_a_time_and_nobody_at_what_is_not_there() -> None:
+    async def crowd(looking: Looking) -> list[BaseException | None]:
+        promises: list[Promise[dict[str, Any]]] = [Promise() for _ in range(looking_module.LOOKS_MAX + 1)]
+        for promise in promises:
+            looking.peek(ALL, promise)
+        assert isinstance(promises[-1].error, Overloaded)
+        for promise in promises[:-1]:
+            await promise.wait()
+        looking.pending(HELD, promises[-1])
+        stranger: Promise[dict[str, Any]] = Promise()
+        looking.peek(ALL._replace(subscription="nobody's"), stranger)
+        with pytest.raises(NotFound, match="nobody's"):
+            await stranger.wait()
+        return [promise.error for promise in promises[:-1]]
+
+    assert published(3).look(crowd) == [None] * looking_module.LOOKS_MAX
+
+
+def test_a_trace_says_when_a_message_was_stored_as_long_as_its_batch_is_kept() -> None:
+    place = published(6)
+    place.log.hot_from = 3
+
+    async def trace(looking: Looking, offset: int) -> Any:
+        promise: Promise[dict[str, Any]] = Promise()
+        looking.trace(Traced("", offset), promise)
+        return (await promise.wait())["published_ms"]
+
+    assert [place.look(lambda looking, offset=offset: trace(looking, offset)) for offset in (1, 4)] == [1, 1]
+    del place.log.entries[0]
+    assert place.look(lambda looking: trace(looking, 1)) is None
+    place.log.damaged = True
+    assert place.look(lambda looking: trace(looking, 1)) is None
+    with pytest.raises(NotFound, match="no message 6 yet"):
+        place.look(lambda looking: trace(looking, 6))
+
+
+def test_questions_and_answers_travel() -> None:
+    peek = PeekAt(ALL._replace(header="third", value=b"1"))
+    pending = PendingAt(Held("", 7, 3, "1.1.1", 500))
+    assert PeekAt.read(peek.words(), memoryview(b"".join(peek.payload()))) == peek
+    assert PendingAt.read(pending.words(), memoryview(b"".join(pending.payload()))) == pending
+    trace = TraceOf(Traced("", 7))
+    assert TraceOf.read(trace.words(), memoryview(b"".join(trace.payload()))) == trace
+    words, parts = PeekAt.answer({"messages": [{"value": b"x"}], "after": (0, 1)})
+    assert PeekAt.result(words, memoryview(b"".join(parts))) == {"messages": [{"value": b"x"}], "after": [0, 1]}
+
+
+def test_a_header_is_not_found_in_the_value_of_another() -> None:
+    builder = BatchBuilder()
+    builder.append(b"", headers=[("a", b"trace")], timestamp_ms=1)
+    place = published(0)
+    place.log.entries = [entry_with(1, 0, builder.build())]
+    place.state.next_offset = 1
+    assert offsets(place, ALL._replace(header="trace")) == []
+    assert offsets(place, ALL._replace(header="a", value=b"trace")) == [0]
+    assert has_header(Record(0, 0, None, None), "a", None) is False

@@ -1,0 +1,66 @@
+"""Dead letters that nobody takes."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import trio
+import trio.testing
+from structlog.testing import capture_logs
+
+from node.delivery.record_state import OVERFLOW, UNDELIVERED
+from node.partition.dead_letter_mover import COMPLAIN_MS, DeadLetters
+from node.partition.publish import Published
+from node.state.dead_letter_outbox import Letter, Outbox
+from plait.wire.errors import NotFound, Overloaded
+from replication.runtime.actor import Promise, rejected
+from tests.unit.node.state.test_dead_letter_outbox import source_of
+from tests.unit.replication.runtime.test_actor import TrioClock
+
+
+class _Queue:
+    """What gives them up."""
+
+    def __init__(self) -> None:
+        self.outbox = Outbox()
+        self.outbox.add([(0, 0, OVERFLOW)], 5)
+
+    def history(self, offset: int) -> Any:
+        return UNDELIVERED
+
+
+class _Tasks:
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+
+    def spawn(self, name: str, run: Any) -> None:
+        self._nursery.start_soon(run)
+
+
+async def test_they_are_complained_of_once_a_minute_and_when_the_reason_is_another(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    tried: list[str] = []
+
+    def send(queue: str, group: int, batch: bytes) -> Promise[Published]:
+        tried.append(queue)
+        return rejected(NotFound("it is not there") if len(tried) <= 90 else Overloaded("it is full"))
+
+    async with trio.open_nursery() as nursery:
+        letters = DeadLetters(
+            Letter("jobs", 7),
+            "dead",
+            _Queue(),
+            source_of(b"x")[1],
+            cast(Any, _Tasks(nursery)),
+            TrioClock(),
+            send,
+            lambda moved: Promise(),
+        )
+        with capture_logs() as lines:
+            letters.begin(1)
+            await trio.sleep(2 * COMPLAIN_MS / 1_000 - 5)
+        nursery.cancel_scope.cancel()
+    assert len(tried) > 100
+    reasons = [line["error"].partition(" [")[0] for line in lines]
+    assert reasons == ["it is not there", "it is not there", "it is full"]

@@ -1,0 +1,72 @@
+"""Messages whose time comes: nobody waits for two commits where one does."""
+
+from __future__ import annotations
+
+from cluster.model.topic_settings import QueueSettings
+from node.delivery.attributes import Special
+from node.delivery.record_state import Rules
+from node.delivery.subscription import SharedSubscription
+from node.dispatch.dispatcher import Consumer, LeasedRun
+from node.partition.mailbox import Alarm
+from node.partition.publish import Publish
+from node.state.machine import QUEUE_SUBSCRIPTION
+from plait.wire.batch import BatchBuilder, read_header
+from plait.wire.delivery import Delivery
+from tests.unit.node.partition.test_settings_barrier import Queue
+
+
+def publish(queue: Queue, *asked: Delivery) -> None:
+    builder = BatchBuilder()
+    for each in asked:
+        builder.append(b"x", headers=each.headers(), timestamp_ms=1)
+    batch = builder.build()
+    queue.partition.post(Publish(batch, read_header(batch), "c"))
+    queue.commit()
+
+
+def consume(queue: Queue, prefetch: int) -> list[LeasedRun]:
+    delivered: list[LeasedRun] = []
+    consumer = Consumer("1.1.1", QUEUE_SUBSCRIPTION, prefetch, 30_000, delivered.extend, lambda error: None)
+    queue.partition.consumers.add(consumer, queue.partition.state.shared[QUEUE_SUBSCRIPTION])
+    queue.commit()
+    return delivered
+
+
+def wake(queue: Queue, now_ms: int) -> None:
+    queue.now_ms = now_ms
+    queue.partition.post(Alarm())
+    queue.turn()
+
+
+def test_what_is_due_is_leased_in_the_same_entry() -> None:
+    queue = Queue(QueueSettings())
+    publish(queue, Delivery(delay_ms=100), Delivery(delay_ms=100, priority=5), Delivery(delay_ms=900))
+    delivered = consume(queue, prefetch=1)
+    wake(queue, 500)
+    (entry,) = queue.group.proposed
+    assert not delivered, "it is not committed"
+    queue.group.proposed.clear()
+    queue.partition.apply([entry])
+    assert [leased.run.first_offset for leased in delivered] == [1], "the highest priority first"
+
+
+def test_nothing_comes_before_its_time() -> None:
+    queue = Queue(QueueSettings())
+    publish(queue, Delivery(delay_ms=100), Delivery(delay_ms=900))
+    delivered = consume(queue, prefetch=10)
+    wake(queue, 100)
+    assert not queue.group.proposed
+    wake(queue, 101)
+    queue.commit()
+    assert [leased.run.first_offset for leased in delivered] == [0]
+
+
+def test_what_was_about_to_come_and_is_dropped_is_not_ready() -> None:
+    for drop in (SharedSubscription.drop_oldest, SharedSubscription.give_up_oldest):
+        shared = SharedSubscription()
+        shared.rules = Rules(dead_letters=True)
+        shared.place(0, Special(0, 0, deliver_at_ms=100))
+        shared.foresee(100, 1)
+        assert list(shared.ready) == [(0, 0)]
+        assert drop(shared, 100, 1, 1) == 1
+        assert list(shared.ready) == []

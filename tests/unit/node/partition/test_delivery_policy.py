@@ -1,0 +1,234 @@
+"""Whom a partition serves, and how fast: against rules that a slow reader can check."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from cluster.admission.rates import NS_PER_S
+from cluster.model.topic_settings import QueueSettings
+from node.dispatch.dispatcher import ROOM_MAX, UNPLACED, Consumer, Consumers, Grant, Terms
+from node.partition.delivery_policy import Serving
+from node.records.cache import RecordSource
+from node.records.entries import Command
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
+from replication.runtime.environment import Clock, Tasks
+from replication.storage.log import GroupLog
+from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
+
+RECORDS = 40
+PREFETCH = 4
+
+
+class Hands:
+    """A clock that is set by hand."""
+
+    def __init__(self) -> None:
+        self.now_ns = 0
+
+    def monotonic_ns(self) -> int:
+        return self.now_ns
+
+
+class Queue:
+    """A queue of RECORDS records, whose lease commands are applied when the test says so."""
+
+    def __init__(self) -> None:
+        self.log = MemoryLog([batch_entry(1, 0, *[b"x"] * RECORDS)])
+        self.state = PartitionState(is_queue=True)
+        self.state.apply(self.log.entries[0])
+        self.shared = self.state.shared[QUEUE_SUBSCRIPTION]
+        self.consumers = Consumers("jobs/0", RecordSource(cast(GroupLog, self.log)), cast(Tasks, None))
+        self.here: dict[int, Consumer] = {}
+        self.under_way: list[Grant] = []
+        self._index = 1
+
+    def come(self, number: int, priority: int = 0, since_ms: int = 0, stamp_ms: int = 0) -> None:
+        consumer = Consumer(
+            f"1.1.{number}",
+            QUEUE_SUBSCRIPTION,
+            PREFETCH,
+            30_000,
+            lambda runs: None,
+            lambda error: None,
+            Terms(priority, since_ms),
+        )
+        self.here[number] = consumer
+        self.consumers.add(consumer, self.shared, stamp_ms=stamp_ms)
+
+    def go(self, number: int) -> None:
+        """Its client is gone, and says so."""
+        self.consumers.remove(self.here.pop(number))
+        self.apply_all()
+        self.command([Command.CONSUMER_GONE, f"1.1.{number}"])
+
+    def choose(self, *, single: bool = False, room: int = ROOM_MAX) -> list[Grant]:
+        grants = self.consumers.choose(self.state.next_offset, 100, room, single=single)
+        self.under_way += grants
+        return grants
+
+    def apply_all(self) -> None:
+        for grant in self.under_way:
+            name = grant.consumer.consumer_id
+            result = self.command([Command.LEASE, QUEUE_SUBSCRIPTION, name, 30_000, grant.ranges])
+            self.consumers.leased(grant, *cast("tuple[int, list[tuple[int, int, int]]]", result))
+        self.under_way.clear()
+
+    def command(self, command: list[object]) -> object:
+        self._index += 1
+        return self.state.apply(command_entry(self._index, 1, command))[0]
+
+    def settle(self, number: int, action: Command) -> None:
+        """A consumer settles all that it holds."""
+        runs = [run for run in self.shared.runs() if run[2].consumer == f"1.1.{number}"]
+        items = [[state.lease_id, first, last] for first, last, state in runs]
+        self.command([action, QUEUE_SUBSCRIPTION, items, *([0] if action is Command.RETURN else [])])
+
+    def credit(self, number: int) -> int:
+        consumer = self.here[number]
+        return PREFETCH - consumer.reserved - self.shared.leased_by(consumer.consumer_id)
+
+
+STEPS = st.lists(
+    st.tuples(st.sampled_from(["come", "go", "choose", "apply", "ack", "return", "pause"]), st.integers(1, 5)),
+    max_size=60,
+)
+PRIORITIES = st.lists(st.integers(-1, 1), min_size=5, max_size=5)
+
+
+def step(queue: Queue, what: str, number: int, priority: int) -> None:
+    """Everything but choosing."""
+    if what == "come" and number not in queue.here:
+        queue.come(number, priority, since_ms=10 - number)
+    elif what == "apply":
+        queue.apply_all()
+    elif number in queue.here:
+        if what == "go":
+            queue.go(number)
+        elif what in ("ack", "return"):
+            queue.settle(number, Command.ACK if what == "ack" else Command.RETURN)
+        elif what == "pause":
+            queue.here[number].paused = not queue.here[number].paused
+
+
+@given(STEPS, PRIORITIES)
+def test_a_lower_priority_is_served_while_no_higher_one_has_credit(
+    steps: list[tuple[str, int]], priorities: list[int]
+) -> None:
+    queue = Queue()
+    for what, number in steps:
+        if what != "choose":
+            step(queue, what, number, priorities[number - 1])
+            continue
+        for grant in queue.choose():
+            served = grant.consumer.terms.priority
+            for other, consumer in queue.here.items():
+                if consumer.terms.priority > served and not consumer.paused:
+                    assert queue.credit(other) <= 0
+
+
+@given(STEPS, PRIORITIES)
+def test_a_single_active_consumer_is_the_first_and_begins_when_nobody_else_holds_anything(
+    steps: list[tuple[str, int]], priorities: list[int]
+) -> None:
+    queue = Queue()
+    for what, number in steps:
+        if what != "choose":
+            step(queue, what, number, priorities[number - 1])
+            continue
+        holding = set(queue.shared.consumers()) | {grant.consumer.consumer_id for grant in queue.under_way}
+        for grant in queue.choose(single=True):
+            name = grant.consumer.consumer_id
+            assert holding <= {name}
+            first = min(queue.here, key=lambda each: (-priorities[each - 1], 10 - each))
+            assert name == f"1.1.{first}"
+            holding.add(name)
+
+
+def test_a_newcomer_has_its_place_behind_those_that_are_there_and_keeps_it() -> None:
+    queue = Queue()
+    queue.come(9, since_ms=70)
+    for number, stamp_ms in ((8, 50), (7, 50), (6, 90)):
+        queue.come(number, since_ms=UNPLACED, stamp_ms=stamp_ms)
+    places = {number: consumer.terms.since_ms for number, consumer in queue.here.items()}
+    assert places == {9: 70, 8: 71, 7: 72, 6: 90}
+    (grant,) = queue.choose(single=True)
+    assert grant.consumer.consumer_id == "1.1.9"
+
+
+def test_what_the_former_one_held_comes_first_for_the_next() -> None:
+    queue = Queue()
+    queue.come(1, since_ms=1)
+    queue.come(2, since_ms=2)
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(0, 3)])
+    queue.apply_all()
+    queue.consumers.remove(queue.here.pop(1))
+    assert queue.choose(single=True) == [], "nobody has said what becomes of what it holds"
+    queue.command([Command.CONSUMER_GONE, "1.1.1"])
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.2", [(0, 3)])
+
+
+def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the_next_begins() -> None:
+    queue = Queue()
+    queue.come(1, since_ms=1)
+    queue.come(2, since_ms=2)
+    queue.choose(single=True)
+    queue.apply_all()
+    ((first, last, state),) = queue.shared.runs()
+    queue.command([Command.BEGIN_TRANSACTION, 7, 0, 1_000])
+    queue.command([Command.TAKE_IN_TRANSACTION, 7, 0, QUEUE_SUBSCRIPTION, [[state.lease_id, first, last]]])
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(4, 7)]), "it goes on with others meanwhile"
+    queue.apply_all()
+    queue.go(1)
+    assert queue.choose(single=True) == []
+    queue.command([Command.END_TRANSACTION, 7, 0, False, 1_000])
+    (grant,) = queue.choose(single=True)
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.2", [(0, 3)])
+
+
+def test_a_paused_queue_has_no_room_for_leases() -> None:
+    serving = Serving(QueueSettings(paused=True), cast(Clock, Hands()))
+    assert serving.room() == 0
+    assert serving.next_ns is None, "time alone changes nothing"
+    serving.go_by(QueueSettings())
+    assert serving.room() == ROOM_MAX
+
+
+@given(st.integers(1, 50), st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(0, 30)), max_size=40))
+def test_consumers_are_given_the_rate_and_one_second_saved_up_at_the_most(
+    rate: int, wanted: list[tuple[int, int]]
+) -> None:
+    clock = Hands()
+    serving = Serving(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
+    taken = 0
+    for pause_ns, records in wanted:
+        clock.now_ns += pause_ns
+        given_now = min(serving.room(), records)
+        serving.took(given_now)
+        taken += given_now
+        assert taken * NS_PER_S <= rate * clock.now_ns + rate * NS_PER_S
+
+
+def test_a_queue_at_its_rate_says_when_there_is_more_to_give() -> None:
+    clock = Hands()
+    serving = Serving(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
+    serving.took(serving.room())
+    assert serving.room() == 0
+    assert serving.next_ns is not None
+    clock.now_ns = serving.next_ns - 1
+    assert serving.room() == 0
+    clock.now_ns = serving.next_ns
+    assert serving.room() == 1
+    assert serving.next_ns is None
+
+
+def test_no_more_is_chosen_than_there_is_room_for() -> None:
+    queue = Queue()
+    queue.come(1)
+    queue.come(2)
+    assert sum(grant.records for grant in queue.choose(room=3)) == 3

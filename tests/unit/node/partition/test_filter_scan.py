@@ -1,0 +1,114 @@
+"""Records held against a subscription's filter ahead of its consumers, in bounded steps."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import pytest
+import trio
+import trio.testing
+
+from node.delivery.record_state import Rules
+from node.partition import filter_scan as sifting_module
+from node.partition.filter_scan import Sifting
+from node.records.entries import Command
+from node.records.filtering import matcher_of
+from node.state.machine import PartitionState
+from plait.wire.batch import BatchBuilder
+from plait.wire.filters import Filter
+from replication.runtime.actor import Promise
+from replication.storage.log import GroupLog
+from tests.unit.node.memory_log import MemoryLog, command_entry, entry_with
+from tests.unit.node.partition.test_fetch import NurseryTasks
+from tests.unit.replication.runtime.test_actor import TrioClock
+
+
+class Topic:
+    """Batches of ten records, every other one wanted, none of them in memory."""
+
+    def __init__(self, nursery: trio.Nursery, batches: int = 5) -> None:
+        self.log = MemoryLog([])
+        self.log.hot_from = 1 << 40
+        self.state = PartitionState(is_queue=False)
+        for number in range(batches):
+            builder = BatchBuilder()
+            for place in range(10):
+                builder.append(b"v", b"yes" if place % 2 else b"no", timestamp_ms=1)
+            self.log.entries.append(entry_with(number + 1, number * 10, builder.build()))
+            self.state.apply(self.log.entries[-1])
+        self.index = batches
+        self.do([Command.SHARE, "s", 7, 0, list(Rules()), True])
+        self.steps: list[list[Any]] = []
+        self.sifting = Sifting(
+            "events/0/s",
+            self.state.subscribed["s"],
+            matcher_of(Filter(pattern="yes")),
+            cast(GroupLog, self.log),
+            NurseryTasks(nursery),
+            TrioClock(),
+            lambda: self.state.next_offset,
+            self.submit,
+        )
+
+    def do(self, command: list[Any]) -> Any:
+        self.index += 1
+        return self.state.apply(command_entry(self.index, 1, command))[0]
+
+    def submit(self, found: list[Any]) -> Promise[Any]:
+        self.steps.append(found)
+        promise: Promise[Any] = Promise()
+        promise.resolve(self.do([Command.SIFT, "s", 7, *found]))
+        return promise
+
+    @property
+    def left(self) -> list[tuple[int, int]]:
+        return self.state.shared["s"].live_ranges(self.state.next_offset)
+
+
+async def test_all_is_looked_at_once_somebody_consumes(nursery: trio.Nursery) -> None:
+    topic = Topic(nursery)
+    topic.sifting.look(False)
+    await trio.testing.wait_all_tasks_blocked()
+    assert topic.steps == []
+    topic.sifting.look(True)
+    await trio.testing.wait_all_tasks_blocked()
+    assert topic.left == [(offset, offset) for offset in range(1, 50, 2)]
+    assert topic.state.subscribed["s"].sifted == 50
+
+
+async def test_a_step_names_so_many_ranges_and_there_are_enough_at_some_point(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sifting_module, "SIFT_RANGES", 3)
+    monkeypatch.setattr(sifting_module, "SIFT_AHEAD_RECORDS", 7)
+    topic = Topic(nursery)
+    topic.sifting.look(True)
+    await trio.testing.wait_all_tasks_blocked()
+    assert max(len(ranges) for _, _, ranges in topic.steps) == 3
+    assert topic.state.subscribed["s"].sifted < 20, "nobody has taken what there is"
+    lease_id, _ = topic.do([Command.LEASE, "s", "1.1.1", 100, [[0, 19]]])
+    topic.do([Command.ACK, "s", [[lease_id, 0, 19]]])
+    topic.sifting.look(True)
+    await trio.testing.wait_all_tasks_blocked()
+    assert topic.state.subscribed["s"].sifted > 20
+
+
+async def test_who_is_sought_meanwhile_is_looked_at_from_there(nursery: trio.Nursery) -> None:
+    topic = Topic(nursery)
+    topic.sifting.look(True)
+    topic.do([Command.SEEK, "s", 7, 35])
+    await trio.testing.wait_all_tasks_blocked()
+    assert topic.left == [(offset, offset) for offset in range(35, 50, 2)]
+
+
+async def test_what_transactions_gave_up_behind_it_does_not_stop_it(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sifting_module, "WINDOW_RANGES_MAX", 8)
+    topic = Topic(nursery, batches=20)
+    for batch in range(1, 20, 2):
+        topic.state.shared["s"].drop(1, batch * 10 + 9, batch * 10)
+    assert topic.state.shared["s"].range_count == 10
+    topic.sifting.look(True)
+    await trio.testing.wait_all_tasks_blocked()
+    assert topic.state.shared["s"].ready.count

@@ -1,0 +1,316 @@
+"""Compaction of a partition against a dictionary: who reads all of it comes to know the newest of each key."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from random import Random
+from typing import Any, cast
+
+import pytest
+import trio
+import trio.testing
+from trio.testing import MockClock
+
+from cluster.model.topic_settings import TopicSettings
+from node.partition import log_cleaner as cleaning
+from node.partition.context import PartitionContext
+from node.partition.log_cleaner import Cleaner
+from node.partition.mailbox import Submit
+from node.records.entries import Command, batch_of
+from node.records.rewrite import stripped
+from node.records.validation import check_keys
+from node.state import compaction
+from node.state.machine import PartitionState
+from plait.wire.batch import BatchBuilder, Record, iterate, read_header
+from plait.wire.errors import BatchInvalid
+from plait.wire.header import transactional
+from replication.runtime.environment import Clock, Tasks
+from replication.storage.log import GroupLog
+from tests.sim.disk import SimDisk
+from tests.sim.environment import sim_environment
+from tests.unit.node.memory_log import MemoryLog, command_entry, entry_with
+
+TOMBSTONE_MS = 50_000
+
+
+@dataclass
+class Context:
+    """What a cleaner needs of a partition's context."""
+
+    tasks: Tasks
+    clock: Clock
+    cleaning: trio.Lock = field(default_factory=trio.Lock)
+
+
+class World:
+    """A partition that is led here, without its actor."""
+
+    def __init__(self, nursery: trio.Nursery, settings: TopicSettings) -> None:
+        environment = sim_environment(nursery, 1, SimDisk(Random(1))).environment
+        self.state = PartitionState(is_queue=False)
+        self.log = MemoryLog([])
+        self.stamp_ms = 1_000_000
+        self.passes = 0
+        self._index = 0
+        self._done = trio.Event()
+        context = cast(PartitionContext, Context(environment.tasks, environment.clock))
+        log = cast(GroupLog, self.log)
+        self.cleaner = Cleaner("prices/0", self.state, log, context, self.take, lambda: self._done.set())
+        self.cleaner.go_by(settings)
+        self.cleaner.begin(1)
+
+    def take(self, message: Submit) -> None:
+        self.submit(message.command)
+        message.promise.resolve(None)
+
+    def submit(self, command: list[Any]) -> None:
+        self._index += 1
+        self.state.apply(command_entry(self._index, self.stamp_ms, command))
+        self.passes += command[0] == Command.COMPACTED
+
+    def publish(self, *records: tuple[str, bytes | None], transaction: tuple[int, int] = (-1, -1)) -> None:
+        builder = BatchBuilder(producer_id=transaction[0], producer_epoch=transaction[1])
+        for key, value in records:
+            builder.append(value, key.encode(), timestamp_ms=self.stamp_ms)
+        self._index += 1
+        batch = builder.build() if transaction[0] < 0 else bytes(transactional(builder.build()))
+        entry = entry_with(self._index, self.state.next_offset, batch, self.stamp_ms)
+        self.state.apply(entry)
+        self.log.entries.append(entry)
+
+    async def compact(self) -> None:
+        """One pass, if it is time for one."""
+        self.cleaner.look(self.stamp_ms)
+        if self.cleaner._running:
+            self._done = trio.Event()
+            await self._done.wait()
+
+    def visible(self, offset: int = 0) -> list[Record]:
+        """What a reader gets from there on."""
+        kept = self.state.live_entries()
+        entries = [stripped(entry, kept) for entry in self.log.entries if entry.span]
+        records = [record for entry in entries if entry.payload for record in iterate(batch_of(entry.payload))]
+        return [record for record in records if record.offset >= offset]
+
+    def pairs(self) -> list[tuple[str, bytes | None]]:
+        return [((record.key or b"").decode(), record.value) for record in self.visible()]
+
+
+def settings(**values: Any) -> TopicSettings:
+    return TopicSettings(cleanup="compact", tombstone_ms=TOMBSTONE_MS, **values)
+
+
+async def test_the_newest_of_each_key_stays_where_it_was(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.publish(("a", b"1"), ("b", b"1"), ("a", b"2"))
+        world.publish(("c", b"1"), ("a", b"3"))
+        await world.compact()
+        assert world.pairs() == [("b", b"1"), ("c", b"1"), ("a", b"3")]
+        assert [record.offset for record in world.visible()] == [1, 3, 4]
+        assert world.state.backlog_records() == 3
+        assert (world.passes, world.cleaner.due_ms(world.stamp_ms)) == (1, None), "there is nothing more to do"
+
+
+@pytest.mark.parametrize("longer", ["compact_lag_ms", "tombstone_ms"])
+async def test_a_pass_under_way_takes_nothing_that_is_to_stay_longer(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, longer: str
+) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.publish(("a", None), ("b", b"1"))
+        await world.compact()
+        world.stamp_ms += 2 * TOMBSTONE_MS
+        world.publish(("b", b"2"))
+        read = world.log.read_marks
+
+        async def changed_meanwhile(*where: int) -> Any:
+            values: dict[str, Any] = {longer: 100 * TOMBSTONE_MS}
+            world.cleaner.go_by(replace(settings(), **values))
+            return await read(*where)
+
+        monkeypatch.setattr(world.log, "read_marks", changed_meanwhile)
+        await world.compact()
+        assert (("a", None) if longer == "tombstone_ms" else ("b", b"1")) in world.pairs()
+
+
+async def test_nothing_is_taken_any_more_once_the_topic_is_to_keep_all(autojump_clock: MockClock) -> None:
+    """Also if a pass was due before that, and only had to wait for another partition's."""
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.publish(("a", b"1"), ("a", b"2"))
+        async with world.cleaner._turns:
+            world.cleaner.look(world.stamp_ms)
+            await trio.testing.wait_all_tasks_blocked()
+            world.cleaner.go_by(TopicSettings())
+            world.publish(("a", b"3"), ("a", b"4"))
+        await world._done.wait()
+        assert [value for _, value in world.pairs()] == [b"1", b"2", b"3", b"4"]
+        world.cleaner.go_by(settings())
+        await world.compact()
+        assert world.pairs() == [("a", b"4")]
+
+
+async def test_a_tombstone_goes_when_its_time_is_over_but_for_the_last_record(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.publish(("a", b"1"), ("b", b"1"), ("a", None), ("b", None))
+        await world.compact()
+        assert world.pairs() == [("a", None), ("b", None)]
+        due_ms = world.cleaner.due_ms(world.stamp_ms)
+        assert due_ms == world.stamp_ms + TOMBSTONE_MS
+        world.stamp_ms = due_ms
+        await world.compact()
+        assert world.pairs() == [("b", None)]
+        assert world.cleaner.due_ms(world.stamp_ms + 10 * TOMBSTONE_MS) is None
+        world.stamp_ms += 2_000
+        world.publish(("c", b"1"))
+        await world.compact()
+        assert world.pairs() == [("c", b"1")]
+
+
+async def test_the_last_record_that_readers_see_stays_whatever_comes_behind_it(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.publish(("a", b"1"), ("b", b"1"), ("a", None), ("b", None))
+        await world.compact()
+        world.submit([Command.BEGIN_TRANSACTION, 7, 0, 1 << 60])
+        world.publish(("c", b"1"), transaction=(7, 0))
+        world.stamp_ms += TOMBSTONE_MS
+        await world.compact()
+        assert world.state.readable_next == 4
+        assert world.pairs() == [("b", None), ("c", b"1")], "readers who wait behind it find where the log ends"
+
+
+async def test_a_shared_subscription_passes_over_what_is_gone(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        world.submit([Command.SUBSCRIBE, "billing", 0])
+        world.publish(("a", b"1"), ("b", b"1"), ("a", b"2"), ("a", b"3"), ("c", b"1"))
+        await world.compact()
+        shared = world.state.shared["billing"]
+        entry = command_entry(100, world.stamp_ms, [Command.LEASE, "billing", "1.1.1", 30_000, [[0, 4]]])
+        ((lease_id, runs),) = world.state.apply(entry)
+        assert runs == [(1, 1, 1), (3, 4, 1)]
+        assert shared.leased_count == 3
+        settled = shared.ack(world.stamp_ms, [(lease_id, 0, 4)])
+        assert (settled.records, shared.floor, shared.backlog_records(5)) == (3, 5, 0)
+
+
+async def test_young_records_are_left_alone(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings(compact_lag_ms=10_000))
+        world.publish(("a", b"1"), ("a", b"2"))
+        world.stamp_ms += 5_000
+        world.publish(("a", b"3"), ("a", b"4"))
+        await world.compact()
+        assert len(world.visible()) == 4
+        world.stamp_ms += 5_000
+        await world.compact()
+        assert world.pairs() == [("a", b"2"), ("a", b"3"), ("a", b"4")]
+        world.stamp_ms += 5_000
+        await world.compact()
+        assert world.pairs() == [("a", b"4")]
+
+
+async def test_more_keys_than_fit_into_memory_take_more_passes(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cleaning, "PIECE_BYTES", 300)
+    monkeypatch.setattr(cleaning, "KEYS_MAX", 7)
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        for number in range(5):
+            world.publish(*((f"key {at}", b"%d" % number) for at in range(20)))
+        while (due_ms := world.cleaner.due_ms(world.stamp_ms)) is not None:
+            world.stamp_ms = max(world.stamp_ms, due_ms)
+            await world.compact()
+        assert world.passes > 5
+        assert world.pairs() == [(f"key {at}", b"4") for at in range(20)]
+
+
+async def test_where_gaps_are_too_many_the_longest_are_made(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cleaning, "GAPS_MAX", 2)
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings())
+        old = [
+            ("a", b"1"),
+            ("x", b"1"),
+            ("a", b"1"),
+            ("a", b"1"),
+            ("y", b"1"),
+            ("a", b"1"),
+            ("a", b"1"),
+            ("z", b"1"),
+        ]
+        world.publish(*old, ("a", b"2"))
+        await world.compact()
+        assert world.pairs() == [("a", b"1"), ("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
+        assert world.state.compacted.until == 0, "it is not done: tombstones would bring old values back"
+
+
+def test_records_without_a_key_are_refused() -> None:
+    builder = BatchBuilder()
+    builder.append(b"1", b"a", timestamp_ms=1)
+    check_keys(builder.build(), read_header(builder.build()))
+    builder.append(b"2", timestamp_ms=1)
+    batch = builder.build()
+    with pytest.raises(BatchInvalid, match="record 1 of the batch has no key"):
+        check_keys(batch, read_header(batch))
+
+
+class Reader:
+    """Reads from the start, slowly, and keeps what it learns."""
+
+    def __init__(self, world: World) -> None:
+        self.since_ms = world.stamp_ms
+        self.offset = 0
+        self.known: dict[bytes | None, bytes] = {}
+
+    def read(self, world: World, count: int) -> None:
+        for record in world.visible(self.offset)[:count]:
+            self.offset = record.offset + 1
+            if record.value is None:
+                self.known.pop(record.key, None)
+            else:
+                self.known[record.key] = record.value
+
+
+@pytest.mark.parametrize("seed", range(8))
+async def test_who_reads_all_within_the_time_of_tombstones_knows_all(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    random = Random(seed)
+    monkeypatch.setattr(cleaning, "PIECE_BYTES", random.choice((100, 400, 4_000)))
+    monkeypatch.setattr(cleaning, "KEYS_MAX", random.choice((3, 8, 100)))
+    monkeypatch.setattr(compaction, "PASSES_MAX", 4)
+    async with trio.open_nursery() as nursery:
+        world = World(nursery, settings(compact_lag_ms=random.choice((0, 0, 3_000))))
+        newest: dict[bytes | None, bytes] = {}
+        reader = Reader(world)
+        for step in range(120):
+            world.stamp_ms += random.choice((1, 500, 2_000, 6_000))
+            if world.stamp_ms - reader.since_ms > TOMBSTONE_MS * 3 // 4:
+                reader.read(world, 1 << 30)
+                assert reader.known == newest
+                reader = Reader(world)
+            if random.random() < 0.5:
+                keys = [f"{random.randrange(12)}" for _ in range(random.randrange(1, 6))]
+                records = [(key, None if random.random() < 0.3 else b"%d" % step) for key in keys]
+                world.publish(*records)
+                for key, value in records:
+                    newest.pop(key.encode(), None)
+                    if value is not None:
+                        newest[key.encode()] = value
+            if random.random() < 0.5:
+                await world.compact()
+            if random.random() < 0.05:
+                world.cleaner.begin(step + 2)  # another leader
+            reader.read(world, random.randrange(4))
+        assert world.passes > 5
+        kept = PartitionState(is_queue=False)
+        kept.restore(world.state.snapshot())
+        assert kept.snapshot() == world.state.snapshot()
+        assert list(kept.live_entries()) == list(world.state.live_entries())

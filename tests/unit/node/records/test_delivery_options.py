@@ -1,0 +1,89 @@
+"""What a batch's records ask for, and what that means for a queue with its settings."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from cluster.model.topic_settings import QueueSettings
+from node.delivery.attributes import Special
+from node.records.delivery_options import Wish, specials_of, wishes_of
+from plait.wire.batch import BatchBuilder, read_header
+from plait.wire.delivery import Delivery
+from plait.wire.errors import BadRequest
+
+PLAIN = QueueSettings()
+NOW = 1_000_000
+
+
+def batch_of(*asked: Delivery, compression: str = "none") -> bytes:
+    builder = BatchBuilder(compression=compression)
+    for each in asked:
+        builder.append(b"x", headers=each.headers(), timestamp_ms=1)
+    return builder.build()
+
+
+def specials(settings: QueueSettings, *asked: Delivery) -> list[Special]:
+    batch = batch_of(*asked)
+    return list(specials_of(wishes_of(batch, read_header(batch), settings), NOW, settings))
+
+
+@pytest.mark.parametrize("compression", ["none", "gzip", "zstd"])
+def test_equal_neighbours_are_one_but_not_those_with_an_id(compression: str) -> None:
+    asked = [Delivery(priority=1), Delivery(priority=1), Delivery(), Delivery(dedup="a"), Delivery(dedup="a")]
+    batch = batch_of(*asked, compression=compression)
+    assert wishes_of(batch, read_header(batch), PLAIN) == [
+        Wish(0, 1, asked[0]),
+        Wish(2, 2, Delivery()),
+        Wish(3, 3, asked[3]),
+        Wish(4, 4, asked[4]),
+    ]
+
+
+def test_a_batch_that_asks_for_nothing_has_no_wishes() -> None:
+    batch = batch_of(Delivery(), Delivery())
+    assert wishes_of(batch, read_header(batch), PLAIN) == []
+    builder = BatchBuilder()
+    builder.append(b"plait. is in the value", timestamp_ms=1)
+    assert list(specials_of(wishes_of(builder.build(), read_header(builder.build()), PLAIN), NOW, PLAIN)) == []
+
+
+def test_a_queue_with_times_has_them_for_all() -> None:
+    settings = QueueSettings(delay_ms=500, message_ttl_ms=2_000)
+    assert specials(settings, Delivery(), Delivery()) == [Special(0, 1, NOW + 500, NOW + 2_500)]
+    assert specials(settings, Delivery(delay_ms=0, ttl_ms=9)) == [Special(0, 0, 0, NOW + 9)]
+    assert specials(settings, Delivery(ttl_ms=9_000)) == [Special(0, 0, NOW + 500, NOW + 2_500)]
+    at = Delivery(deliver_at_ms=NOW + 9)
+    assert specials(settings, at) == [Special(0, 0, NOW + 9, NOW + 2_009)], "it says otherwise"
+
+
+@pytest.mark.parametrize(
+    ("asked", "meant"),
+    [
+        (Delivery(delay_ms=7), (NOW + 7, 0)),
+        (Delivery(deliver_at_ms=NOW + 9, delay_ms=7), (NOW + 9, 0)),
+        (Delivery(deliver_at_ms=NOW + 9, ttl_ms=1), (NOW + 9, NOW + 10)),
+        (Delivery(deliver_at_ms=NOW - 9, ttl_ms=1), (0, NOW + 1)),
+        (Delivery(expires_at_ms=NOW + 3, ttl_ms=5), (0, NOW + 3)),
+        (Delivery(ttl_ms=0), (0, NOW)),
+    ],
+)
+def test_spans_count_from_the_time_of_storing(asked: Delivery, meant: tuple[int, int]) -> None:
+    assert specials(PLAIN, asked) == [Special(0, 0, *meant)]
+
+
+def test_a_time_that_is_past_is_none_and_an_id_has_a_window() -> None:
+    assert specials(PLAIN, Delivery(deliver_at_ms=NOW)) == []
+    (special,) = specials(QueueSettings(dedup_window_ms=50), Delivery(dedup="a"))
+    assert (special.dedup, special.dedup_until_ms, special.is_plain) == ("a", NOW + 50, False)
+
+
+def test_who_asks_for_nonsense_is_told_which_record_it_was() -> None:
+    builder = BatchBuilder()
+    headers: list[Any] = [("plait.priority", b"11")]
+    builder.append(b"a", timestamp_ms=1)
+    builder.append(b"b", headers=headers, timestamp_ms=1)
+    batch = builder.build()
+    with pytest.raises(BadRequest, match="record 1 of the batch"):
+        wishes_of(batch, read_header(batch), PLAIN)

@@ -1,0 +1,190 @@
+"""Publishes to a partition that this node leads: some of them a thread has to look at."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import TypeVar, cast
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from cluster.admission.limits import NodePressure
+from cluster.catalogue.machine import Catalogue
+from cluster.model.features import FEATURES
+from cluster.model.topic_settings import QueueSettings
+from node.broker.exclusive_queues import Exclusives
+from node.broker.facade import Broker
+from node.groups.leader_cache import Leaders
+from node.groups.registry import Groups
+from node.metadata.service import Metadata
+from node.partition.publish import Published
+from node.records import validation
+from node.records.decompress import OPEN_HERE_BYTES
+from node.records.validation import Inspection
+from node.replicas import Replicas
+from node.routing.consumer_proxy import Attendance
+from node.routing.publish_forwarder import Lanes
+from node.routing.rpc_client import Routes
+from node.routing.rpc_server import PUBLISH, Door
+from node.state.forward_dedup import incarnation_of
+from plait.wire.batch import BatchBuilder, BatchLimits, read_header
+from plait.wire.errors import BadRequest, NotLeader
+from replication.machine.interface import Role, RoleChange
+from replication.peers.channels import Answer
+from replication.peers.peers import Peers
+from replication.runtime.actor import Promise
+from replication.runtime.real import RealTasks
+from tests.unit.node.partition.test_settings_barrier import Queue
+
+T = TypeVar("T")
+
+
+class SlowTasks(RealTasks):
+    """A thread that looks at something when the test says so."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        super().__init__(nursery)
+        self.may_go_on = trio.Event()
+
+    async def offload(self, lane: str, work: Callable[[], T]) -> T:
+        await self.may_go_on.wait()
+        return work()
+
+
+class Node:
+    """It leads the one partition of a queue, and has clients."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self.queue = Queue(QueueSettings())
+        self.tasks = SlowTasks(nursery)
+        context = self.queue.partition._context
+        context.inspection = self.inspection = Inspection(self.tasks)
+        groups = cast(Groups, SimpleNamespace(node_id=1))
+        self.replicas = Replicas(groups, context, Catalogue(), lambda: None)
+        self.replicas._by_group[1] = self.queue.partition
+        leaders = Leaders(1, self.replicas.group, lambda group: [1])
+        peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
+        self.lanes = Lanes(
+            self.queue.host, leaders, self.replicas, lambda group: False, peers, incarnation, NodePressure()
+        )
+
+    def publish(self, value: bytes, priority: str = "") -> Promise[Published]:
+        """One client's next message; a thread opens a large one."""
+        batch = batch_of(value, priority)
+        return self.lanes.offer(1, "orders/0", batch, read_header(batch), "client")
+
+    def follow(self) -> None:
+        """It leads no more."""
+        self.queue.group.term += 1
+        self.queue.partition.role_changed(RoleChange(self.queue.group.term, Role.FOLLOWER, ready=False))
+
+    async def settle(self) -> None:
+        """What can happen now has happened, also what is due a little later."""
+        for _ in range(5):
+            await wait_all_tasks_blocked()
+            self.queue.now_ms += 1_000
+            self.queue.host._ring_alarms()
+            while self.queue.host._ready:
+                self.queue.host._drain(self.queue.host._ready.popleft())
+            self.queue.commit()
+
+
+def batch_of(value: bytes, priority: str = "") -> bytes:
+    builder = BatchBuilder(compression="gzip")
+    builder.append(value, headers=[("plait.priority", priority.encode())] if priority else [], timestamp_ms=1)
+    return builder.build()
+
+
+LARGE = b"x" * 4 * OPEN_HERE_BYTES
+
+
+async def test_nothing_overtakes_what_a_thread_looks_at_while_another_term_begins(nursery: trio.Nursery) -> None:
+    node = Node(nursery)
+    large = node.publish(LARGE)
+    node.follow()
+    node.queue.lead()
+    small = node.publish(b"behind it")
+    node.tasks.may_go_on.set()
+    await node.settle()
+    assert [promise.result().base_offset for promise in (large, small)] == [0, 1]
+
+
+async def test_nothing_of_another_node_overtakes_it_either(nursery: trio.Nursery) -> None:
+    node = Node(nursery)
+    peers = cast(Peers, SimpleNamespace(serve=lambda channel, handler: None, on_node=[]))
+    door, term = Door(peers, node.replicas, lambda group: False), node.queue.group.term
+
+    def ask(place: int, value: bytes) -> Promise[Answer]:
+        head = [PUBLISH, 1, term, incarnation_of(2, 1), 1 + place, 1, place, "client", 1_000]
+        return door._serve(2, head, memoryview(batch_of(value)))
+
+    large = ask(0, LARGE)
+    node.follow()
+    small = ask(1, b"behind it")
+    node.queue.lead()
+    node.tasks.may_go_on.set()
+    await node.settle()
+    assert [type(answer.error) for answer in (large, small)] == [NotLeader, NotLeader], "both are sent again"
+
+
+async def test_what_may_be_stored_is_not_refused_for_want_of_room_to_look_at_it(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It is stored, and whoever is told otherwise publishes it twice."""
+    node = Node(nursery)
+    node.tasks.may_go_on.set()
+    large = node.publish(LARGE)
+    await wait_all_tasks_blocked()
+    node.queue.turn()
+    (entry,) = node.queue.group.proposed
+    monkeypatch.setattr(validation, "INSPECTED_BYTES_MAX", 1)
+    node.tasks.may_go_on = trio.Event()
+    node.inspection.look("another", 1, 0, lambda _: None)
+    node.follow()
+    node.queue.partition.apply([entry])
+    node.queue.group.proposed.clear()
+    node.queue.lead()
+    await node.settle()
+    assert large.result().base_offset == 0
+    assert node.queue.partition.state.next_offset == 1
+
+
+async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_at(nursery: trio.Nursery) -> None:
+    """It may have sent that again by way of another node, and more behind it."""
+    node = Node(nursery)
+    topic = node.queue.partition.topic
+    catalogue = SimpleNamespace(topic=lambda name: topic, features=FEATURES)
+    metadata = SimpleNamespace(
+        cluster_id="", node_id=1, incarnation=1, catalogue=catalogue, resolve=catalogue.topic
+    )
+    unused = SimpleNamespace(clock=None)
+    broker = Broker(
+        cast(Metadata, metadata),
+        node.replicas,
+        cast(Routes, unused),
+        node.lanes,
+        cast(Attendance, unused),
+        BatchLimits(),
+        node.tasks,
+        cast(Exclusives, unused),
+    )
+    promises = [broker.publish("orders", 0, batch_of(LARGE), "client") for _ in range(2)]
+    await wait_all_tasks_blocked()
+    broker.client_gone("client")
+    for promise in promises:
+        promise.abandon()
+    node.tasks.may_go_on.set()
+    await node.settle()
+    assert not node.lanes._lanes
+
+
+async def test_however_many_are_refused_in_a_row_each_is_told(nursery: trio.Nursery) -> None:
+    node = Node(nursery)
+    node.follow()
+    promises = [node.publish(b"x", priority="none") for _ in range(500)]
+    node.queue.turn()
+    node.queue.lead()
+    await node.settle()
+    assert {type(promise.error) for promise in promises} == {BadRequest}

@@ -1,0 +1,79 @@
+"""What a node has of another one's consumers: none that nobody would ever take away."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from node.dispatch.dispatcher import Consumer
+from node.partition.mailbox import Attach
+from node.replicas import Replicas
+from node.routing import remote_consumers
+from node.routing.remote_consumers import Session
+from plait.wire.errors import Unavailable
+from replication.peers.peers import Peers
+from replication.runtime.actor import Host
+from replication.runtime.environment import Clock
+
+
+class Partition:
+    """The consumers that it has, and what is in its mailbox."""
+
+    def __init__(self) -> None:
+        self.asked: list[Attach] = []
+        self.consumers = self
+        self.there: list[Consumer] = []
+        self.stopped = False
+
+    def post(self, message: Any, *, always: bool = False) -> None:
+        if isinstance(message, Attach):
+            self.asked.append(message)
+
+    def answer(self) -> None:
+        """It has them, after a command was committed."""
+        for message in self.asked:
+            self.there.append(message.consumer)
+            message.promise.resolve(None)
+        self.asked.clear()
+
+    def find(self, name: str) -> Consumer | None:
+        return next((each for each in self.there if each.consumer_id == name), None)
+
+    def remove(self, consumer: Consumer) -> None:
+        consumer.detached = True
+        self.there.remove(consumer)
+
+
+def session(partition: Partition) -> Session:
+    host = Host(cast(Clock, SimpleNamespace(monotonic_ns=lambda: 0)), lambda actor, error: None)
+    replicas = cast(Replicas, SimpleNamespace(partition_of=lambda group: partition))
+    return Session(host, cast(Peers, None), replicas, 2, 1)
+
+
+def attach(to: Session, number: int) -> Any:
+    return to.attach([1, f"2.1.{number}", "", 10, 30_000, False, -1, -1])
+
+
+def test_a_consumer_whose_node_is_gone_before_it_is_attached_does_not_stay() -> None:
+    partition = Partition()
+    hosted = session(partition)
+    answer = attach(hosted, 1)
+    hosted.close()
+    partition.answer()
+    assert partition.there == []
+    assert isinstance(answer.error, Unavailable)
+
+
+def test_consumers_that_have_left_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(remote_consumers, "HOSTED_LOOKED_AT", 4)
+    partition = Partition()
+    hosted = session(partition)
+    for number in range(40):
+        attach(hosted, number)
+        partition.answer()
+        if number:
+            partition.remove(partition.there[1 if len(partition.there) > 1 else 0])
+    assert len(hosted._hosted) <= 5
+    assert 0 in hosted._hosted, "the first one is there still"

@@ -1,0 +1,83 @@
+"""What whoever asks is told when nobody is found who leads: nothing was done only where that is certain."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, cast
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from node.groups.leader_cache import Leaders
+from node.records.entries import Command
+from node.routing.rpc_client import Routes
+from node.rpc.partition import ApplyAgain, Describe, Question
+from plait.wire.errors import NotLeader, OutcomeUnknown, PlaitError
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Buffer
+
+GROUP = 7
+
+
+class Elsewhere:
+    """The other node, which leads at first and answers as it is told; and all else that a node's routes need."""
+
+    node_id = 1
+
+    def __init__(self, nursery: trio.Nursery, answers: Sequence[PlaitError]) -> None:
+        self._nursery = nursery
+        self._answers = list(answers)
+        self.routes = Routes(
+            cast(Leaders, self),
+            cast(Any, None),
+            lambda group: False,
+            lambda group: False,
+            cast(Any, self),
+            cast(Any, self),
+            cast(Any, self),
+        )
+
+    def node(self, group: int) -> int:
+        return 2
+
+    def replicas(self, group: int) -> list[int]:
+        return [2]
+
+    def refused(self, group: int, node: int, error: NotLeader) -> None: ...
+
+    def failed(self, group: int, node: int) -> None: ...
+
+    def ask(
+        self, node: int, channel: str, head: list[Any], payload: Sequence[Buffer], timeout_ms: int
+    ) -> Promise[Any]:
+        return rejected(self._answers.pop(0) if len(self._answers) > 1 else self._answers[0])
+
+    def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
+        self._nursery.start_soon(run, *args)
+
+    def monotonic_ns(self) -> int:
+        return round(trio.current_time() * 1e9)
+
+    async def sleep_until(self, when_ns: int) -> None:
+        await trio.sleep_until(when_ns / 1e9)
+
+
+CHANGE = ApplyAgain([Command.TOUCH])
+
+
+@pytest.mark.parametrize(
+    ("question", "first", "told"),
+    [
+        (CHANGE, OutcomeUnknown("the link broke"), OutcomeUnknown),
+        (CHANGE, NotLeader("not here"), NotLeader),
+        (Describe(), OutcomeUnknown("the link broke"), NotLeader),
+    ],
+)
+async def test_what_may_have_been_done_at_the_first_try_is_not_said_to_be_undone_after_the_last(
+    question: Question[Any], first: PlaitError, told: type[PlaitError], autojump_clock: MockClock
+) -> None:
+    async with trio.open_nursery() as nursery:
+        routes = Elsewhere(nursery, [first, NotLeader("not here")]).routes
+        with pytest.raises(told):
+            await routes.ask(GROUP, question).wait()

@@ -1,0 +1,94 @@
+"""Gaps against a set of offsets, and a partition that is compacted against a dictionary."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from node.delivery.record_state import Rules
+from node.dispatch.lease_selector import LeaseChooser
+from node.records.entries import Command
+from node.state import compaction as compacted_module
+from node.state.compaction import Compacted, packed, unpacked
+from node.state.machine import PartitionState
+from node.structures.ranges import tidy
+from tests.unit.node.memory_log import batch_entry, command_entry
+
+RANGES = st.lists(st.tuples(st.integers(0, 80), st.integers(0, 6)).map(lambda one: (one[0], one[0] + one[1])))
+
+
+def offsets_of(ranges: object) -> set[int]:
+    return {offset for first, last in ranges for offset in range(first, last + 1)}  # type: ignore[attr-defined]
+
+
+@settings(max_examples=300)
+@given(st.lists(st.tuples(RANGES, st.integers(0, 90)), max_size=6), st.integers(0, 90), st.integers(0, 90))
+def test_gaps_are_a_set_of_offsets(steps: list[tuple[list[tuple[int, int]], int]], first: int, last: int) -> None:
+    compacted, gone, start = Compacted(), set[int](), 0
+    for ranges, trim in steps:
+        ranges = tidy((max(low, start), high) for low, high in ranges)
+        compacted.take(unpacked(packed(ranges)))
+        gone |= offsets_of(ranges)
+        if trim > start and trim % 3 == 0:
+            start = trim
+            compacted.trim(start)
+            gone = {offset for offset in gone if offset >= start}
+        again = Compacted()
+        again.take(tidy((offset, offset) for offset in sorted(gone)))
+        assert compacted.gone_records == len(gone)
+        assert compacted.snapshot() == again.snapshot(), "what it came from does not matter"
+        assert Compacted.restored(compacted.snapshot()).snapshot() == compacted.snapshot()
+        assert compacted.end == max(gone, default=-1) + 1
+    if first <= last and first >= start:
+        kept = compacted.kept(first, last)
+        assert offsets_of(kept) == set(range(first, last + 1)) - gone
+        assert list(kept) == tidy(kept)
+        assert list(kept[:2]) == list(kept)[:2]
+
+
+@given(RANGES, RANGES, st.integers(0, 40), st.integers(0, 60))
+def test_what_somebody_holds_is_live_though_it_is_gone(
+    gone: list[tuple[int, int]], held: list[tuple[int, int]], first: int, more: int
+) -> None:
+    compacted, last = Compacted(), first + more
+    compacted.take(tidy(gone))
+    held = [(low, high) for low, high in held if first <= low and high <= last]
+    live = compacted.live(first, last, held)
+    assert list(live) == tidy(live)
+    assert offsets_of(live) == set(range(first, last + 1)) - offsets_of(gone) | offsets_of(held)
+
+
+def test_what_is_leased_at_a_time_has_few_gaps() -> None:
+    """A consumer that begins at the beginning meets all that newer records have replaced."""
+    state = PartitionState(is_queue=False)
+    state.apply(batch_entry(1, 0, *[b"x"] * 100))
+    state.apply(command_entry(2, 1, [Command.SHARE, "a", 1, 0, list(Rules()), False]))
+    state.apply(command_entry(3, 1, [Command.COMPACT, packed((at, at) for at in range(0, 98, 2))]))
+    shared = state.shared["a"]
+    shared.gaps = state.compacted
+    index, leased = 4, 0
+    while ranges := LeaseChooser(shared).choose(100, 100, ranges_max=7):
+        assert sum(state.costs("a", *each) for each in ranges) <= 7 + 1
+        ((_, runs),) = state.apply(command_entry(index, 1, [Command.LEASE, "a", "1.1.1", 100, ranges]))
+        index, leased = index + 1, leased + sum(last - first + 1 for first, last, _ in runs)
+    assert leased == shared.leased_count == 51
+
+
+def test_passes_are_remembered_until_their_tombstones_are_ripe() -> None:
+    compacted = Compacted()
+    for at in range(1, 6):
+        compacted.passed(10 * at, 100 * at, tombstones=1, ripe_ms=0)
+    assert [compacted.ripe(ms) for ms in (0, 99, 100, 350, 900)] == [0, 0, 10, 30, 50]
+    compacted.passed(60, 600, tombstones=1, ripe_ms=350)
+    assert compacted.passes == [(30, 300), (40, 400), (50, 500), (60, 600)]
+    compacted.passed(60, 700, tombstones=0, ripe_ms=350)
+    assert compacted.ripe(650) == 60, "a pass that only took tombstones makes none younger"
+
+
+def test_however_many_passes_there_are_tombstones_become_ripe() -> None:
+    compacted = Compacted()
+    for now in range(1, 2_000):
+        compacted.passed(now, now, tombstones=1, ripe_ms=now - 100)
+        assert len(compacted.passes) <= compacted_module.PASSES_MAX
+        if now > 300:
+            assert compacted.ripe(now - 100) > now - 300

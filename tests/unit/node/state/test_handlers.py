@@ -1,0 +1,178 @@
+"""What clients and operators do with the messages of a queue, as entries of its log."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import cbor2
+
+from node.delivery.attributes import Special
+from node.delivery.subscription import PURGE_RUNS_MAX, SWEEP_RUNS_MAX, Settled
+from node.records.entries import LEASE_POSITIONS, Command
+from node.state.machine import SNAPSHOT_VERSION, PartitionState
+from node.state.redrive import DELETED, Redrive
+from plait.wire.errors import InUse
+from tests.unit.node.memory_log import batch_entry, command_entry
+
+
+class Log:
+    """A queue with some messages, and what happens to them."""
+
+    def __init__(self, records: int = 10) -> None:
+        self.state = PartitionState(is_queue=True)
+        self.index = 1
+        self.state.apply(batch_entry(1, 0, *[b"%d" % number for number in range(records)]))
+
+    def apply(self, *command: Any, stamp_ms: int = 100) -> Any:
+        self.index += 1
+        return self.state.apply(command_entry(self.index, stamp_ms, list(command)))[0]
+
+    def lease(self, consumer: str, first: int, last: int, stamp_ms: int = 100) -> int:
+        self.apply(Command.LEASE, "", consumer, 60_000, [[first, last]], stamp_ms=stamp_ms)
+        return self.index * LEASE_POSITIONS
+
+    def return_(self, lease: int, first: int, last: int) -> None:
+        self.apply(Command.RETURN, "", [[lease, first, last]], 0)
+
+    def purge(self, before: int, *, leased: bool = False) -> int:
+        """How many are gone, in all steps together."""
+        gone, at, over = 0, 0, False
+        while not over:
+            some, at, over = self.apply(Command.PURGE, "", at, before, leased)
+            gone += some
+        return gone
+
+    @property
+    def live(self) -> list[int]:
+        return [offset for first, last in self.state.live_entries() for offset in range(first, last + 1)]
+
+
+def test_a_purge_spares_what_somebody_holds_and_what_came_later() -> None:
+    log = Log()
+    lease = log.lease("1.1.1", 2, 3)
+    assert log.purge(8) == 6
+    assert log.live == [2, 3, 8, 9]
+    assert log.purge(8) == 0
+    assert log.purge(99, leased=True) == 4
+    assert log.live == []
+    assert log.apply(Command.ACK, "", [[lease, 2, 2]]) == Settled(0, [(2, 2)])
+
+
+def test_a_purge_leaves_dead_letters_on_their_way() -> None:
+    log = Log()
+    log.apply(Command.DEAD_LETTER, "", 2, 10)
+    assert log.purge(10, leased=True) == 8
+    assert log.live == [0, 1]
+    log.apply(Command.DEAD_LETTERED, "", 0, 1)
+    assert log.live == []
+
+
+ORDER = ["token", "", "", "", 1 << 60]
+
+
+def test_a_redrive_takes_what_nobody_holds_and_is_over_when_it_has_arrived() -> None:
+    log = Log()
+    log.lease("1.1.1", 1, 1)
+    assert log.apply(Command.REDRIVE, "", ORDER) == 10
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 4, [["a", [[0, 1]]], ["b", [[2, 2]]]], [["why", 1]])
+    redrive = log.state.redrive
+    assert (redrive.at, redrive.left, redrive.waiting, redrive.stayed) == (4, 8, 2, {"why": 1})
+    assert log.state.backlog_records() == 8
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 4, [["a", [[3, 3]]]], [])
+    assert redrive.waiting == 2, "a step that was taken already is not taken again"
+    log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
+    log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
+    log.apply(Command.REDRIVE_STEP, "", 1, 4, 10, [["a", [[4, 9]]]], [])
+    assert (redrive.moved, redrive.waiting, redrive.outboxes["a"].moved, redrive.is_over) == (1, 7, 0, False)
+    log.apply(Command.REDRIVEN, "", 1, "a", 0, 0)
+    log.apply(Command.REDRIVEN, "", 1, "a", 4, 9)
+    assert (redrive.moved, redrive.is_over, redrive.outboxes) == (8, True, {})
+    assert log.live == [1, 3]
+
+
+def test_the_same_order_begins_once_and_another_one_waits_for_its_end() -> None:
+    log = Log()
+    assert log.apply(Command.REDRIVE, "", [*ORDER[:4], 3]) == 3
+    assert log.apply(Command.REDRIVE, "", [*ORDER[:4], 3]) == 3
+    refusal = log.apply(Command.REDRIVE, "", ["other", *ORDER[1:]])
+    assert isinstance(refusal, InUse)
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 10, [["a", [[0, 9]]]], [])
+    assert (log.state.redrive.waiting, log.live) == (3, list(range(10)))
+    log.apply(Command.REDRIVEN, "", 1, "a", 0, 2)
+    assert log.apply(Command.REDRIVE, "", ["other", *ORDER[1:]]) == 7
+    assert log.state.redrive.producer_id(5) != Redrive(1).producer_id(5)
+
+
+def test_a_redrive_that_is_stopped_takes_no_more_and_gives_back_what_was_not_sent() -> None:
+    log = Log()
+    log.apply(Command.REDRIVE, "", ORDER)
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 6, [["a", [[0, 1], [4, 5]]], ["b", [[2, 2]]]], [])
+    log.apply(Command.REDRIVE_STOP, "")
+    log.apply(Command.REDRIVE_STEP, "", 1, 6, 8, [["a", [[6, 7]]]], [])
+    assert (log.state.redrive.waiting, log.state.redrive.status()["state"]) == (3, "running")
+    assert log.apply(Command.LEASE, "", "1.1.1", 60_000, [[0, 9]])[1] == [(3, 9, 1)]
+    log.apply(Command.REDRIVEN, "", 1, "a", 0, 1)
+    log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
+    assert log.state.redrive.status()["state"] == "stopped"
+    assert (log.state.redrive.moved, log.live) == (3, [3, 4, 5, 6, 7, 8, 9])
+
+
+def test_what_was_to_go_to_a_target_that_is_deleted_stays() -> None:
+    log = Log()
+    log.return_(log.lease("1.1.1", 0, 1), 0, 1)
+    log.apply(Command.REDRIVE, "", ORDER)
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 10, [["a/0/7", [[0, 4]]], ["b/0/8", [[5, 9]]]], [])
+    log.apply(Command.REDRIVEN, "", 1, "a/0/7", 0, 0)
+    log.apply(Command.REDRIVE_BACK, "", 1, "a/0/7")
+    log.apply(Command.REDRIVE_BACK, "", 1, "a/0/7")
+    log.apply(Command.REDRIVEN, "", 1, "a/0/7", 1, 4)
+    log.apply(Command.REDRIVEN, "", 1, "b/0/8", 5, 9)
+    redrive = log.state.redrive
+    assert (redrive.is_over, redrive.moved, redrive.waiting, redrive.stayed) == (True, 6, 0, {DELETED: 4})
+    assert (log.live, log.state.backlog_records()) == ([1, 2, 3, 4], 4)
+    assert log.apply(Command.LEASE, "", "1.1.1", 60_000, [[0, 9]])[1] == [(1, 1, 2), (2, 4, 1)]
+
+
+def test_a_purge_of_many_exceptions_takes_many_steps() -> None:
+    log = Log(4 * PURGE_RUNS_MAX + SWEEP_RUNS_MAX)
+    records = log.state.next_offset
+    for offset in range(0, records, 2):
+        log.lease("1.1.1", offset, offset)
+    gone, at, over = log.apply(Command.PURGE, "", 0, records, False)
+    assert 0 < gone < PURGE_RUNS_MAX
+    assert (at < records, over) == (True, False)
+    assert log.purge(records) == records // 2 - gone
+    assert log.purge(records, leased=True) == records // 2
+    assert (log.live, log.state.start_offset) == ([], records)
+
+
+def test_a_redrive_takes_what_is_to_come_later_and_gives_it_back_to_come_when_it_was_to() -> None:
+    log = Log(4)
+    shared = log.state.shared[""]
+    log.apply(Command.RETURN, "", [[log.lease("1.1.1", 0, 1), 0, 1]], 50)
+    shared.place(100, Special(4, 5, deliver_at_ms=170))
+    log.state.next_offset = 6
+    log.apply(Command.REDRIVE, "", ORDER)
+    assert shared.free(0, 5) == [(0, 5)]
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 6, [["a/0/7", [[0, 0], [4, 4]]], ["b/0/8", [[1, 1], [5, 5]]]], [])
+    assert log.state.redrive.waiting == 4
+    log.apply(Command.REDRIVEN, "", 1, "a/0/7", 0, 0)
+    log.apply(Command.REDRIVEN, "", 1, "a/0/7", 4, 4)
+    log.apply(Command.REDRIVE_BACK, "", 1, "b/0/8")
+    assert (log.live, shared.free(0, 5)) == ([1, 2, 3, 5], [(1, 3), (5, 5)])
+    for stamp_ms, delayed in ((149, 2), (150, 1), (169, 1), (170, 0)):
+        log.apply(Command.DUE, stamp_ms=stamp_ms)
+        assert shared.summary().delayed == delayed
+
+
+def test_a_redrive_goes_on_from_a_snapshot_and_costs_nothing_where_there_was_none() -> None:
+    log = Log()
+    assert cbor2.loads(log.state.snapshot())[0] == SNAPSHOT_VERSION - 1
+    log.apply(Command.REDRIVE, "", ORDER)
+    log.apply(Command.REDRIVE_STEP, "", 1, 0, 4, [["a", [[0, 1]]], ["b", [[2, 2]]]], [["why", 1]])
+    log.apply(Command.REDRIVEN, "", 1, "a", 0, 0)
+    restored = PartitionState(is_queue=True)
+    restored.restore(log.state.snapshot())
+    assert restored.snapshot() == log.state.snapshot()
+    assert restored.redrive.status() == log.state.redrive.status()
+    assert restored.redrive.outboxes["a"].moved == 1

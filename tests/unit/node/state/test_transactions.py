@@ -1,0 +1,224 @@
+"""Transactions of one partition, where they meet what else happens to its records."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from cluster.model.topic_settings import TopicSettings
+from node.delivery.attributes import Special
+from node.partition.trace import story
+from node.records.entries import KIND_BATCH, Command, encode_batch
+from node.state import transactions
+from node.state.machine import PartitionState
+from node.state.transactions import PIECES_MAX
+from node.structures.run_map import HIGHEST_OFFSET
+from plait.wire.batch import BatchBuilder, assigned, read_header
+from plait.wire.errors import BadRequest, TransactionAborted
+from plait.wire.header import transactional
+from replication.machine.interface import Entry
+from tests.unit.node.memory_log import command_entry
+
+UNTIL_MS = 1_000_000
+RULES = [0, False, False]
+
+
+class Log:
+    """A partition, and what is written into its log; a second replica is restored from a snapshot each time."""
+
+    def __init__(self, is_queue: bool) -> None:
+        self.state = PartitionState(is_queue)
+        self._index = 0
+
+    def command(self, stamp_ms: int, *command: Any) -> Any:
+        self._index += 1
+        return self._apply(command_entry(self._index, stamp_ms, list(command)))
+
+    def publish(
+        self,
+        stamp_ms: int,
+        count: int = 1,
+        producer_id: int = -1,
+        sequence: int = 0,
+        specials: tuple[Special, ...] = (),
+    ) -> None:
+        self._index += 1
+        if producer_id < 0:
+            builder = BatchBuilder()
+        else:
+            builder = BatchBuilder(producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
+        for _ in range(count):
+            builder.append(b"x", timestamp_ms=1)
+        batch = builder.build()
+        offset = self.state.next_offset
+        parts = assigned(batch if producer_id < 0 else bytes(transactional(batch)), offset, 0)
+        payload = encode_batch(stamp_ms, (0, 0), parts, specials)
+        self._apply(Entry(self._index, 1, KIND_BATCH, offset, count, payload))
+
+    def _apply(self, entry: Entry) -> Any:
+        other = PartitionState(self.state.is_queue)
+        other.restore(self.state.snapshot())
+        (result,) = self.state.apply(entry)
+        other.apply(entry)
+        assert other.snapshot() == self.state.snapshot(), "a replica that was restored differs"
+        return result
+
+    def begin(self, stamp_ms: int, producer_id: int) -> None:
+        assert self.command(stamp_ms, Command.BEGIN_TRANSACTION, producer_id, 0, UNTIL_MS) is None
+
+    def end(self, stamp_ms: int, producer_id: int, committed: bool) -> None:
+        self.command(stamp_ms, Command.END_TRANSACTION, producer_id, 0, committed, UNTIL_MS)
+
+
+def test_a_message_that_expires_before_its_time_expires_though_it_was_held_then() -> None:
+    log = Log(is_queue=True)
+    log.begin(1, producer_id=7)
+    log.publish(1, producer_id=7, specials=(Special(0, 0, deliver_at_ms=100, expires_at_ms=50),))
+    log.command(60, Command.DUE)
+    log.end(70, 7, committed=True)
+    log.command(100, Command.DUE)
+    assert log.state.backlog_records() == 0
+
+
+def test_what_was_taken_before_a_seek_is_no_more_of_its_transaction() -> None:
+    """The same record, taken twice: the first transaction must not end what the second one holds."""
+    log = Log(is_queue=False)
+    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    log.publish(1)
+    for producer_id in (7, 8):
+        log.begin(2, producer_id)
+        lease_id, runs = log.command(2, Command.LEASE, "eu", "1.1.1", 10_000, [[0, 0]])
+        assert runs == [(0, 0, 1)]
+        take = (Command.TAKE_IN_TRANSACTION, producer_id, 0, "eu", [[lease_id, 0, 0]])
+        assert log.command(2, *take) == (1, [])
+        if producer_id == 7:
+            log.command(3, Command.SEEK, "eu", 1, 0)
+            assert log.command(3, *take) == (0, [(0, 0)]), "its lease went with the seek"
+    log.end(4, 7, committed=True)
+    log.end(5, 8, committed=False)
+    assert log.state.shared["eu"].returned_within() == [(0, 0)]
+
+
+def test_messages_that_ask_for_something_of_their_own_are_pieces_of_their_own() -> None:
+    """Ending a transaction touches each, while everybody else waits."""
+    log = Log(is_queue=True)
+    log.begin(1, producer_id=7)
+    specials = tuple(Special(at, at, dedup=f"{at}", dedup_until_ms=50) for at in range(3))
+    log.publish(1, 3, producer_id=7, specials=specials)
+    assert log.state.transactions.open[7].pieces == 4
+    builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=3)
+    builder.append(b"x", timestamp_ms=1)
+    header = read_header(bytes(transactional(builder.build())))
+    log.state.transactions.check("orders/0", header, PIECES_MAX - 4)
+    with pytest.raises(BadRequest):
+        log.state.transactions.check("orders/0", header, PIECES_MAX - 3)
+
+
+def test_what_is_acknowledged_again_needs_no_room_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(transactions, "PIECES_MAX", 3)
+    log = Log(is_queue=True)
+    log.publish(1, 8)
+    log.begin(1, producer_id=7)
+    lease_id, _ = log.command(1, Command.LEASE, "", "1.1.1", 10_000, [[0, 7]])
+    take = (Command.TAKE_IN_TRANSACTION, 7, 0, "", [[lease_id, 0, 0], [lease_id, 2, 2]])
+    for _ in range(2):  # the first answer was lost
+        assert log.command(1, *take) == (2, [])
+    more = log.command(1, *take[:-1], [[lease_id, 4, 4], [lease_id, 6, 6]])
+    assert isinstance(more, BadRequest)
+
+
+def test_a_record_that_is_acknowledged_twice_in_one_request_is_so_once() -> None:
+    """Whatever a client names: an entry that cannot be applied stops the partition on all replicas."""
+    log = Log(is_queue=True)
+    log.publish(1, 8)
+    log.begin(1, producer_id=7)
+    lease_id, _ = log.command(1, Command.LEASE, "", "1.1.1", 10_000, [[0, 7]])
+    items = [[lease_id, 4, 7], [lease_id, 0, 5], [lease_id, 0, 5]]
+    assert log.command(1, Command.TAKE_IN_TRANSACTION, 7, 0, "", items)[1] == []
+    log.end(1, 7, committed=True)
+    assert log.state.backlog_records() == 0
+
+
+def test_a_subscription_that_begins_anew_says_of_what_was_given_up_that_it_was() -> None:
+    log = Log(is_queue=False)
+    log.begin(1, producer_id=7)
+    log.publish(1, producer_id=7)
+    log.end(1, 7, committed=False)
+    log.publish(1, producer_id=7, sequence=1)  # its leader had taken it before it knew of the end
+    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    assert [story(log.state.shared["eu"], offset, 1)["state"] for offset in (0, 1)] == ["aborted", "aborted"]
+
+
+def in_pieces(pieces: int, is_queue: bool = True) -> Log:
+    """A transaction has published as many pieces, and acknowledged as many of the records between them."""
+    log = Log(is_queue)
+    log.publish(1, 2 * pieces)
+    if not is_queue:
+        log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    name = "" if is_queue else "eu"
+    log.begin(1, producer_id=7)
+    lease_id, _ = log.command(1, Command.LEASE, name, "1.1.1", 10_000, [[0, 2 * pieces - 1]])
+    items = [[lease_id, at, at] for at in range(0, 2 * pieces, 2)]
+    assert log.command(1, Command.TAKE_IN_TRANSACTION, 7, 0, name, items) == (pieces, [])
+    for number in range(pieces):
+        wish = Special(0, 0, deliver_at_ms=500, priority=number % 3) if is_queue else None
+        log.publish(1, producer_id=7, sequence=number, specials=(wish,) if wish is not None else ())
+        log.publish(1)
+    return log
+
+
+@pytest.mark.parametrize("is_queue", [True, False])
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_transaction_in_many_pieces_ends_a_few_at_a_time(is_queue: bool, committed: bool) -> None:
+    log, other = in_pieces(60, is_queue), in_pieces(60, is_queue)
+    name = "" if is_queue else "eu"
+    steps = 0
+    is_more = True
+    while is_more:
+        before = set(log.state.shared[name].runs())
+        is_more = log.command(2, Command.END_TRANSACTION, 7, 0, committed, UNTIL_MS, 10)
+        assert len(before - set(log.state.shared[name].runs())) <= 30, "a run and its neighbours, ten times"
+        steps += 1
+    assert steps > 12
+    assert not other.command(2, Command.END_TRANSACTION, 7, 0, committed, UNTIL_MS)
+    assert log.state.snapshot() == other.state.snapshot(), "it comes to the same as at once"
+    assert not log.state.transactions.held_records
+
+
+def test_nothing_comes_to_a_transaction_whose_end_has_begun() -> None:
+    log = in_pieces(5, is_queue=False)
+    assert log.command(2, Command.END_TRANSACTION, 7, 0, True, UNTIL_MS, 1)
+    assert isinstance(log.command(2, Command.BEGIN_TRANSACTION, 7, 0, UNTIL_MS), TransactionAborted)
+    assert isinstance(log.command(2, Command.TAKE_IN_TRANSACTION, 7, 0, "eu", []), TransactionAborted)
+    late = log.state.next_offset
+    log.publish(2, producer_id=7, sequence=5)  # its leader had taken it before
+    while log.command(2, Command.END_TRANSACTION, 7, 0, False, UNTIL_MS, 1):
+        pass  # what was decided first counts
+    assert list(log.state.transactions.aborted) == [(late, late)]
+    assert log.state.readable_next == late + 1
+
+
+def test_retention_does_not_take_what_nobody_could_read_yet() -> None:
+    log = Log(is_queue=False)
+    log.publish(1_000)
+    log.begin(1_000, producer_id=7)
+    log.publish(1_000, producer_id=7)
+    log.publish(1_000)
+    keeps = TopicSettings(retention_ms=500, retention_bytes=1)
+    assert log.state.retention_point(keeps, 5_000) == 1
+    log.end(5_000, 7, committed=True)
+    assert log.state.retention_point(keeps, 5_000) == 3
+
+
+@pytest.mark.parametrize("how", ["begins", "is sought"])
+def test_what_is_committed_later_comes_behind_the_end_at_which_a_subscription_begins(how: str) -> None:
+    log = Log(is_queue=False)
+    log.publish(1)
+    log.begin(1, producer_id=7)
+    log.publish(1, producer_id=7)
+    log.command(1, Command.SHARE, "eu", 1, HIGHEST_OFFSET if how == "begins" else 0, RULES, False)
+    if how == "is sought":
+        assert log.command(1, Command.SEEK, "eu", 1, HIGHEST_OFFSET) == 1
+    log.end(1, 7, committed=True)
+    assert log.command(1, Command.LEASE, "eu", "1.1.1", 10_000, [[0, 1]])[1] == [(1, 1, 1)]

@@ -1,0 +1,69 @@
+"""Deliberate bugs in transactions: the model of test_transactions_model.py must catch each of them."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import HealthCheck, Phase, settings
+from hypothesis.stateful import run_state_machine_as_test
+
+from cluster.transactions.fences import Fences
+from cluster.transactions.table import TransactionTable
+from node.delivery.inflight_window import Holding
+from node.state.transactions import Transactions
+from tests.sim.raft.mutants.mutant import Mutant, edit
+from tests.sim.raft.mutants.validity import caught
+from tests.unit.node.state.test_transactions_model import World
+
+MUTANTS = (
+    Mutant(
+        "readers see what is not decided",
+        (),
+        "The last stable offset is the end of the log.",
+        (edit(Transactions.stable, ("if first is None", "if True")),),
+    ),
+    Mutant(
+        "what was late opens a transaction for good",
+        (),
+        "A partition does not remember that a transaction has ended.",
+        (edit(Fences.refuse, ("if epoch <= self._ended.get(producer_id, (-1, 0))[0]:", "if False:")),),
+    ),
+    Mutant(
+        "a decision is changed",
+        (),
+        "Whoever asks last decides, as long as not all partitions know.",
+        (edit(TransactionTable._end, ("if transaction.state == ONGOING:", "if not transaction.has_ended:")),),
+    ),
+    Mutant(
+        "acknowledgements are half done",
+        (),
+        "What is still on lease is taken, though other leases were lost.",
+        (edit(Holding.take, ("return [], lost", "pass")),),
+    ),
+    Mutant(
+        "acknowledged messages are gone though the transaction was given up",
+        (),
+        "What a transaction took does not come back.",
+        (
+            edit(
+                Transactions._let_go_of_taken,
+                (".give_back(stamp_ms, first, last)", ".finish_held(first, last, ACKED)"),
+            ),
+        ),
+    ),
+)
+
+
+@pytest.mark.verify
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_the_model_catches(mutant: Mutant) -> None:
+    tries = settings(
+        max_examples=400,
+        stateful_step_count=50,
+        deadline=None,
+        phases=[Phase.generate],
+        database=None,
+        derandomize=True,
+        suppress_health_check=list(HealthCheck),
+    )
+    with caught(mutant):
+        run_state_machine_as_test(World, settings=tries)  # type: ignore[no-untyped-call]

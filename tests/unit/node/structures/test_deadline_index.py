@@ -1,0 +1,102 @@
+"""A time per record: asked by offset and by time, whatever was added, removed and restored."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from node.structures import sorted_ints
+from node.structures.deadline_index import Timetable
+from replication.machine.interface import finished
+
+SPAN = 40
+STEPS = st.lists(
+    st.tuples(
+        st.sampled_from(["add", "remove", "due", "again", "restore"]), st.integers(0, SPAN), st.integers(0, 9)
+    ),
+    max_size=60,
+)
+
+
+@pytest.fixture(autouse=True)
+def tight(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_ints, "BLOCK_NUMBERS_MAX", 4)
+
+
+@given(STEPS)
+@settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
+def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
+    table, slow = Timetable(), dict[int, int]()
+    following = 0
+    for step, a, b in steps:
+        if step == "add":
+            first = following
+            following += 1 + b % 3
+            table.add(first, following - 1, a)
+            slow |= dict.fromkeys(range(first, following), a)
+        elif step == "remove":
+            table.remove(a, a + b)
+            for offset in range(a, a + b + 1):
+                slow.pop(offset, None)
+        elif step == "again":
+            table.again(a, a + b)
+        elif step == "restore":
+            snapshot = finished(table.snapshot())
+            table = finished(Timetable.restored(snapshot))
+            assert finished(table.snapshot()) == snapshot
+        else:
+            told = {offset for first, last in table.due(a) for offset in range(first, last + 1)}
+            late = {offset for offset, when in slow.items() if when <= a}
+            assert told == late, "nothing was told before, as what is told is removed at once"
+            for offset in late:
+                table.remove(offset, offset)
+                del slow[offset]
+        there = table.within(0, 10**6)
+        assert {offset: when for first, last, when in there for offset in range(first, last + 1)} == slow
+        assert table.records == len(slow)
+        assert all(table.at(offset) == slow.get(offset) for offset in range(following + 2))
+        assert table.next_ms() == min(slow.values(), default=None)
+
+
+def test_all_that_is_due_is_told_by_time_and_offset_and_once() -> None:
+    table = Timetable()
+    for first, last, when in ((0, 4, 9), (5, 5, 3), (6, 7, 9), (9, 9, 20)):
+        table.add(first, last, when)
+    assert table.next_ms() == 3
+    assert list(table.due(9)) == [(5, 5), (0, 4), (6, 7)]
+    assert list(table.due(9)) == []
+    assert (table.next_ms(), table.records) == (20, 9)
+    table.again(6, 6)
+    assert list(table.due(9)) == [(6, 7)]
+
+
+def test_what_is_left_of_a_cut_run_is_still_due() -> None:
+    table = Timetable()
+    table.add(0, 9, 5)
+    table.remove(0, 3)
+    table.remove(6, 6)
+    found: list[Any] = list(table.due(5))
+    assert found == [(4, 5), (7, 9)]
+
+
+def test_what_is_hidden_is_not_told_and_keeps_its_time() -> None:
+    table = Timetable()
+    table.add(0, 9, 5)
+    table.add(10, 10, 7)
+    table.hide(0, 3)
+    table.again(4, 4)
+    assert list(table.coming(9)) == [(4, 9), (10, 10)]
+    table.hide(10, 10)
+    table.forget(0, 1)
+    assert (table.next_ms(), table.at(1), table.at(10), table.records) == (5, None, 7, 9)
+    table.again(2, 3)
+    assert list(table.due(9)) == [(2, 9), (4, 9)]
+
+
+@pytest.mark.parametrize("data", [b"123", (1).to_bytes(8, "little")])
+def test_what_is_no_snapshot_is_refused(data: bytes) -> None:
+    with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
+        finished(Timetable.restored(data))

@@ -1,0 +1,121 @@
+"""Range sets and lists behave as sets of offsets do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from node.structures import ranges
+from node.structures.ranges import Range, RangeSet
+
+OFFSETS = st.integers(0, 40)
+RANGES = st.tuples(OFFSETS, OFFSETS)
+OPERATIONS = st.lists(st.tuples(st.sampled_from(["add", "remove", "take"]), RANGES), max_size=30)
+
+
+@pytest.fixture(scope="module", autouse=True, params=[4, ranges.BLOCK_EDGES_MAX])
+def _blocks(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Also with so few edges in a block that there are many."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(ranges, "BLOCK_EDGES_MAX", request.param)
+        yield
+
+
+def offsets_of(pieces: list[Range]) -> set[int]:
+    return {offset for first, last in pieces for offset in range(first, last + 1)}
+
+
+def tidy_of(offsets: set[int]) -> list[Range]:
+    """The slow way to a tidy list."""
+    result: list[Range] = []
+    for offset in sorted(offsets):
+        if result and result[-1][1] == offset - 1:
+            result[-1] = (result[-1][0], offset)
+        else:
+            result.append((offset, offset))
+    return result
+
+
+@given(OPERATIONS)
+def test_a_range_set_holds_what_a_set_holds(operations: list[tuple[str, Range]]) -> None:
+    fast = RangeSet()
+    slow: set[int] = set()
+    for name, (first, last) in operations:
+        span = set(range(first, last + 1))
+        if name == "add":
+            assert fast.add(first, last) == len(span - slow)
+            slow |= span
+        elif name == "remove":
+            assert fast.remove(first, last) == len(span & slow)
+            slow -= span
+        else:
+            lowest = tidy_of(set(sorted(slow)[:last]))[:first]
+            assert fast.take(last, first) == lowest
+            slow -= offsets_of(lowest)
+        assert list(fast) == tidy_of(slow)
+        assert all(len(block) <= ranges.BLOCK_EDGES_MAX for block in fast._blocks)
+        assert fast.count == len(slow)
+        assert len(fast) == len(tidy_of(slow))
+        assert bool(fast) == bool(slow)
+        assert (fast.first, fast.last) == ((min(slow), max(slow)) if slow else (None, None))
+        assert [offset in fast for offset in range(42)] == [offset in slow for offset in range(42)]
+
+
+@given(st.sets(OFFSETS), RANGES)
+def test_questions_about_a_range_are_answered_as_by_a_set(offsets: set[int], asked: Range) -> None:
+    fast = RangeSet(tidy_of(offsets))
+    first, last = asked
+    span = set(range(first, last + 1))
+    assert fast.within(first, last) == tidy_of(offsets & span)
+    assert fast.missing(first, last) == tidy_of(span - offsets)
+    assert list(fast.ranges_from(first)) == tidy_of({offset for offset in offsets if offset >= first})
+    if first <= last:
+        assert fast.covers(first, last) == (span <= offsets)
+
+
+@given(st.lists(RANGES), st.lists(RANGES))
+def test_lists_are_combined_as_sets_are(some: list[Range], others: list[Range]) -> None:
+    left, right = ranges.tidy(some), ranges.tidy(others)
+    assert left == tidy_of(offsets_of(some))
+    assert ranges.intersect(left, right) == tidy_of(offsets_of(some) & offsets_of(others))
+    assert ranges.subtract(left, right) == tidy_of(offsets_of(some) - offsets_of(others))
+    assert ranges.count(left) == len(offsets_of(some))
+    for offset in range(42):
+        assert ranges.contains(left, offset) == (offset in offsets_of(some))
+
+
+@given(st.sets(OFFSETS))
+def test_a_filled_set_is_the_set_that_was_added_to(offsets: set[int]) -> None:
+    filled = RangeSet([(3, 7)])
+    filled.fill(tidy_of(offsets))
+    assert filled == RangeSet((offset, offset) for offset in offsets)
+    assert filled.count == len(offsets)
+
+
+def test_ranges_that_touch_become_one() -> None:
+    both = RangeSet([(0, 4), (5, 9)])
+    assert list(both) == [(0, 9)]
+    assert len(both) == 1
+
+
+def test_a_change_among_many_ranges_moves_few_of_them() -> None:
+    many = RangeSet((2 * at, 2 * at) for at in range(10_000))
+    before = list(map(list, many._blocks))
+    many.remove(10_000, 10_000)
+    many.add(5_001, 5_001)
+    assert sum(block not in before for block in many._blocks) <= 4
+
+
+def test_extending_joins_only_what_touches() -> None:
+    pieces = [(0, 4)]
+    ranges.extend(pieces, 5, 6)
+    ranges.extend(pieces, 8, 9)
+    assert pieces == [(0, 6), (8, 9)]
+
+
+def test_a_range_set_cannot_be_a_key() -> None:
+    with pytest.raises(TypeError):
+        hash(RangeSet())

@@ -1,0 +1,150 @@
+"""A run map behaves as a dict of offsets does, whatever its blocks are."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from struct import pack
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from node.structures import run_map
+from node.structures.ranges import Ranges, tidy
+from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpacked
+from replication.machine.interface import finished
+
+LAST = 60
+VALUES = st.sampled_from([None, "a", "b", "c"])
+ASSIGNMENTS = st.lists(st.tuples(st.integers(0, LAST), st.integers(0, 12), VALUES), max_size=60)
+
+
+@pytest.fixture(autouse=True)
+def _small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run_map, "BLOCK_BOUNDARIES_MAX", 4)
+
+
+def runs_of(values: dict[int, str]) -> list[tuple[int, int, str]]:
+    """The slow way to the runs."""
+    result: list[tuple[int, int, str]] = []
+    for offset in sorted(values):
+        if result and result[-1][1] == offset - 1 and result[-1][2] == values[offset]:
+            result[-1] = (result[-1][0], offset, values[offset])
+        else:
+            result.append((offset, offset, values[offset]))
+    return result
+
+
+@given(ASSIGNMENTS)
+def test_a_run_map_holds_what_a_dict_holds(assignments: list[tuple[int, int, str | None]]) -> None:
+    fast: RunMap[str] = RunMap()
+    slow: dict[int, str] = {}
+    for first, length, value in assignments:
+        last = first + length
+        fast.assign(first, last, value)
+        for offset in range(first, last + 1):
+            slow.pop(offset, None)
+            if value is not None:
+                slow[offset] = value
+        expected = runs_of(slow)
+        assert list(fast) == expected
+        assert len(fast) == len(expected)
+        assert fast.first_offset() == (min(slow) if slow else None)
+        assert fast.count_before(last) == sum(run[0] < last for run in expected)
+        assert fast.get(first) == slow.get(first)
+        assert fast.get(last + 1) == slow.get(last + 1)
+        assert fast.overlapping(first, last + 3) == [r for r in expected if r[0] <= last + 3 and r[1] >= first]
+        assert list(fast.runs_from(first)) == [r for r in expected if r[1] >= first]
+        around = [fast.get(offset) for offset in range(first, last + 2)]
+        assert fast.changes(first, last + 1) == sum(a != b for a, b in pairwise(around))
+        valued = [offset for offset in slow if offset <= last + 1]
+        assert fast.none_from(last + 1) == max(valued, default=-1) + 1
+        assert list(Ranges(fast.edges())) == tidy((offset, offset) for offset in slow)
+        inside = {offset: value for offset, value in slow.items() if first - 2 <= offset <= last + 2}
+        assert fast.within(max(0, first - 2), last + 2) == runs_of(inside)
+
+
+@given(ASSIGNMENTS)
+def test_filling_gives_the_same_map(assignments: list[tuple[int, int, str | None]]) -> None:
+    made: RunMap[str] = RunMap()
+    for first, length, value in assignments:
+        made.assign(first, first + length, value)
+    filled: RunMap[str] = RunMap()
+    filled.assign(1, 5, "old")
+    filled.fill(list(made))
+    assert list(filled) == list(made)
+    assert len(filled) == len(made)
+    for first, length, value in assignments[::-1]:  # and it goes on in the same way
+        made.assign(first, first + length, value)
+        filled.assign(first, first + length, value)
+        assert list(filled) == list(made)
+        assert len(filled) == len(made)
+
+
+def test_a_cleared_map_is_empty() -> None:
+    cleared: RunMap[str] = RunMap()
+    cleared.assign(5, 9, "a")
+    cleared.clear()
+    assert list(cleared) == []
+    assert cleared.first_offset() is None
+
+
+def test_offsets_go_up_to_the_highest() -> None:
+    high: RunMap[str] = RunMap()
+    high.assign(HIGHEST_OFFSET - 1, HIGHEST_OFFSET - 1, "a")
+    assert high.within(0, HIGHEST_OFFSET) == [(HIGHEST_OFFSET - 1, HIGHEST_OFFSET - 1, "a")]
+
+
+@given(ASSIGNMENTS, st.integers(0, LAST + 12), st.integers(1, 9))
+def test_a_stretch_has_as_many_runs_as_it_may_and_not_many_fewer(
+    assignments: list[tuple[int, int, str | None]], first: int, most: int
+) -> None:
+    fast: RunMap[str] = RunMap()
+    for low, length, value in assignments:
+        fast.assign(low, low + length, value)
+    behind = fast.stretch(first, most)
+    assert first < behind
+    found = fast.overlapping(first, behind - 1)
+    assert len(found) <= most + 1
+    assert behind == HIGHEST_OFFSET or len(found) >= most // 2
+
+
+@given(ASSIGNMENTS)
+def test_packed_runs_are_gap_length_and_number_of_each(assignments: list[tuple[int, int, str | None]]) -> None:
+    made: RunMap[str] = RunMap()
+    for first, length, value in assignments:
+        made.assign(first, first + length, value)
+    data, behind = b"", 0
+    for first, last, value in made:
+        data += pack("<qqq", first - behind, last - first + 1, ord(value))
+        behind = last + 1
+    assert finished(made.freeze().packed(ord)) == data
+    assert list(unpacked(data)) == [(first, last, ord(value)) for first, last, value in made]
+
+
+@given(ASSIGNMENTS, ASSIGNMENTS)
+def test_a_frozen_map_is_what_it_was(
+    before: list[tuple[int, int, str | None]], after: list[tuple[int, int, str | None]]
+) -> None:
+    """Steps are taken in turn with changes."""
+    fast: RunMap[str] = RunMap()
+    slow: RunMap[str] = RunMap()
+    for first, length, value in before:
+        fast.assign(first, first + length, value)
+    expected = list(fast)
+    frozen, same = fast.freeze(), fast.freeze()
+    names, steps = "abc", frozen.packed(lambda value: "abc".index(value))
+    packed: bytes | None = None
+    for first, length, value in [*before, *after]:
+        slow.assign(first, first + length, value)
+    for first, length, value in after:
+        fast.assign(first, first + length, value)
+        try:
+            next(steps)
+        except StopIteration as end:
+            packed, steps = end.value, frozen.packed(lambda value: "abc".index(value))
+    packed = packed or finished(steps)
+    assert [(first, last, names[number]) for first, last, number in unpacked(packed)] == expected
+    assert finished(same.values()) == list(dict.fromkeys(value for _, _, value in expected))
+    assert list(fast) == list(slow)
+    assert len(fast) == len(slow)

@@ -1,0 +1,81 @@
+"""What is done to a whole queue or topic, and the answer gets lost."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+
+import pytest
+import trio.testing
+
+import plait
+from plait.wire.messages import FEATURE_ID, Delete, Hello, Request
+from plait.wire.queue_admin import Purge
+from tests.unit.plait.client.peer import Peer, Verdict
+from tests.unit.plait.client.test_client import connect, first_of
+
+
+@pytest.fixture
+def peer() -> Peer:
+    return Peer()
+
+
+@pytest.mark.parametrize(
+    ("before", "after"), [([FEATURE_ID], [FEATURE_ID]), ([FEATURE_ID], []), ([], []), ([], [FEATURE_ID])]
+)
+async def test_a_delete_whose_answer_was_lost_spares_what_was_made_since(
+    peer: Peer, before: list[str], after: list[str], autojump_clock: trio.testing.MockClock
+) -> None:
+    """Also with brokers that cannot tell the two apart: then it is not sent again."""
+
+    def script(request: Request) -> Verdict:
+        if isinstance(request, Delete) and peer.count(Delete) == 1:
+            peer.features = after
+            return "mute"
+        if "orders" not in peer.logs:
+            peer.make("orders")
+        return "carry out"
+
+    peer.features = before
+    async with connect(peer) as client:
+        await client.queue("orders")
+        peer.script = script
+        with nullcontext() if before and after else pytest.raises(plait.OutcomeUnknown):
+            await client.delete("orders")
+        await client.describe("orders")
+        assert peer.logs["orders"].topic_id == 2
+
+
+@pytest.mark.parametrize(("before", "after"), [([FEATURE_ID], [FEATURE_ID]), ([FEATURE_ID], []), ([], [])])
+async def test_a_purge_whose_answer_was_lost_spares_what_was_made_since(
+    peer: Peer, before: list[str], after: list[str], autojump_clock: trio.testing.MockClock
+) -> None:
+    def script(request: Request) -> Verdict:
+        if isinstance(request, Purge) and peer.count(Purge) == 1:
+            peer.features = after
+            return "mute"
+        if isinstance(request, Hello):
+            peer.make("orders")
+            peer.logs["orders"].ends = [1]
+        return "carry out"
+
+    peer.features = before
+    async with connect(peer) as client:
+        queue = await client.queue("orders")
+        await queue.publish(b"old")
+        peer.script = script
+        with pytest.raises(plait.NotFound if before and after else plait.OutcomeUnknown):
+            await queue.purge()
+        assert (await client.describe("orders")).details["partitions_detail"][0]["backlog_records"] == 1
+
+
+async def test_what_is_gone_when_it_is_deleted_again_was_deleted(
+    peer: Peer, autojump_clock: trio.testing.MockClock
+) -> None:
+    peer.features = [FEATURE_ID]
+    async with connect(peer) as client:
+        await client.queue("orders")
+        peer.script = first_of(Delete, "mute")
+        await client.delete("orders")
+        assert peer.count(Delete) == 2
+        with pytest.raises(plait.NotFound):
+            await client.delete("orders")

@@ -1,0 +1,46 @@
+"""Dead letters say why they are some, and what came before."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from plait.wire.dead_letters import EARLIER, EARLIER_DEATHS_MAX, PREFIX, WORD_BYTES_MAX, Death, died, read_deaths
+
+FIRST = Death("rejected", "orders", 7, 2, 5_000, 4_000)
+SECOND = Death("expired", "orders", 12, 0, 9_000)
+
+
+def test_a_message_that_died_once_says_so_in_headers_of_its_own() -> None:
+    headers = died([("mine", b"1")], FIRST)
+    assert dict(headers) == {
+        "mine": b"1",
+        "plait.dead-letter.reason": b"rejected",
+        "plait.dead-letter.queue": b"orders",
+        "plait.dead-letter.offset": b"7",
+        "plait.dead-letter.deliveries": b"2",
+        "plait.dead-letter.time": b"5000",
+        "plait.dead-letter.first-delivery": b"4000",
+    }
+    assert read_deaths(headers) == [FIRST]
+    assert read_deaths([("mine", b"1")]) == []
+
+
+def test_earlier_deaths_stay_readable_up_to_a_bound() -> None:
+    headers = died(died([], FIRST), SECOND)
+    assert read_deaths(headers) == [SECOND, FIRST]
+    assert dict(headers)["plait.dead-letter.time"] == b"9000"
+    assert "plait.dead-letter.first-delivery" not in dict(headers)
+    for number in range(50):
+        headers = died(headers, SECOND._replace(offset=number))
+    deaths = read_deaths(headers)
+    assert [death.offset for death in deaths] == list(range(49, 49 - 1 - EARLIER_DEATHS_MAX, -1))
+
+
+@given(st.lists(st.tuples(st.sampled_from(["reason", "queue", "offset", "time", "earlier", "x"]), st.binary())))
+def test_whatever_somebody_has_written_there_is_read_and_does_not_grow(said: list[tuple[str, bytes]]) -> None:
+    forged = [(PREFIX + name, value) for name, value in said]
+    headers = died(forged, FIRST)
+    assert read_deaths(headers)[0] == FIRST
+    assert len(dict(headers).get(EARLIER) or b"") <= (EARLIER_DEATHS_MAX + 1) * 6 * (WORD_BYTES_MAX + 1)
+    assert died(headers, SECOND)[-1][0] == EARLIER

@@ -1,0 +1,48 @@
+"""Rows come back as they were, in as many steps as there are pieces, whatever becomes of their table meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from replication.machine.interface import finished
+from replication.machine.snapshot_rows import PIECE_ROWS, Moments, pack_rows, unpack_rows
+
+
+def test_rows_are_packed_and_read_in_pieces() -> None:
+    rows = [[number, f"name {number}"] for number in range(3 * PIECE_ROWS + 1)]
+    assert len(list(pack_rows(rows))) == 4
+    assert list(unpack_rows(finished(pack_rows(rows)))) == rows
+
+
+def test_few_rows_are_as_older_versions_write_and_read_them() -> None:
+    rows = [[number, "a"] for number in range(PIECE_ROWS)]
+    assert finished(pack_rows(rows)) == rows
+    assert list(unpack_rows(rows)) == rows
+
+
+CHANGES = st.lists(st.tuples(st.sampled_from(["write", "take out", "begin again", "go on"]), st.integers(0, 9)))
+
+
+@given(st.dictionaries(st.integers(0, 9), st.integers()), CHANGES)
+def test_a_table_is_written_as_it_was(table: dict[int, int], changes: list[tuple[str, int]]) -> None:
+    moments: Moments[int] = Moments()
+    written: list[tuple[dict[int, int], dict[int, int], Iterator[tuple[int, int]]]] = []
+    for what, key in [("begin again", 0), *changes]:
+        if what == "begin again":
+            moment = moments.begin(lambda key: (key, table.get(key)))
+            written.append((dict(table), {}, moment.rows(list(table))))
+        elif what == "go on":
+            for _, found, rows in written:
+                found.update(islice(rows, 1))
+        else:
+            moments.before(key)
+            table.pop(key, None)
+            if what == "write":
+                table[key] = len(table)
+    for then, found, rows in written:
+        found.update(rows)
+        assert found == then

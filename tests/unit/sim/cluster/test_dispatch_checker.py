@@ -1,0 +1,70 @@
+"""The checker of whom a queue serves sees who is served out of turn."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.cluster.brokers.dispatch_checker import Attached, TurnChecker
+from tests.sim.cluster.brokers.leases import LeaseChecker
+
+FIRST = Attached("1.1.1", priority=0, since_ms=10, has_room=True)
+SECOND = Attached("1.1.2", priority=0, since_ms=20, has_room=True)
+FULL = Attached("1.1.3", priority=5, since_ms=30, has_room=False)
+READY = FULL._replace(has_room=True)
+
+
+@pytest.mark.parametrize(
+    ("single", "served", "there", "says"),
+    [
+        (True, FIRST, [FIRST, SECOND], ""),
+        (True, SECOND, [FIRST, SECOND], "was there before it"),
+        (True, FIRST, [FIRST, FULL], "has a higher priority"),
+        (False, SECOND, [FIRST, SECOND], ""),
+        (False, FIRST, [FIRST, FULL], ""),
+        (False, FIRST, [FIRST, READY], "has a higher priority"),
+    ],
+)
+def test_the_first_of_the_most_important_is_served(
+    single: bool, served: Attached, there: list[Attached], says: str
+) -> None:
+    broken: list[str] = []
+    TurnChecker(broken.append, LeaseChecker(broken.append), single=single).chosen("q/0", [served.name], there)
+    assert len(broken) == bool(says)
+    assert says in "".join(broken)
+
+
+def test_nobody_is_placed_before_those_that_are_there() -> None:
+    broken: list[str] = []
+    checker = TurnChecker(broken.append, LeaseChecker(broken.append), single=True)
+    checker.came("q/0", SECOND, [FIRST, SECOND])
+    assert not broken
+    checker.came("q/0", FIRST, [FIRST, SECOND])
+    assert len(broken) == 1
+
+
+@pytest.mark.parametrize("acknowledged", [True, False])
+def test_the_next_one_waits_until_nobody_holds_anything(acknowledged: bool) -> None:
+    broken: list[str] = []
+    leases = LeaseChecker(broken.append)
+    checker = TurnChecker(broken.append, leases, single=True)
+    for offset, consumer, lease_id in ((0, "1.1.1", 7), (1, "1.1.2", 8)):
+        leases.asked("q/0", offset, offset)
+        leases.granted("q/0", consumer, lease_id, 0, 100, [(offset, offset, 1)])
+        checker.granted("q/0", consumer, offset, 0)
+        if acknowledged:
+            leases.acknowledged("q/0", 1, lease_id, offset, offset)
+    assert len(broken) == (not acknowledged)
+
+
+def test_what_is_before_the_place_that_was_sought_does_not_come_and_the_rest_comes_anew() -> None:
+    broken: list[str] = []
+    leases = LeaseChecker(broken.append)
+    leases.asked("events/0", 0, 5)
+    leases.granted("events/0", "1.1.1", 7, 0, 100, [(0, 5, 1)])
+    leases.acknowledged("events/0", 1, 7, 0, 5)
+    leases.sought("events/0", 3)
+    leases.asked("events/0", 2, 5)
+    leases.granted("events/0", "1.1.2", 8, 2, 100, [(3, 5, 1)])
+    assert not broken
+    leases.granted("events/0", "1.1.2", 8, 2, 100, [(2, 2, 1)])
+    assert len(broken) == 1
