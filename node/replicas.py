@@ -40,7 +40,7 @@ from node.partition.counters import Traffic
 from node.partition.mailbox import NodesChanged, SubscriptionsChanged
 from node.partition.publish import Publish
 from node.records.delivery_options import Wish
-from node.rpc.partition import post
+from node.rpc.base import post
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
 from replication.runtime.actor import Promise

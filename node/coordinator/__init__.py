@@ -1,0 +1,1 @@
+"""Coordinator partitions: committed offsets, consumer groups and transactions."""

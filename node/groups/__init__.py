@@ -1,0 +1,1 @@
+"""This node's Raft groups: leader tracking, leadership transfer and replica reassignment."""

@@ -1,0 +1,1 @@
+"""The catalogue replica, cluster membership and the controller."""

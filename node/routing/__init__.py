@@ -1,0 +1,1 @@
+"""Routing of publishes, consumers and RPCs to the local or remote leader."""

@@ -22,7 +22,8 @@ from node.partition.mailbox import Attach, Look
 from node.replicas import Replicas
 from node.routing.remote_consumers import ATTACH, CHANNEL, DELIVERIES, EVER_MS, OPEN, PAUSE, THROTTLE
 from node.routing.rpc_client import ANSWER_MS, Routes, nobody, passes, told
-from node.rpc.partition import ReturnLeases, post
+from node.rpc.base import post
+from node.rpc.partition import ReturnLeases
 from node.structures.reorder_buffer import Stream
 from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, NotLeader, PlaitError, Unavailable, from_wire

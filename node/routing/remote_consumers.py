@@ -19,7 +19,7 @@ from typing import Any
 from node.dispatch.dispatcher import Consumer, LeasedRun, Terms
 from node.partition.mailbox import Attach, Leave, Look
 from node.replicas import Replicas
-from node.rpc.partition import post
+from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
 from replication.peers.channels import Answer, Heard
 from replication.peers.peers import Peers

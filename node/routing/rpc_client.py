@@ -22,7 +22,8 @@ from cluster.placement.leader_lookup import SEARCH_MS, Rest, Search
 from node.groups.leader_cache import Leaders
 from node.partition.fetch import Fetched
 from node.routing.rpc_server import CHANNEL
-from node.rpc.partition import FetchFrom, Place, Question, not_here
+from node.rpc.base import Place, Question, not_here
+from node.rpc.partition import FetchFrom
 from plait.wire.errors import NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.peers.channels import Heard
 from replication.peers.peers import Peers

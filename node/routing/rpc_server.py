@@ -19,8 +19,8 @@ from node.partition.actor import Partition
 from node.partition.mailbox import ClientGone, ClientsGone
 from node.partition.publish import Publish, Published
 from node.replicas import Replicas
-from node.rpc.partition import Question, not_here
-from node.rpc.transactions import QUESTIONS
+from node.rpc.base import Question, not_here
+from node.rpc.registry import QUESTIONS
 from node.structures.reorder_buffer import Stream, StreamNumber
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, Unavailable

@@ -1,0 +1,1 @@
+"""RPC types that nodes send to partition and coordinator leaders."""

@@ -10,7 +10,7 @@ from node.partition.browse import Held, Looking, Traced
 from node.partition.browse_cursor import Sought
 from node.partition.mailbox import Submit
 from node.records.entries import Command
-from node.rpc.partition import Place, Plain, Question, not_here, post
+from node.rpc.base import Place, Plain, not_here, post
 from plait.wire.frames import decode_plain, encode_plain
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
@@ -95,7 +95,3 @@ class TraceOf(_Look):
     @classmethod
     def read(cls, words: list[Any], payload: memoryview) -> TraceOf:
         return cls(Traced(*decode_plain(bytes(payload))))
-
-
-LOOKING_QUESTIONS: tuple[type[Question[Any]], ...] = (PeekAt, PendingAt, TraceOf)
-"""Those of this module."""

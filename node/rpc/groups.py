@@ -14,18 +14,7 @@ from cluster.consumer_groups.membership import Assigned
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.offsets import ANY_SEEK, CommitPositions, ForgetSubscription, encode_command
 from node.coordinator.seek_watchers import Position
-from node.rpc.browse import LOOKING_QUESTIONS
-from node.rpc.partition import (
-    ACTING_QUESTIONS,
-    CHANGE_QUESTIONS,
-    PLAIN_QUESTIONS,
-    SUBSCRIPTION_QUESTIONS,
-    Done,
-    OfCoordinator,
-    Plain,
-    Question,
-    certain,
-)
+from node.rpc.base import Done, OfCoordinator, Plain, certain
 from plait.wire.frames import decode_plain, encode_plain
 from replication.peers.channels import Answer
 from replication.runtime.actor import Promise
@@ -260,31 +249,6 @@ class SetPosition(Done, WithPositions):
             return coordinator.replica.submit(encode_command(ForgetSubscription(name, topic_id)))
         command = CommitPositions(name, topic_id, positions, coordinator.wall_ms(), is_seek=True)
         return coordinator.replica.submit(encode_command(command))
-
-
-GROUP_QUESTIONS: tuple[type[Question[Any]], ...] = (
-    CommitTo,
-    PositionsOf,
-    JoinTo,
-    HeartbeatTo,
-    LeaveFrom,
-    MemberCommitTo,
-    GroupsOf,
-    PositionOf,
-    SetPosition,
-)
-QUESTIONS: dict[int, type[Question[Any]]] = {
-    each.KIND: each
-    for each in (
-        *PLAIN_QUESTIONS,
-        *ACTING_QUESTIONS,
-        *CHANGE_QUESTIONS,
-        *GROUP_QUESTIONS,
-        *SUBSCRIPTION_QUESTIONS,
-        *LOOKING_QUESTIONS,
-    )
-}
-"""Every question by its kind. Numbers are never used again."""
 
 
 def _commit(

@@ -12,9 +12,9 @@ from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.offsets import ANY_SEEK, CommitPositions, encode_command
 from node.partition.mailbox import Submit
 from node.records.entries import Command
-from node.rpc.groups import QUESTIONS as OTHER_QUESTIONS
+from node.rpc.base import Done, OfCoordinator, Place, certain, post
 from node.rpc.groups import WithPositions
-from node.rpc.partition import ApplyAgain, Done, OfCoordinator, Place, Question, certain, post
+from node.rpc.partition import ApplyAgain
 from plait.wire.frames import decode_plain, encode_plain
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
@@ -152,16 +152,3 @@ class EndIn(Done):
             return
         command = SettlePositions(*whose, coordinator.wall_ms())
         coordinator.replica.submit(encode_transaction_command(command)).then(promise.take)
-
-
-TRANSACTION_QUESTIONS: tuple[type[Question[Any]], ...] = (
-    BeginAt,
-    JoinAt,
-    EndAt,
-    TransactionsOf,
-    StageAt,
-    ApplyInTransaction,
-    EndIn,
-)
-QUESTIONS = OTHER_QUESTIONS | {each.KIND: each for each in TRANSACTION_QUESTIONS}
-"""Every question by its kind."""
