@@ -22,8 +22,8 @@ from node.coordinator.offsets import ANY_SEEK, known_seek
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.metadata.service import Metadata
 from node.routing.rpc_client import Routes
+from node.rpc.base import Question
 from node.rpc.groups import GroupsOf, HeartbeatTo, JoinTo, LeaveFrom, MemberCommitTo
-from node.rpc.partition import Question
 from plait.wire.errors import (
     BadRequest,
     LimitReached,

@@ -47,8 +47,9 @@ from node.routing.consumer_proxy import Attendance, Attending
 from node.routing.partitioner import Router
 from node.routing.publish_forwarder import Lanes
 from node.routing.rpc_client import Routes
+from node.rpc.base import Question
 from node.rpc.groups import CommitTo, PositionsOf
-from node.rpc.partition import ApplyAgain, Describe, FetchFrom, Find, Heed, Question
+from node.rpc.partition import ApplyAgain, Describe, FetchFrom, Find, Heed
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate

@@ -25,7 +25,7 @@ from node.delivery.subscription import Settled
 from node.metadata.service import Metadata
 from node.records.entries import Command
 from node.routing.rpc_client import Routes
-from node.rpc.partition import Question
+from node.rpc.base import Question
 from node.rpc.transactions import ApplyInTransaction, BeginAt, EndAt, JoinAt, StageAt, TransactionsOf
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted, WrongKind
 from replication.runtime.actor import Promise

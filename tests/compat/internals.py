@@ -15,7 +15,7 @@ from cluster.transactions.table import Decision, Outcome
 from node.delivery.attributes import Special
 from node.delivery.record_state import Pending, Rules
 from node.records.entries import Command
-from node.rpc.transactions import QUESTIONS
+from node.rpc.registry import QUESTIONS
 from plait.wire.frames import FrameReader
 from plait.wire.layouts import REQUESTS
 from replication.peers import codec, protocol

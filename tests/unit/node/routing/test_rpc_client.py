@@ -12,7 +12,8 @@ from trio.testing import MockClock
 from node.groups.leader_cache import Leaders
 from node.records.entries import Command
 from node.routing.rpc_client import Routes
-from node.rpc.partition import ApplyAgain, Describe, Question
+from node.rpc.base import Question
+from node.rpc.partition import ApplyAgain, Describe
 from plait.wire.errors import NotLeader, OutcomeUnknown, PlaitError
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer

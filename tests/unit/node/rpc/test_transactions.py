@@ -9,10 +9,9 @@ import pytest
 from cluster.transactions.table import Begun, Decision
 from node.delivery.subscription import Settled
 from node.records.entries import Command
-from node.rpc.partition import Question
+from node.rpc.base import Question
+from node.rpc.registry import QUESTIONS
 from node.rpc.transactions import (
-    QUESTIONS,
-    TRANSACTION_QUESTIONS,
     ApplyInTransaction,
     BeginAt,
     EndAt,
@@ -44,5 +43,7 @@ def test_questions_and_answers_travel(question: Question[Any], result: Any, hear
 
 
 def test_all_of_them_are_known_by_their_numbers() -> None:
-    assert {type(question) for question, _, _ in ASKED} == set(TRANSACTION_QUESTIONS)
-    assert all(QUESTIONS[each.KIND] is each for each in TRANSACTION_QUESTIONS)
+    assert {type(question) for question, _, _ in ASKED} == {
+        rpc for rpc in QUESTIONS.values() if rpc.__module__ == BeginAt.__module__
+    }
+    assert all(QUESTIONS[each.KIND] is type(each) for each, _, _ in ASKED)
