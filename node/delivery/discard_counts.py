@@ -66,7 +66,7 @@ class DiscardCounts:
 
 def skipped_by_seek(shared: SharedSubscription, offset: int) -> int:
     """Count the unsettled records before `offset`, except pending dead letters, which are still moved."""
-    runs = shared.runs(0, offset - 1) if offset else []
+    runs = shared.window.runs(0, offset - 1) if offset else []
     pending = record_state.DEAD_LETTER_PENDING
     delivered = sum(last - first + 1 for first, last, state in runs if state.kind != pending)
-    return delivered + max(0, offset - shared.end)
+    return delivered + max(0, offset - shared.window.end)

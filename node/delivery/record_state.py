@@ -84,6 +84,8 @@ COUNTED, EXCUSED, CRASHED = Loss(Blame.ALL), Loss(Blame.NONE), Loss(Blame.SOLE)
 
 UNDELIVERED = RecordState(RETURNED, 0, 0)
 """Below the end though it was never delivered: something behind it was leased or dropped first."""
+PUBLISHING = RecordState(HELD, 0, 0)
+"""Published in a transaction that has not ended."""
 SCHEDULED = RecordState(DELAYED, 0, 0)
 """Never delivered, and to be delivered later: when, says the schedule of the specials."""
 

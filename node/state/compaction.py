@@ -22,7 +22,6 @@ from node.structures.ranges import Range, Ranges, edges_of, subtract, tidy
 
 if TYPE_CHECKING:
     from node.delivery.subscription import SharedSubscription
-    from node.state.machine import PartitionState
 
 GAPS_MAX = 250_000
 """Gaps of one partition, 16 bytes each, in memory and in each snapshot. Keys that are updated at random leave half
@@ -142,9 +141,9 @@ class Compacted:
             left.extend((*each, deliveries) for each in kept)
             for low, high in subtract([(first, last)], kept):
                 shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, high, low, leased=True)
-        at = bisect_right(self._edges, shared.end)
+        at = bisect_right(self._edges, shared.window.end)
         if at % 2:  # all that is next is gone: however long the gap, nobody has to ask for its records
-            shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, self._edges[at] - 1, shared.end)
+            shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, self._edges[at] - 1, shared.window.end)
         return left
 
     def snapshot(self) -> list[Any]:
@@ -163,19 +162,6 @@ class Compacted:
             compacted._edges = unpack(edges)
             compacted.gone_records = _size(compacted._edges)
         return compacted
-
-
-def compact(state: PartitionState, _: int, stamp_ms: int, ranges: bytes) -> None:
-    """Command.COMPACT."""
-    start = state.start_offset
-    gone = [(max(first, start), last) for first, last in unpacked(ranges) if last >= start]
-    state.compacted.take(gone)
-    state.transactions.aborted.remove(gone)  # nobody meets them any more
-
-
-def compacted(state: PartitionState, _: int, stamp_ms: int, until: int, tombstones: int, before_ms: int) -> None:
-    """Command.COMPACTED."""
-    state.compacted.passed(until, stamp_ms, tombstones, before_ms)
 
 
 def packed(ranges: Iterable[Range]) -> bytes:

@@ -9,7 +9,7 @@ proposed and not committed) lives in `node/partition/actor.py` and beside it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Any
 
@@ -17,15 +17,15 @@ import cbor2
 
 from cluster.model.topic_settings import Settings, TopicSettings
 from node.delivery.attributes import Special
-from node.delivery.discard_counts import DEAD_LETTER_UNSET, DiscardCounts
-from node.delivery.record_state import UNDELIVERED, RecordState, Rules
-from node.delivery.subscription import Settled, SharedSubscription
+from node.delivery.discard_counts import DiscardCounts
+from node.delivery.record_state import UNDELIVERED, RecordState
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
+from node.delivery.subscription import SharedSubscription
 from node.records.entries import (
     KIND_BATCH,
     KIND_COMMANDS,
     LEASE_POSITIONS,
     SPECIALS,
-    Command,
     batch_of,
     counts_discards,
     decode_commands,
@@ -36,17 +36,12 @@ from node.state.compaction import Compacted
 from node.state.dead_letter_outbox import NOWHERE, Direction, Outbox
 from node.state.dedup import DedupTable
 from node.state.forward_dedup import OriginTable
-from node.state.handlers import ACTS, is_of
+from node.state.handlers.table import apply_command
 from node.state.producers import ProducerTable
 from node.state.queue_usage import Usage
 from node.state.redrive import Redrive
-from node.state.subscriptions import (
-    NO_FILTER,
-    SUBSCRIPTION_COMMANDS,
-    Subscribed,
-    apply_subscription_command,
-    restored_subscriptions,
-)
+from node.state.subscriptions import NO_FILTER, Subscribed, restored_subscriptions
+from node.state.subscriptions import QUEUE_SUBSCRIPTION as QUEUE_SUBSCRIPTION
 from node.state.time_index import Milestones
 from node.state.transactions import Transactions
 from node.structures.incremental_free import Remains
@@ -56,10 +51,6 @@ from replication.machine.interface import Entry, NewerVersion, Range, Steps, fin
 SNAPSHOT_VERSION = 4
 """2 has origins, 3 deduplication ids, 4 a map of parts by name; a snapshot of an older version is read as one
 without any. Version 4 is written only when there is such a part: older nodes read the others."""
-LOST_LETTERS = 100
-"""Runs of dead letters that are gone at a time, where there is no queue for them any more."""
-QUEUE_SUBSCRIPTION = ""
-"""The name of a queue's one shared subscription."""
 
 
 class PartitionState:
@@ -102,10 +93,10 @@ class PartitionState:
             stamp_ms, commands = decode_commands(entry.payload)
             stamp = self._advance(stamp_ms)
             first_id = entry.index * LEASE_POSITIONS
-            results = [
-                self._apply_command(first_id + position, stamp, command)
-                for position, command in enumerate(commands)
-            ]
+            results = []
+            for position, command in enumerate(commands):
+                results.append(apply_command(self, first_id + position, stamp, command))
+                self._after(stamp)
             self.discards.collect(self.shared, replicated=counts_discards(entry.payload))
             return results
         raise NewerVersion(f"an entry of kind {entry.kind}, which this version does not know")
@@ -130,13 +121,13 @@ class PartitionState:
 
     def history(self, offset: int) -> RecordState:
         """What is known of a queue's record that waits to become a dead letter."""
-        runs = self.shared[QUEUE_SUBSCRIPTION].runs(offset, offset)
+        runs = self.shared[QUEUE_SUBSCRIPTION].window.runs(offset, offset)
         return runs[0][2] if runs else UNDELIVERED
 
     @property
     def specials(self) -> int:
         """Records that ask for something and are not done."""
-        return sum(shared.specials_records for shared in self.shared.values())
+        return sum(shared.window.specials_records for shared in self.shared.values())
 
     def backlog_bytes(self) -> int:
         """About how many bytes those have: their number times the mean size of the records that are kept."""
@@ -194,7 +185,7 @@ class PartitionState:
             self.producers.snapshot(),
             self.milestones.snapshot(),
             self.outbox.snapshot(),
-            _named([(name, self.shared[name].frozen()) for name in sorted(self.shared)]),
+            _named([(name, snapshot_subscription(self.shared[name])) for name in sorted(self.shared)]),
             self.origins.snapshot(),
             self.dedup.snapshot(),
         ]
@@ -207,7 +198,9 @@ class PartitionState:
             "discards": self.discards.snapshot(),
             "heeded": self.heeded_version,
             "lost_several": {
-                name: sorted(each.lost_several) for name, each in sorted(self.shared.items()) if each.lost_several
+                name: sorted(each.window.lost_several)
+                for name, each in sorted(self.shared.items())
+                if each.window.lost_several
             },
             "redrive": self.redrive.snapshot(),
             "subscribed": {name: self.subscribed[name].snapshot() for name in sorted(self.subscribed)},
@@ -224,7 +217,7 @@ class PartitionState:
 
     def become(self, other: PartitionState) -> list[Remains]:
         """Have the state of one that is not used any more; what is left of the former one, for `discard`."""
-        remains = [each for shared in self.shared.values() for each in shared.remains()]
+        remains = [each for shared in self.shared.values() for each in shared.window.remains()]
         vars(self).update(vars(other))
         return remains
 
@@ -253,9 +246,9 @@ class PartitionState:
         for name, held in shared:
             yield
             until = subscribed[name][-1] if name in subscribed else NO_FILTER
-            state.shared[name] = yield from SharedSubscription.restored(held, until)
+            state.shared[name] = yield from restore_subscription(held, until)
             state.shared[name].trail.since_ms = log_time_ms
-            state.shared[name].lost_several = set(parts.get("lost_several", {}).get(name, ()))
+            state.shared[name].window.lost_several = set(parts.get("lost_several", {}).get(name, ()))
         state.subscribed = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup)
         yield from state.transactions.restore(parts.get("transactions", []))
@@ -306,86 +299,6 @@ class PartitionState:
                     shared.skip(special.first, special.last)
         self._follow_floor()
 
-    def _apply_command(self, lease_id: int, stamp: int, command: Sequence[Any]) -> Any:
-        match command:
-            case [Command.LEASE, subscription, consumer, lease_ms, ranges]:
-                shared = self.shared.get(subscription)
-                runs = shared.lease(stamp, lease_id, consumer, ranges, lease_ms) if shared else []
-                return lease_id, self.compacted.pass_over(
-                    runs, stamp, shared
-                ) if shared and self.compacted else runs
-            case [Command.ACK, subscription, items]:
-                return self._settle(stamp, subscription, items, lambda shared: shared.ack(stamp, items))
-            case [Command.RETURN, subscription, items, delay_ms]:
-                return self._settle(
-                    stamp, subscription, items, lambda shared: shared.return_(stamp, items, delay_ms)
-                )
-            case [Command.RELEASE, subscription, items]:
-                return self._settle(
-                    stamp, subscription, items, lambda shared: shared.return_(stamp, items, count_delivery=False)
-                )
-            case [Command.EXTEND, subscription, items, lease_ms]:
-                return self._settle(
-                    stamp, subscription, items, lambda shared: shared.extend(stamp, items, lease_ms)
-                )
-            case [Command.CONSUMER_GONE, consumer]:
-                self.usage.leave(stamp, consumer)
-                for shared in self.shared.values():
-                    shared.consumer_gone(stamp, consumer)
-            case [Command.DUE]:
-                for shared in self.shared.values():
-                    shared.due(stamp)
-            case [Command.SUBSCRIBE, subscription, offset]:
-                if subscription not in self.shared:
-                    self.shared[subscription] = SharedSubscription(max(offset, self.start_offset))
-                    self.transactions.hide(subscription)
-            case [Command.TRIM, offset]:
-                self.trim(offset)
-            case [Command.DEAD_LETTERED, subscription, first, last]:
-                if self.outbox.done(first, last):
-                    self.shared[subscription].given_up(first, last, queue=self.outbox.direction.queue)
-            case [Command.NODE_RESTARTED, node, incarnation]:
-                self._node_restarted(stamp, node, incarnation)
-            case [Command.CONFIGURE, subscription, rules]:
-                if subscription in self.shared:
-                    self.shared[subscription].rules = Rules(*rules)
-            case [Command.REJECT, subscription, items]:
-                return self._settle(stamp, subscription, items, lambda shared: shared.reject(stamp, items))
-            case [Command.DIRECT, queue, *version]:
-                self.outbox.direct(queue, *version)
-                self._lose_letters()
-            case [Command.ATTEND, consumer, exclusive]:
-                return self.usage.attend(stamp, consumer, exclusive)
-            case [Command.UNUSED, served_ms, limit_ms]:
-                return self.usage.count(stamp, served_ms, limit_ms)
-            case [Command.TOUCH]:
-                return self.usage.touch(stamp)
-            case [kind, *_] if kind in SUBSCRIPTION_COMMANDS:
-                return apply_subscription_command(self, stamp, command)
-            case _:
-                return self._act(lease_id, stamp, command)
-        self._after(stamp)
-        return None
-
-    def _act(self, lease_id: int, stamp: int, command: Sequence[Any]) -> Any:
-        """What clients and operators ask beside consuming."""
-        act = ACTS.get(command[0])
-        if act is None:
-            raise NewerVersion(f"a command that this version does not know: {command!r}")
-        result = act(self, lease_id, stamp, *command[1:])
-        self._after(stamp)
-        return result
-
-    def _settle(
-        self, stamp: int, subscription: str, items: Any, act: Callable[[SharedSubscription], Settled]
-    ) -> Settled:
-        shared = self.shared.get(subscription)
-        if shared is None:
-            return Settled(0, [(first, last) for _, first, last in items])
-        settled = act(shared)
-        self._after(stamp)
-        return settled
-
     def _after(self, stamp: int) -> None:
         """What a command has led to beside what it did."""
         for name, shared in self.shared.items():
@@ -397,22 +310,6 @@ class PartitionState:
     def _outbox_of(self, subscription: str) -> Outbox:
         subscribed = self.subscribed.get(subscription)
         return subscribed.outbox if subscribed is not None else self.outbox
-
-    def _lose_letters(self) -> None:
-        """Some of the dead letters that go nowhere are gone; while there are others, the leader says so again."""
-        shared, left = self.shared.get(QUEUE_SUBSCRIPTION), LOST_LETTERS
-        while shared is not None and self.outbox and not self.outbox.direction.queue and left > 0:
-            gone = self.outbox.take()
-            left -= shared.costs(*gone)
-            shared.dropped_now[DEAD_LETTER_UNSET] += shared.given_up(*gone)
-
-    def _node_restarted(self, stamp: int, node: int, incarnation: int) -> None:
-        for shared in self.shared.values():
-            for consumer in shared.consumers():
-                if is_of(consumer, node, incarnation):
-                    shared.consumer_gone(stamp, consumer)
-        for consumer in [each for each in self.usage.consumers if is_of(each, node, incarnation)]:
-            self.usage.leave(stamp, consumer)
 
     def trim(self, offset: int) -> None:
         """A topic's records before that offset are gone, as far as no dead letters wait among them."""
@@ -430,7 +327,7 @@ class PartitionState:
     def _follow_floor(self) -> None:
         """A queue's log begins where its first unacknowledged record lies."""
         if self.is_queue:
-            floor = self.shared[QUEUE_SUBSCRIPTION].floor
+            floor = self.shared[QUEUE_SUBSCRIPTION].window.floor
             if floor > self.start_offset:
                 self.start_offset = floor
                 self.milestones.trim(floor)

@@ -70,10 +70,6 @@ class Milestones:
         if len(self._offsets) > MILESTONES_MAX:
             self._thin()
 
-    def bytes_between(self, first: int, last: int) -> int:
-        """Bytes that the records first..last take, interpolated where no point stands; 0 if last < first."""
-        return max(0, self._bytes_before(last + 1) - self._bytes_before(first))
-
     def trim_point(self, now_ms: int, retention_ms: int | None, retention_bytes: int | None) -> int:
         """The offset before which everything may go: the log's new start (or the present one).
 

@@ -19,6 +19,7 @@ from itertools import chain
 from typing import Any
 
 from cluster.transactions.fences import Fences
+from node.delivery import transaction_locks
 from node.delivery.attributes import Special
 from node.delivery.history import ABORTED, ACKED, DUPLICATE
 from node.delivery.subscription import Settled, SharedSubscription
@@ -163,7 +164,7 @@ class Transactions:
         shared = self._shared.get(subscription)
         if shared is None:
             return Settled(0, tidy((first, last) for _, first, last in items))
-        now, lost = shared.take(items, taken)
+        now, lost = transaction_locks.take(shared, items, taken)
         if now:
             transaction.taken[subscription] = tidy((*taken, *now))
         return Settled(0 if lost else sum(last - first + 1 for _, first, last in items), lost)
@@ -230,7 +231,7 @@ class Transactions:
             if special.dedup:
                 transaction.names.append((special.dedup, special.first, special.dedup_until_ms))
         for shared in self._there(first):
-            shared.hold(first, last, specials)
+            transaction_locks.hold(shared, first, last, specials)
 
     # what else happens to the log
 
@@ -260,7 +261,7 @@ class Transactions:
 
     def _there(self, offset: int) -> list[SharedSubscription]:
         """The subscriptions that know of everything before what is stored now at that offset."""
-        return [each for each in self._shared.values() if each.unseen is None or each.end >= offset]
+        return [each for each in self._shared.values() if each.unseen is None or each.window.end >= offset]
 
     def _count_names(self, stamp_ms: int, transaction: Open, most: int) -> int:
         """The deduplication ids of what is committed, before any of it is delivered; how many pieces are left to
@@ -269,7 +270,7 @@ class Transactions:
         for name, offset, until_ms in names:
             if self._dedup.record(name, offset, stamp_ms, until_ms) is not None:
                 for shared in self._shared.values():
-                    shared.finish_held(offset, offset, DUPLICATE)
+                    transaction_locks.finish_held(shared, offset, offset, DUPLICATE)
         del transaction.names[: len(names)]
         return most - len(names)
 
@@ -285,9 +286,9 @@ class Transactions:
                 self._give_up(first, last)
             for shared in self._shared.values():
                 if transaction.committed:
-                    shared.let_go(stamp_ms, first, last, deliver_at_ms)
+                    transaction_locks.let_go(shared, stamp_ms, first, last, deliver_at_ms)
                 else:
-                    shared.finish_held(first, last, ABORTED)
+                    transaction_locks.finish_held(shared, first, last, ABORTED)
         return most
 
     def _let_go_of_taken(self, stamp_ms: int, transaction: Open, most: int) -> None:
@@ -303,9 +304,9 @@ class Transactions:
             most -= shared.costs(first, last)
             _cut(ranges, last)
             if transaction.committed:
-                shared.finish_held(first, last, ACKED)
+                transaction_locks.finish_held(shared, first, last, ACKED)
             else:
-                shared.give_back(stamp_ms, first, last)
+                transaction_locks.give_back(shared, stamp_ms, first, last)
 
     # snapshots
 

@@ -47,12 +47,6 @@ def count(ranges: Iterable[Range]) -> int:
     return sum(last - first + 1 for first, last in ranges)
 
 
-def contains(ranges: Sequence[Range], offset: int) -> bool:
-    """Whether the offset lies in one of the ranges: O(log n)."""
-    at = bisect_right(ranges, offset, key=_first) - 1
-    return at >= 0 and offset <= ranges[at][1]
-
-
 def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
     """The offsets that are in both."""
     result: list[Range] = []
@@ -90,10 +84,6 @@ def subtract(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
 def edges_of(ranges: Iterable[Range]) -> list[int]:
     """Where membership changes: first, last + 1 of each range."""
     return [edge for first, last in ranges for edge in (first, last + 1)]
-
-
-def _first(each: Range) -> int:
-    return each[0]
 
 
 class Ranges(Sequence[Range]):

@@ -1,0 +1,88 @@
+"""Claim idle leases from other consumers, like XCLAIM in Redis Streams."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from node.delivery.history import CLAIMED
+from node.delivery.inflight_window import Run
+from node.delivery.record_state import LEASED, NEVER_MS
+from node.delivery.subscription import SharedSubscription
+from node.structures.ranges import Range, subtract, tidy
+
+CLAIM_RUNS_MAX = 100
+"""Runs that one `claim` takes from others, for the same reason."""
+
+
+def claim(
+    shared: SharedSubscription,
+    stamp_ms: int,
+    lease_id: int,
+    consumer: str,
+    ranges: Iterable[Sequence[int]],
+    lease_ms: int,
+    idle_ms: int,
+    limit: int,
+    counts: bool,
+) -> list[tuple[int, int, int]]:
+    """Lease to a consumer what others have held for at least `idle_ms`: of `ranges`, or of everything what was
+    leased first; at most `limit` records. Returns what it got, as `lease`.
+
+    `counts`: it is another delivery. What was delivered often enough, or has expired, comes back instead.
+    """
+    window = shared.window
+    if lease_id in window.leases.by_id:
+        return []
+    until_ms = min(stamp_ms + lease_ms, NEVER_MS)
+    granted: list[tuple[int, int, int]] = []
+    for first, last, state in _idle(shared, stamp_ms - idle_ms, consumer, ranges, limit):
+        shared.trail.note(CLAIMED, first, last, state)
+        deliveries = state.deliveries + counts
+        if 0 < shared.rules.max_deliveries < deliveries - state.excused:
+            shared.requeue(first, last, state, stamp_ms)
+            continue
+        leased = state.moved(LEASED, until_ms, lease_id, consumer, stamp_ms)._replace(deliveries=deliveries)
+        can = window.specials.leasable(stamp_ms, first, last) if window.specials else [(first, last)]
+        for low, high in subtract([(first, last)], can):
+            shared.requeue(low, high, state, stamp_ms)
+        for low, high in can:
+            window.leave(low, high, state)
+            window.enter(low, high, leased)
+            granted.append((low, high, deliveries))
+    granted.sort()
+    if granted:
+        held = tidy((first, last) for first, last, _ in granted)
+        window.leases.add(lease_id, consumer, held, sum(last - first + 1 for first, last in held))
+    return granted
+
+
+def _idle(
+    shared: SharedSubscription, since_ms: int, consumer: str, ranges: Iterable[Sequence[int]], limit: int
+) -> list[Run]:
+    """What others than that consumer have held since then, at most `limit` records in CLAIM_RUNS_MAX runs."""
+    found: list[Run] = []
+    places = tidy((first, last) for first, last in ranges)
+    for first, last, state in _held_within(shared, places) if places else _held_since(shared, since_ms, consumer):
+        if limit <= 0 or len(found) >= CLAIM_RUNS_MAX:
+            break
+        if state.consumer != consumer and state.leased_ms <= since_ms:
+            found.append((first, min(last, first + limit - 1), state))
+            limit -= last - first + 1
+    return found
+
+
+def _held_within(shared: SharedSubscription, ranges: list[Range]) -> Iterator[Run]:
+    for first, last in ranges:
+        yield from (run for run in shared.window.states.within(first, last) if run[2].kind == LEASED)
+
+
+def _held_since(shared: SharedSubscription, since_ms: int, consumer: str) -> Iterator[Run]:
+    """By lease. Leases are numbered as time goes: behind the first one that is younger all are."""
+    for lease in shared.window.leases.by_id.values():
+        if lease.consumer != consumer:
+            for first, last in lease.ranges:
+                for run in shared.window.states.within(first, last):
+                    if run[2].lease_id == lease.lease_id:
+                        if run[2].leased_ms > since_ms:
+                            return
+                        yield run

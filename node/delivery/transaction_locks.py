@@ -1,0 +1,87 @@
+"""Lock the records that a transaction published or acknowledged until the transaction ends.
+
+    published ──> HELD ── commit ─> undelivered or scheduled      leased ──> HELD ── commit ─> done
+                       └─ abort ──> done                                          └─ abort ──> returned
+
+A locked (HELD) record has no lease and no deadline. It keeps its place in the queue and in its message group.
+The delivery count tells the two cases apart: it is 0 for a record that is being published.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from node.delivery.attributes import Special
+from node.delivery.history import SENT_BACK
+from node.delivery.record_state import HELD, PUBLISHING, SCHEDULED, UNDELIVERED, RecordState
+from node.delivery.subscription import SharedSubscription
+from node.structures.ranges import Range, subtract, tidy
+
+
+def hold(shared: SharedSubscription, first: int, last: int, specials: Iterable[Special] = ()) -> None:
+    """A transaction has stored records: the last ones that there are. `specials`: what they ask for."""
+    window = shared.window
+    window.fill_to(first)
+    window.end = last + 1
+    for special in specials:
+        window.specials.place(special)
+        window.specials.expiry.hide(special.first, special.last)
+    window.enter(first, last, PUBLISHING)
+
+
+def let_go(shared: SharedSubscription, stamp_ms: int, first: int, last: int, deliver_at_ms: int = 0) -> None:
+    """What is held of these published records is committed: it can be leased, at once or from then on."""
+    window = shared.window
+    for low, high, state in window.states.within(first, last):
+        if state.kind != HELD:
+            continue
+        window.leave(low, high, state)
+        if deliver_at_ms > stamp_ms:
+            window.specials.schedule.add(low, high, deliver_at_ms)
+            window.enter(low, high, SCHEDULED)
+        else:
+            window.enter(low, high, UNDELIVERED)
+    window.lower_end()
+
+
+def finish_held(shared: SharedSubscription, first: int, last: int, why: int) -> None:
+    """What is held of these records is done: taken and committed, or published and given up. `why`: what the
+    trail says of it."""
+    for low, high, state in shared.window.states.within(first, last):
+        if state.kind == HELD:
+            shared.trail.note(why, low, high, state)
+            shared.window.leave(low, high, state)
+            shared.window.finish(low, high)
+
+
+def take(
+    shared: SharedSubscription, items: Iterable[Sequence[int]], taken: Sequence[Range]
+) -> tuple[list[Range], list[Range]]:
+    """A transaction acknowledges records, [lease id, first, last] each: they are held, and their leases over.
+
+    `taken`: what it has taken before, which it may ask for again. Returns (what it took just now, what those
+    leases do not hold any more); if any is lost, none is taken.
+    """
+    wanted: dict[int, list[Range]] = {}
+    for lease_id, first, last in items:
+        wanted.setdefault(lease_id, []).append((first, last))
+    held: list[tuple[int, int, RecordState]] = []
+    lost: list[Range] = []
+    for lease_id, ranges in wanted.items():
+        for first, last in tidy(ranges):  # each record once, however often a client names it
+            held += shared.window.leased_runs(lease_id, first, last, lost)
+    lost = subtract(tidy(lost), taken)
+    if lost:
+        return [], lost
+    for low, high, state in held:
+        shared.window.leave(low, high, state)
+        shared.window.enter(low, high, state.moved(HELD, consumer=state.consumer))
+    return tidy((low, high) for low, high, _ in held), []
+
+
+def give_back(shared: SharedSubscription, stamp_ms: int, first: int, last: int) -> None:
+    """What is held of these taken records comes back to its place, as if its lease had ended."""
+    for low, high, state in shared.window.states.within(first, last):
+        if state.kind == HELD:
+            shared.trail.note(SENT_BACK, low, high, state)
+            shared.requeue(low, high, state, stamp_ms)

@@ -1,0 +1,1 @@
+"""Handlers of partition commands, grouped by feature."""

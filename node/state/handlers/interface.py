@@ -1,0 +1,37 @@
+"""The part of `PartitionState` that command handlers use."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from node.delivery.discard_counts import DiscardCounts
+from node.delivery.subscription import SharedSubscription
+from node.state.compaction import Compacted
+from node.state.dead_letter_outbox import Outbox
+from node.state.queue_usage import Usage
+from node.state.redrive import Redrive
+from node.state.subscriptions import Subscribed
+from node.state.transactions import Transactions
+
+
+class State(Protocol):
+    """Implemented by `State`, which documents the members."""
+
+    start_offset: int
+    next_offset: int
+    heeded_version: int
+    shared: dict[str, SharedSubscription]
+    subscribed: dict[str, Subscribed]
+    resubscribed: bool
+    outbox: Outbox
+    redrive: Redrive
+    usage: Usage
+    discards: DiscardCounts
+    compacted: Compacted
+    transactions: Transactions
+
+    @property
+    def readable_next(self) -> int: ...
+    def backlog_records(self) -> int: ...
+    def surplus_records(self, records: int | None, size_bytes: int | None) -> int: ...
+    def trim(self, offset: int) -> None: ...

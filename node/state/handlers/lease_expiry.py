@@ -1,0 +1,78 @@
+"""Command handlers that requeue records after a deadline, a consumer disconnect or a node restart.
+
+The `_step` variants do a bounded amount of work and return True if more may remain.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from node.delivery.record_state import Loss
+from node.delivery.subscription import SharedSubscription
+from node.state.handlers.interface import State
+
+
+def due(state: State, _: int, stamp: int) -> None:
+    for shared in state.shared.values():
+        shared.due(stamp)
+
+
+def due_step(state: State, _: int, stamp: int, *step: Any) -> bool:
+    """Command.DUE_STEP."""
+    loss, runs = _loss_and_runs(step)
+    for shared in _in_order(state):
+        runs -= shared.due_runs(stamp, runs, loss)[1]
+    return runs <= 0
+
+
+def consumer_gone(state: State, _: int, stamp: int, consumer: str) -> None:
+    state.usage.leave(stamp, consumer)
+    for shared in state.shared.values():
+        shared.consumer_gone(stamp, consumer)
+
+
+def consumer_gone_step(state: State, _: int, stamp: int, consumer: str, *step: Any) -> bool:
+    """Command.CONSUMER_GONE_STEP."""
+    loss, runs = _loss_and_runs(step)
+    state.usage.leave(stamp, consumer)
+    for shared in _in_order(state):
+        runs -= shared.give_up_leases(stamp, consumer, runs, loss)
+    return runs <= 0
+
+
+def node_restarted(state: State, _: int, stamp: int, node: int, incarnation: int) -> None:
+    for shared in state.shared.values():
+        for consumer in shared.consumers():
+            if _is_stale(consumer, node, incarnation):
+                shared.consumer_gone(stamp, consumer)
+    for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
+        state.usage.leave(stamp, consumer)
+
+
+def node_restarted_step(state: State, _: int, stamp: int, node: int, incarnation: int, *step: Any) -> bool:
+    """Command.NODE_RESTARTED_STEP."""
+    loss, runs = _loss_and_runs(step)
+    for shared in _in_order(state):
+        for consumer in shared.consumers():
+            if _is_stale(consumer, node, incarnation):
+                runs -= shared.give_up_leases(stamp, consumer, runs, loss)
+    if runs > 0:
+        for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
+            state.usage.leave(stamp, consumer)
+    return runs <= 0
+
+
+def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
+    """The last arguments of a step. Entries from before feature level 6 have no loss."""
+    return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
+
+
+def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
+    """Whether it is a client of an earlier life of that node."""
+    owner, life = (int(part) for part in consumer.split(".")[:2])
+    return owner == node and life < incarnation
+
+
+def _in_order(state: State) -> list[SharedSubscription]:
+    """The subscriptions, as all replicas go through them, also one that was restored."""
+    return [state.shared[name] for name in sorted(state.shared)]

@@ -1,0 +1,100 @@
+"""Command handlers that lease records to consumers and settle those leases."""
+
+from __future__ import annotations
+
+from node.delivery import claim
+from node.delivery.discard_counts import UNDECODABLE
+from node.delivery.subscription import LeaseItem, Settled
+from node.state.handlers.interface import State
+
+
+def lease(
+    state: State,
+    lease_id: int,
+    stamp: int,
+    subscription: str,
+    consumer: str,
+    lease_ms: int,
+    ranges: list[list[int]],
+) -> tuple[int, list[tuple[int, int, int]]]:
+    """Return the lease id and the leased (first, last, deliveries) runs."""
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return lease_id, []
+    runs = shared.lease(stamp, lease_id, consumer, ranges, lease_ms)
+    return lease_id, state.compacted.pass_over(runs, stamp, shared) if state.compacted else runs
+
+
+def claim_idle(
+    state: State,
+    lease_id: int,
+    stamp: int,
+    subscription: str,
+    consumer: str,
+    lease_ms: int,
+    ranges: list[list[int]],
+    idle_ms: int,
+    limit: int,
+    counts: bool,
+) -> tuple[int, list[tuple[int, int, int]]]:
+    """(lease id, what it has now), as for LEASE."""
+    shared = state.shared.get(subscription)
+    if shared is None:
+        return lease_id, []
+    return lease_id, claim.claim(shared, stamp, lease_id, consumer, ranges, lease_ms, idle_ms, limit, counts)
+
+
+def make_durable(
+    state: State,
+    _: int,
+    stamp: int,
+    subscription: str,
+    consumer: str,
+    lease_ms: int,
+    ranges: list[list[int]],
+    lease_id: int,
+    leased_ms: int,
+) -> None:
+    """That lease holds what is not done of these."""
+    state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
+
+
+def ack(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.ack(stamp, items) if shared else _all_lost(items)
+
+
+def ack_soft(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+    """As ACK, of leases that only the leader knows."""
+    return state.shared[subscription].ack_soft(stamp, items)
+
+
+def return_(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem], delay_ms: int) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.return_(stamp, items, delay_ms) if shared else _all_lost(items)
+
+
+def release(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.return_(stamp, items, count_delivery=False) if shared else _all_lost(items)
+
+
+def extend(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem], lease_ms: int) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.extend(stamp, items, lease_ms) if shared else _all_lost(items)
+
+
+def reject(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+    shared = state.shared.get(subscription)
+    return shared.reject(stamp, items) if shared else _all_lost(items)
+
+
+def drop_undecodable(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> None:
+    """Command.DROP_UNDECODABLE."""
+    shared = state.shared.get(subscription)
+    if shared is not None:
+        shared.dropped_now[UNDECODABLE] += shared.ack(stamp, items).records
+
+
+def _all_lost(items: list[LeaseItem]) -> Settled:
+    return Settled(0, [(first, last) for _, first, last in items])

@@ -1,0 +1,92 @@
+"""The dispatch table of partition commands. `Command` documents the arguments of each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from inspect import signature
+from typing import Any
+
+from node.records.entries import Command
+from node.state.handlers import (
+    dead_letters,
+    lease_expiry,
+    leases,
+    queues,
+    redrive,
+    retention,
+    subscriptions,
+    usage,
+)
+from node.state.handlers.interface import State
+from replication.machine.interface import NewerVersion
+
+HANDLERS: dict[int, Callable[..., Any]] = {
+    Command.LEASE: leases.lease,
+    Command.CLAIM: leases.claim_idle,
+    Command.MAKE_DURABLE: leases.make_durable,
+    Command.ACK: leases.ack,
+    Command.ACK_SOFT: leases.ack_soft,
+    Command.RETURN: leases.return_,
+    Command.RELEASE: leases.release,
+    Command.EXTEND: leases.extend,
+    Command.REJECT: leases.reject,
+    Command.DROP_UNDECODABLE: leases.drop_undecodable,
+    Command.DUE: lease_expiry.due,
+    Command.DUE_STEP: lease_expiry.due_step,
+    Command.CONSUMER_GONE: lease_expiry.consumer_gone,
+    Command.CONSUMER_GONE_STEP: lease_expiry.consumer_gone_step,
+    Command.NODE_RESTARTED: lease_expiry.node_restarted,
+    Command.NODE_RESTARTED_STEP: lease_expiry.node_restarted_step,
+    Command.CONFIGURE: queues.configure,
+    Command.HEED: queues.heed,
+    Command.PURGE: queues.purge_step,
+    Command.DROP: queues.drop,
+    Command.DEAD_LETTER: queues.dead_letter,
+    Command.DIRECT: dead_letters.direct,
+    Command.DEAD_LETTERED: dead_letters.dead_lettered,
+    Command.LETTERS_DROPPED: dead_letters.letters_dropped,
+    Command.REDRIVE: redrive.redrive,
+    Command.REDRIVE_STEP: redrive.redrive_step,
+    Command.REDRIVEN: redrive.redriven,
+    Command.REDRIVE_STOP: redrive.redrive_stop,
+    Command.REDRIVE_BACK: redrive.redrive_back,
+    Command.REDRIVE_PASSED: redrive.redrive_passed,
+    Command.TRIM: retention.trim,
+    Command.TRIM_LETTERS: retention.trim_letters,
+    Command.COMPACT: retention.compact,
+    Command.COMPACTED: retention.compacted,
+    Command.SUBSCRIBE: subscriptions.subscribe,
+    Command.SHARE: subscriptions.share,
+    Command.UNSHARE: subscriptions.unshare,
+    Command.SEEK: subscriptions.seek,
+    Command.SIFT: subscriptions.sift,
+    Command.LETTERED: subscriptions.lettered,
+    Command.ATTEND: usage.attend,
+    Command.UNUSED: usage.unused,
+    Command.TOUCH: usage.touch,
+    Command.BEGIN_TRANSACTION: lambda state, _, stamp, *args: state.transactions.begin(stamp, *args),
+    Command.TAKE_IN_TRANSACTION: lambda state, _, stamp, *args: state.transactions.take(*args),
+    Command.END_TRANSACTION: lambda state, _, stamp, *args: state.transactions.end(stamp, *args),
+}
+"""Each handler takes (state, lease id, log time, *arguments), is deterministic and returns plain data."""
+
+
+def apply_command(state: State, lease_id: int, stamp: int, command: Sequence[Any]) -> Any:
+    """Run a command's handler. Raises NewerVersion for an unknown command or number of arguments."""
+    handler = HANDLERS.get(command[0])
+    if handler is not None:
+        arguments = (state, lease_id, stamp, *command[1:])
+        try:
+            return handler(*arguments)
+        except TypeError:
+            if _accepts(handler, arguments):  # a bug inside the handler
+                raise
+    raise NewerVersion(f"this version does not know the command {command!r}; upgrade this node")
+
+
+def _accepts(handler: Callable[..., Any], arguments: Sequence[Any]) -> bool:
+    try:
+        signature(handler).bind(*arguments)
+    except TypeError:
+        return False
+    return True
