@@ -363,7 +363,7 @@ class Consumers:
         """Share out what is available among consumers with that much credit each; how much is left."""
         for place, (consumer, credit) in enumerate(ready):
             left = min(credit, -(-available // (len(ready) - place)), most)
-            if left > 0 and line.shared.suspects and not (left := self._isolate(line, consumer, left)):
+            if left > 0 and line.shared.window.suspects and not (left := self._isolate(line, consumer, left)):
                 continue
             given = False
             while left > 0 and (ranges := line.chooser.choose(left, proposed_next, self._ranges_left)):
@@ -385,16 +385,18 @@ class Consumers:
         """How many of `wanted` records the consumer may get while there are suspects."""
         held = consumer.reserved + line.shared.leased_by(consumer.consumer_id)
         isolation = consumer.isolation
-        allowed = isolation.limit(self.now_ms, wanted, held, *line.shared.next_suspect(wanted, ENTRY_RANGES_MAX))
+        allowed = isolation.limit(
+            self.now_ms, wanted, held, *line.shared.window.next_suspect(wanted, ENTRY_RANGES_MAX)
+        )
         if not allowed:
             self.retry_ms = min(self.retry_ms or isolation.retry_ms, isolation.retry_ms)
         return allowed
 
     def _isolation_ms(self, consumer: Consumer, offset: int) -> int:
         shared = self._lines[consumer.subscription].shared
-        if not shared.suspects or consumer.reserved + shared.leased_by(consumer.consumer_id) != 1:
+        if not shared.window.suspects or consumer.reserved + shared.leased_by(consumer.consumer_id) != 1:
             return 0
-        return sum(isolation_ms(state.suspicion) for _, _, state in shared.runs(offset, offset))
+        return sum(isolation_ms(state.suspicion) for _, _, state in shared.window.runs(offset, offset))
 
     def _credit(self, line: _Line, consumer: Consumer) -> int:
         return consumer.prefetch - consumer.reserved - line.shared.leased_by(consumer.consumer_id)
@@ -448,7 +450,9 @@ class Consumers:
             if self.soft.holds(parcel.lease_id):
                 left.append(parcel)
                 continue
-            for first, last, state in line.shared.runs(parcel.first, parcel.last) if line is not None else ():
+            for first, last, state in (
+                line.shared.window.runs(parcel.first, parcel.last) if line is not None else ()
+            ):
                 if state.lease_id == parcel.lease_id:
                     left.append(replace(parcel, first=first, last=last))
         return left
@@ -504,7 +508,7 @@ class Consumers:
         if self.soft.holds(parcel.lease_id):
             return True
         line = self._lines.get(parcel.subscription)
-        for first, _, state in line.shared.runs(parcel.first, parcel.last) if line is not None else ():
+        for first, _, state in line.shared.window.runs(parcel.first, parcel.last) if line is not None else ():
             if state.lease_id == parcel.lease_id:
                 parcel.first = first
                 return True

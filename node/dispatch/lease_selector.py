@@ -29,19 +29,19 @@ class LeaseChooser:
     @property
     def promised_count(self) -> int:
         """Records that are chosen and not released."""
-        return self._shared.promised.count
+        return self._shared.window.promised.count
 
     def reset(self) -> None:
         """Nothing is promised any more: the role changed, and no proposal of before will be heard of."""
-        self.release(list(self._shared.promised))  # not all that waits is looked at: it may be millions
+        self.release(list(self._shared.window.promised))  # not all that waits is looked at: it may be millions
 
     def available(self, next_offset: int) -> int:
         """How many records below `next_offset` could be chosen now."""
         shared = self._shared
-        next_offset = min(next_offset, shared.until)
-        promised = sum(last - first + 1 for first, last in shared.promised.ranges_from(shared.end))
-        undelivered = max(0, next_offset - shared.end - promised)
-        return shared.ready.count + min(undelivered, self._room())
+        next_offset = min(next_offset, shared.window.until)
+        promised = sum(last - first + 1 for first, last in shared.window.promised.ranges_from(shared.window.end))
+        undelivered = max(0, next_offset - shared.window.end - promised)
+        return shared.window.ready.count + min(undelivered, self._room())
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """Promise records that are available below `next_offset`, at most `limit` in so many ranges: tidy. Those
@@ -50,15 +50,15 @@ class LeaseChooser:
         `next_offset` may count batches that are proposed and not committed, as the lease goes behind them.
         """
         shared = self._shared
-        next_offset = min(next_offset, shared.until)
-        plain = shared.ready.is_plain
-        chosen = shared.ready.take(limit, ranges_max)
+        next_offset = min(next_offset, shared.window.until)
+        plain = shared.window.ready.is_plain
+        chosen = shared.window.ready.take(limit, ranges_max)
         if not plain:
             return self._promise(chosen, ranges_max)
         left = min(limit - sum(last - first + 1 for first, last in chosen), self._room())
-        at = shared.end
+        at = shared.window.end
         while left > 0 and at < next_offset and len(chosen) < ranges_max:
-            taken = next(shared.promised.ranges_from(at), (next_offset, next_offset))
+            taken = next(shared.window.promised.ranges_from(at), (next_offset, next_offset))
             last = min(taken[0], next_offset, at + left) - 1
             if at <= last:
                 left -= last - at + 1
@@ -72,7 +72,7 @@ class LeaseChooser:
     def _promise(self, chosen: list[Range], most: int) -> list[Range]:
         chosen = self._bearable(chosen, most)
         for first, last in chosen:
-            self._shared.promised.add(first, last)
+            self._shared.window.promised.add(first, last)
         return chosen
 
     def release(self, ranges: Iterable[Range], *, all_leased: bool = False) -> None:
@@ -83,9 +83,9 @@ class LeaseChooser:
         """
         shared = self._shared
         for first, last in ranges:
-            shared.promised.remove(first, last)
-            if first < shared.end and not all_leased:
-                shared.offer(first, last)
+            shared.window.promised.remove(first, last)
+            if first < shared.window.end and not all_leased:
+                shared.window.offer(first, last)
 
     def _bearable(self, chosen: list[Range], most: int) -> list[Range]:
         """As much of it as costs about `most` to lease."""
@@ -94,7 +94,7 @@ class LeaseChooser:
             cost = shared.costs(first, last) + (shared.gaps.pieces(first, last) if shared.gaps else 0)
             if cost > most and (until := self._stretch(first, max(1, most))) <= last:
                 for rest in [(until, last), *chosen[place + 1 :]]:
-                    shared.put_back(*rest)
+                    shared.window.put_back(*rest)
                 return [*chosen[:place], (first, until - 1)]
             most = max(0, most - cost)
         return chosen
@@ -106,6 +106,6 @@ class LeaseChooser:
     def _room(self) -> int:
         """Undelivered records that the window will have room for when everything promised is leased."""
         shared = self._shared
-        if shared.range_room <= len(shared.promised):
+        if shared.window.range_room <= len(shared.window.promised):
             return 0
-        return max(0, shared.room - shared.promised.count)
+        return max(0, shared.window.room - shared.window.promised.count)

@@ -124,7 +124,7 @@ class SoftLeases:
     def begin(self, lease: SoftLease) -> bool:
         """Lease what was chosen for a consumer, and deliver it. False: nothing was done, the log has to decide."""
         grant = lease.grant
-        runs = lease.shared.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
+        runs = lease.shared.window.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
             return False  # some of it has expired, or was purged meanwhile
         # Ids rise in the order of deliveries, with those of the log: consumers go by that (node/routing/consumer_proxy.py).
@@ -204,7 +204,7 @@ class SoftLeases:
         for lease_id, first, last in items if isinstance(result, Settled) else ():
             lease = self._held.get(lease_id)
             if lease is not None:  # otherwise it is on its way into the log, and lets go of all when it is there
-                settled = lease.shared.promised.remove(first, last)
+                settled = lease.shared.window.promised.remove(first, last)
                 lease.grant.consumer.reserved -= settled
                 lease.left -= settled
                 if not lease.left:
@@ -226,10 +226,10 @@ class SoftLeases:
             self._hold(lease)
             self.due_ms = self._now_ms + SOFT_MS
             return
-        consumer, promised = lease.grant.consumer, lease.shared.promised
+        consumer, promised = lease.grant.consumer, lease.shared.window.promised
         consumer.reserved -= sum(promised.remove(first, last) for first, last in lease.grant.ranges)
         for first, last in lease.grant.ranges:
-            lease.shared.offer(first, last)
+            lease.shared.window.offer(first, last)
 
     def _applied(self, waiter: Waiter, result: Any) -> None:
         self._others -= 1

@@ -51,7 +51,7 @@ class PartitionSum:
         self.backlog_records += state.backlog_records()
         self.backlog_bytes += state.backlog_bytes()
         for name, shared in state.shared.items():
-            self.leased += shared.leased_count + partition.consumers.soft.records(name)
+            self.leased += shared.window.leased_count + partition.consumers.soft.records(name)
             self.consumers += partition.consumers.attached(name)
 
     def add(self, other: PartitionSum) -> None:

@@ -168,7 +168,7 @@ class Looking:
             return offset
         except StorageDamaged:
             shared = self._shared(subscription)
-            if offset >= shared.end or shared.runs(offset, offset):
+            if offset >= shared.window.end or shared.window.runs(offset, offset):
                 raise
             return offset + 1
 

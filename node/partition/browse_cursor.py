@@ -150,7 +150,7 @@ def by_offset(
 ) -> Piece | None:
     """The next records from an offset on that are in a state of these kinds; None: there are none."""
     passed, behind = 0, offset
-    for first, last, state in islice(shared.runs_from(offset), STEP_RUNS):
+    for first, last, state in islice(shared.window.runs_from(offset), STEP_RUNS):
         passed += 1
         if state.kind in kinds:
             page.passed(passed)
@@ -159,21 +159,21 @@ def by_offset(
     page.passed(passed)
     if passed == STEP_RUNS:
         return Piece(offset, behind - 1, None)
-    first = max(offset, shared.end)
+    first = max(offset, shared.window.end)
     return Piece(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
 
 
 def by_delivery(shared: SharedSubscription, place: Place, next_offset: int) -> Piece | None:
     """The next records from a place on that can be delivered; None: there are none."""
     priority, offset = place
-    for level, lane in shared.ready.lanes():
+    for level, lane in shared.window.ready.lanes():
         if level <= priority:
             found = next(lane.ranges_from(offset if level == priority else 0), None)
             if found is not None:
-                first, last, state = next(shared.runs_from(found[0]))
+                first, last, state = next(shared.window.runs_from(found[0]))
                 return Piece(max(first, found[0]), min(last, found[1]), state, level)
-    first, last = max(offset if priority == 0 else 0, shared.end), next_offset - 1
-    for taken in shared.promised.ranges_from(first):  # they are on their way to somebody
+    first, last = max(offset if priority == 0 else 0, shared.window.end), next_offset - 1
+    for taken in shared.window.promised.ranges_from(first):  # they are on their way to somebody
         if taken[0] > first:
             last = min(last, taken[0] - 1)
             break
@@ -194,8 +194,8 @@ def word_of(shared: SharedSubscription, offset: int, state: RecordState, now_ms:
         return _WORDS[state.kind]
     if shared.unseen is not None and any(offset in each for each in shared.unseen):
         return "" if offset in shared.unseen[0] else _WORDS[HELD]
-    specials = shared.specials
-    if not specials or offset >= shared.end:
+    specials = shared.window.specials
+    if not specials or offset >= shared.window.end:
         return READY
     expires_at_ms = specials.expiry.at(offset)
     if expires_at_ms is not None and expires_at_ms <= now_ms:
@@ -220,10 +220,10 @@ def described(shared: SharedSubscription, record: Record, state: RecordState, wo
         found |= {"consumer": state.consumer, "lease_id": state.lease_id, "leased_ms": state.leased_ms}
     until_ms = state.until_ms
     if state.kind == DELAYED and until_ms == NEVER_MS:  # never delivered: the schedule knows when it comes
-        until_ms = shared.specials.schedule.at(record.offset) or NEVER_MS
+        until_ms = shared.window.specials.schedule.at(record.offset) or NEVER_MS
     if until_ms < NEVER_MS:
         found["until_ms"] = until_ms
-    expires_at_ms = shared.specials.expiry.at(record.offset)
+    expires_at_ms = shared.window.specials.expiry.at(record.offset)
     if expires_at_ms is not None:
         found["expires_at_ms"] = expires_at_ms
     return found

@@ -97,7 +97,7 @@ def _on_the_way(state: PartitionState, start_offset: int) -> Iterator[int]:
     for _ in range(TRIMS_MAX):
         if at >= start_offset:
             return
-        at = min([start_offset, *(shared.behind_runs(at, runs) for shared in state.shared.values())])
+        at = min([start_offset, *(shared.window.behind_runs(at, runs) for shared in state.shared.values())])
         yield at
 
 

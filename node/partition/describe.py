@@ -94,7 +94,7 @@ def _subscribed(partition: Partition) -> dict[str, Any]:
     dead letters are on their way, if there are any."""
     found = partition.state.subscribed
     return {
-        "subscriptions": {name: [each.shared.floor, each.trimmed_records] for name, each in found.items()},
+        "subscriptions": {name: [each.shared.window.floor, each.trimmed_records] for name, each in found.items()},
         "subscription_dead_letters": {name: each.outbox.records for name, each in found.items() if each.outbox},
     }
 

@@ -70,13 +70,13 @@ class Sifting:
 
     def _has_work(self) -> bool:
         shared = self._subscribed.shared
-        ahead = shared.ready.count + shared.until - shared.end
+        ahead = shared.window.ready.count + shared.window.until - shared.window.end
         most = WINDOW_RANGES_MAX // 2
         return (
             self._active
-            and shared.until < self._end()
+            and shared.window.until < self._end()
             and ahead < SIFT_AHEAD_RECORDS
-            and (shared.range_count < most or shared.sifted_ranges < most)
+            and (shared.window.range_count < most or shared.window.sifted_ranges < most)
         )
 
     async def _run(self) -> None:

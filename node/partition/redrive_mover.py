@@ -133,14 +133,16 @@ class Redriving:
         redrive, shared = self._state.redrive, self._state.shared[QUEUE_SUBSCRIPTION]
         if not redrive.is_looking or redrive.waiting >= WAITING_RECORDS_MAX:
             return
-        if shared.range_room < MOVE_RECORDS:
+        if shared.window.range_room < MOVE_RECORDS:
             raise Overloaded("what stays is in too many pieces: consume or purge some of it", reason="ranges")
         number, at, order, left = redrive.number, redrive.at, redrive.order, redrive.left
-        first = max(at, shared.floor)
+        first = max(at, shared.window.floor)
         until = min(redrive.before, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
         stayed: dict[str, int] = {}
-        for offset, origins, key in await _read(source, shared.free(first, until - 1) if first < until else []):
+        for offset, origins, key in await _read(
+            source, shared.window.free(first, until - 1) if first < until else []
+        ):
             if order.origin and order.origin not in origins[:1]:
                 continue
             if not left:

@@ -22,8 +22,8 @@ def story(shared: SharedSubscription, offset: int, now_ms: int, dead_letter: str
     """
     acks_since_ms, known_since_ms = shared.trail.known_since(now_ms)
     events = shared.trail.of(offset, now_ms)
-    run = next(iter(shared.runs(offset, offset)), None)
-    state = run[2] if run is not None else UNDELIVERED if offset >= shared.end else None
+    run = next(iter(shared.window.runs(offset, offset)), None)
+    state = run[2] if run is not None else UNDELIVERED if offset >= shared.window.end else None
     told: list[dict[str, Any]] = []
     leases: set[int] = set()
     for event in events:

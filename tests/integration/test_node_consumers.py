@@ -134,7 +134,7 @@ async def test_delayed_records_come_back_one_after_the_other_though_nobody_consu
     async with running_node(tmp_path) as node:
         shared = partition_of(node, "jobs").state.shared[QUEUE_SUBSCRIPTION]
         with trio.fail_after(60):
-            while shared.returned_count < 3:
+            while shared.summary().returned < 3:
                 await trio.lowlevel.checkpoint()
 
 
@@ -241,7 +241,7 @@ async def test_what_is_claimed_is_held_for_as_long_as_the_queue_says(tmp_path: P
         ).wait()
         _, runs = await rescuer.claim(0, [], 0, 10, True).wait()
         assert [list(run) for run in runs] == [[0, 0, 2]]
-        (run,) = partition_of(node, "jobs").state.shared[QUEUE_SUBSCRIPTION].runs(0, 0)
+        (run,) = partition_of(node, "jobs").state.shared[QUEUE_SUBSCRIPTION].window.runs(0, 0)
         assert run[2].until_ms - run[2].leased_ms == 600_000
 
 

@@ -136,7 +136,7 @@ async def test_a_queue_keeps_its_word_through_crashes(tmp_path: Path, seed: int)
         for partition in node.replicas.all_partitions():
             assert partition.admission.permits_held == partition.admission.waiting == 0
             assert not partition._proposed
-            assert all(shared.promised.count == 0 for shared in partition.state.shared.values())
+            assert all(shared.window.promised.count == 0 for shared in partition.state.shared.values())
         assert (node.pressure.in_flight_bytes, node.pressure.room.size_bytes) == (0, 0)
     assert not left & history.done, "what is acknowledged never comes again"
     assert set(history.stored) - history.doubtful <= left, "what was answered is there"

@@ -192,7 +192,7 @@ class Queue:
             for entry in now:
                 self.follower.apply(entry)
             assert self.follower.snapshot() == self.partition.state.snapshot(), "replicas are equal"
-            leases = list(self.shared._leases.by_id)
+            leases = list(self.shared.window.leases.by_id)
             assert leases == sorted(leases), "as on a replica that was restored"
             self.turn()
             if entries is not None:
@@ -208,7 +208,7 @@ class Queue:
         self.group.last = self.applied  # the next one gives other entries the numbers of those that are lost
         held = {
             (offset, state.lease_id)
-            for first, last, state in self.shared.runs()
+            for first, last, state in self.shared.window.runs()
             if state.kind == LEASED
             for offset in range(first, last + 1)
         }
@@ -340,7 +340,9 @@ class Queue:
         group = self.wishes[offset].group
         others = [at for at in self.holds if at != offset and group and self.wishes[at].group == group]
         self._must(not any(self._is_held(at) for at in others), "one of a group is out at a time")
-        known = [state for _, _, state in self.shared.runs(offset, offset) if state.lease_id == hold.lease_id]
+        known = [
+            state for _, _, state in self.shared.window.runs(offset, offset) if state.lease_id == hold.lease_id
+        ]
         softly = self.soft._held.get(hold.lease_id)
         if softly is not None:
             self._must(not self.group.silent, f"nobody has said that whoever hands out {offset} leads")
@@ -368,7 +370,7 @@ class Queue:
         assert self.partition.state.backlog_records() == 0
         gone = {**self.done, **self.doubtful}
         assert [at for at in range(len(self.wishes)) if at not in gone] == [], "lost"
-        assert (self.shared.promised.count, self.soft.records(QUEUE_SUBSCRIPTION)) == (0, 0)
+        assert (self.shared.window.promised.count, self.soft.records(QUEUE_SUBSCRIPTION)) == (0, 0)
         assert [client.consumer.reserved for client in self.clients.values()] == [0]
 
 

@@ -281,7 +281,7 @@ def _held_by(partition: Partition) -> dict[str, int]:
         "waiting reads": sum(not each[2].promise.abandoned for each in readers._waiting),
         "consumers": len(partition.consumers.ids()),
         "transactions": len(partition.state.transactions.open),
-        "leases": sum(shared.leased_count for shared in partition.state.shared.values()),
+        "leases": sum(shared.window.leased_count for shared in partition.state.shared.values()),
         "soft leases": len(partition.consumers.soft.holders()),
     }
 

@@ -12,6 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+import node.delivery.overflow
+import node.delivery.purge
 import node.dispatch.dispatcher
 import node.groups.registry
 import node.node
@@ -19,8 +21,9 @@ import node.partition.actor
 import node.partition.fetch
 import node.partition.log_cleaner
 import node.routing.rpc_client
-import node.state.machine
 from cluster.placement.leader_lookup import SEARCH_MS
+from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
@@ -192,39 +195,28 @@ def _thinned(entry: Entry, live: Sequence[Range]) -> Entry:
     return left
 
 
-class WatchedSubscription(SharedSubscription):
-    """One whose choice of what a full queue lets go is looked at, and what is purged."""
+def _watched_purge(shared: SharedSubscription, *arguments: Any) -> tuple[int, int]:
+    """Purge, and report the removed records to the checkers."""
+    partition = APPLYING.get()
+    if partition is None:
+        return purge(shared, *arguments)
+    there = shared.live_ranges(partition.state.next_offset)
+    purged = purge(shared, *arguments)
+    gone = subtract(there, shared.live_ranges(partition.state.next_offset))
+    LIFE.get().world.purged(partition, [offset for low, high in gone for offset in range(low, high + 1)])
+    return purged
 
-    def purge(self, stamp_ms: int, first: int, before: int, leased: bool) -> tuple[int, int]:
-        """See SharedSubscription."""
-        partition = APPLYING.get()
-        if partition is None:
-            return super().purge(stamp_ms, first, before, leased)
-        there = self.live_ranges(partition.state.next_offset)
-        purged = super().purge(stamp_ms, first, before, leased)
-        gone = subtract(there, self.live_ranges(partition.state.next_offset))
-        LIFE.get().world.purged(partition, [offset for low, high in gone for offset in range(low, high + 1)])
-        return purged
 
-    def drop_oldest(self, stamp_ms: int, limit: int, next_offset: int) -> int:
-        """See SharedSubscription."""
-        self._tell(limit, next_offset, dead=False)
-        return super().drop_oldest(stamp_ms, limit, next_offset)
-
-    def give_up_oldest(self, stamp_ms: int, limit: int, next_offset: int) -> int:
-        """See SharedSubscription."""
-        self._tell(limit, next_offset, dead=True)
-        return super().give_up_oldest(stamp_ms, limit, next_offset)
-
-    def _tell(self, limit: int, next_offset: int, *, dead: bool) -> None:
-        partition = APPLYING.get()
-        if partition is None:
-            return
+def _watched_overflow(shared: SharedSubscription, now_ms: int, limit: int, next_offset: int, *, dead: bool) -> int:
+    """Apply an overflow policy, and report the evicted records to the checkers."""
+    partition = APPLYING.get()
+    if partition is not None:
         world = LIFE.get().world
-        for first, last in self._oldest(limit, next_offset):
+        for first, last in shared.window.oldest_free(limit, next_offset):
             for offset in range(first, last + 1):
                 world.queue.let_go((partition.number, offset), dead=dead)
         world.events.reached("dead letters" if dead else "oldest dropped")
+    return (give_up_oldest if dead else drop_oldest)(shared, now_ms, limit, next_offset)
 
 
 def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
@@ -283,7 +275,7 @@ class WatchedChooser(LeaseChooser):
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """See LeaseChooser."""
         shared = self._shared
-        waiting = subtract(shared.returned_within(0, shared.until - 1), list(shared.promised))
+        waiting = subtract(shared.window.returned_within(0, shared.window.until - 1), list(shared.window.promised))
         chosen = super().choose(limit, next_offset, ranges_max)
         if chosen and self.partition:
             left = subtract(waiting, chosen)
@@ -292,7 +284,7 @@ class WatchedChooser(LeaseChooser):
 
 
 def _is_open(shared: SharedSubscription, offset: int) -> bool:
-    return any(state.kind != DEAD_LETTER_PENDING for _, _, state in shared.runs(offset, offset))
+    return any(state.kind != DEAD_LETTER_PENDING for _, _, state in shared.window.runs(offset, offset))
 
 
 class WatchedConsumers(Consumers):
@@ -365,7 +357,7 @@ class WatchedConsumers(Consumers):
         shared = self._newest(subscription)
         for first, last, deliveries in runs if shared is not None else ():
             assert shared is not None, "there are no runs otherwise"
-            for low, high, state in shared.runs(first, last):
+            for low, high, state in shared.window.runs(first, last):
                 if state.lease_id == lease_id and state.consumer == name:
                     run = max(low, first), min(high, last), deliveries
                     LIFE.get().world.leases.granted(
@@ -406,7 +398,9 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         (node.routing.rpc_client, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
         (node.partition.actor, "RELEASE_INTERVAL_MS"): RELEASE_MS,
         (node.node, "COORDINATORS"): coordinators,
-        (node.state.machine, "SharedSubscription"): WatchedSubscription,
+        (node.delivery.purge, purge.__name__): _watched_purge,
+        (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
+        (node.delivery.overflow, give_up_oldest.__name__): partial(_watched_overflow, dead=True),
         (node.partition.actor, "condensed"): _thinned,
         (node.partition.log_cleaner, "KEYS_MAX"): 8,
         (node.partition.log_cleaner, "PIECE_BYTES"): 2_000,

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from node.delivery.attributes import Specials
-from node.delivery.inflight_window import Window
+from node.delivery.inflight_window import InflightWindow
+from node.delivery.overflow import give_up_oldest
 from node.delivery.subscription import SharedSubscription
 from node.partition.browse_cursor import by_offset
 from node.records.delivery_options import specials_of
@@ -42,8 +43,8 @@ MUTANTS = (
         (),
         "A message that is leased is given up when its time is over, and may be acknowledged as well.",
         (
-            edit(Window._enter, ("if state.kind in FREE:", "if state.kind in (*FREE, LEASED):")),
-            edit(Window._leave, ("if state.kind in FREE and", "if state.kind in (*FREE, LEASED) and")),
+            edit(InflightWindow.enter, ("if state.kind in FREE:", "if state.kind in (*FREE, LEASED):")),
+            edit(InflightWindow.leave, ("if state.kind in FREE and", "if state.kind in (*FREE, LEASED) and")),
         ),
         Layer.QUEUES,
         workload="wishes",
@@ -62,11 +63,11 @@ MUTANTS = (
         "The next one of a group is ready when the first one comes back.",
         (
             edit(
-                Window._come_back,
+                SharedSubscription.requeue,
                 (
-                    "self._enter(first, last, returned(state, stamp_ms, delay_ms, counts))",
-                    "self._enter(first, last, returned(state, stamp_ms, delay_ms, counts)); "
-                    "self._let_groups_go_on(first, last)",
+                    "self.window.enter(first, last, returned(state, stamp_ms, delay_ms, counts))",
+                    "self.window.enter(first, last, returned(state, stamp_ms, delay_ms, counts)); "
+                    "self.window.advance_groups(first, last)",
                 ),
             ),
         ),
@@ -85,7 +86,7 @@ MUTANTS = (
         "no end of deliveries",
         (),
         "A message comes back however often it was delivered.",
-        (edit(Window._come_back, ("if most and counts", "if False and counts")),),
+        (edit(SharedSubscription.requeue, ("if most and counts", "if False and counts")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -93,7 +94,7 @@ MUTANTS = (
         "what is rejected is gone",
         (),
         "A message that its consumer gives up does not reach the dead-letter queue.",
-        (edit(Window._give_up, ("if self.rules.dead_letters if", "if False if")),),
+        (edit(SharedSubscription._give_up, ("if self.rules.dead_letters if", "if False if")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -103,8 +104,8 @@ MUTANTS = (
         "A full queue makes room, and its dead-letter queue gets nothing of that.",
         (
             edit(
-                SharedSubscription.give_up_oldest,
-                ("self._to_dead_letters(first, last, UNDELIVERED, OVERFLOW)", "self._finish(first, last)"),
+                give_up_oldest,
+                ("shared.dead_letter(first, last, UNDELIVERED, OVERFLOW)", "window.finish(first, last)"),
             ),
         ),
         Layer.QUEUES,
@@ -114,7 +115,7 @@ MUTANTS = (
         "what is done is shown as ready",
         (),
         "Who looks into a queue sees what was acknowledged.",
-        (edit(by_offset, ("first = max(offset, shared.end)", "first = offset")),),
+        (edit(by_offset, ("first = max(offset, shared.window.end)", "first = offset")),),
         Layer.QUEUES,
         workload="wishes",
     ),

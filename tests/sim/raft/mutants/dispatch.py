@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.delivery.subscription import SharedSubscription
+from node.delivery.inflight_window import InflightWindow
 from node.dispatch.dispatcher import Consumers, _Line
 from node.partition.delivery_policy import Serving
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
@@ -44,7 +44,7 @@ MUTANTS = (
         "subscriptions begin one message too far",
         (),
         "A shared subscription that is sought passes over the message that was asked for.",
-        (edit(SharedSubscription.seek, ("self.end = offset", "self.end = offset + 1")),),
+        (edit(InflightWindow.reset, ("self.end = offset", "self.end = offset + 1")),),
         Layer.QUEUES,
         workload="serving",
     ),
@@ -52,7 +52,7 @@ MUTANTS = (
         "who seeks goes nowhere",
         (),
         "A shared subscription that is sought forgets its leases, and goes on where it was.",
-        (edit(SharedSubscription.seek, ("self.end = offset", "self.end = max(self.end, offset)")),),
+        (edit(InflightWindow.reset, ("self.end = offset", "self.end = max(self.end, offset)")),),
         Layer.QUEUES,
         workload="serving",
     ),
@@ -60,7 +60,7 @@ MUTANTS = (
         "who seeks gets what is before, too",
         (),
         "A shared subscription that is sought begins some messages too early.",
-        (edit(SharedSubscription.seek, ("self.end = offset", "self.end = max(0, offset - 2)")),),
+        (edit(InflightWindow.reset, ("self.end = offset", "self.end = max(0, offset - 2)")),),
         Layer.QUEUES,
         workload="serving",
     ),

@@ -13,7 +13,7 @@ MUTANTS = (
         "leases end too soon",
         (),
         "A message goes to somebody else while its consumer holds it.",
-        (edit(SharedSubscription._bring_back, ("_first_due(stamp_ms)", "_first_due(stamp_ms + 800)")),),
+        (edit(SharedSubscription._bring_back, ("first_due(stamp_ms)", "first_due(stamp_ms + 800)")),),
         Layer.QUEUES,
         workload="leases",
     ),
@@ -25,8 +25,8 @@ MUTANTS = (
             edit(
                 SharedSubscription.ack,
                 (
-                    "self._leave(first, last, state)\n            self._finish(first, last)",
-                    "self._come_back(first, last, state, stamp_ms)",
+                    "self.window.leave(first, last, state)\n            self.window.finish(first, last)",
+                    "self.requeue(first, last, state, stamp_ms)",
                 ),
             ),
         ),
@@ -68,8 +68,8 @@ MUTANTS = (
             edit(
                 LeaseChooser.choose,
                 (
-                    "chosen = shared.ready.take(limit, ranges_max)",
-                    "chosen = [] if plain and shared.end < next_offset else shared.ready.take(limit, ranges_max)",
+                    "chosen = shared.window.ready.take(limit, ranges_max)",
+                    "chosen = [] if plain and shared.window.end < next_offset else shared.window.ready.take(limit, ranges_max)",
                 ),
             ),
         ),

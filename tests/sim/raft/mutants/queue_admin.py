@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from node.delivery.subscription import SharedSubscription
+from node.delivery import claim
 from node.state.dead_letter_outbox import Outbox
-from node.state.handlers import redriven
+from node.state.handlers.redrive import redriven
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -13,8 +13,8 @@ MUTANTS = (
         (),
         "A claim takes messages from consumers that were given them just now.",
         (
-            edit(SharedSubscription._idle, ("state.leased_ms <= since_ms", "True")),
-            edit(SharedSubscription._held_since, ("run[2].leased_ms > since_ms", "False")),
+            edit(claim._idle, ("state.leased_ms <= since_ms", "True")),
+            edit(claim._held_since, ("run[2].leased_ms > since_ms", "False")),
         ),
         Layer.QUEUES,
         workload="wishes",

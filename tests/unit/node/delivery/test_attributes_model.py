@@ -12,7 +12,12 @@ from hypothesis import strategies as st
 
 from node.delivery import subscription as shared
 from node.delivery.attributes import Special
+from node.delivery.claim import claim
+from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED, SCHEDULED, Rules
+from node.delivery.redrive_locks import take_back, take_out
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.lease_selector import LeaseChooser
 from node.structures import sorted_ints
@@ -36,9 +41,9 @@ class History:
         self.redriven: dict[int, None] = {}
         """What was taken out, and not taken back."""
 
-    def both(self, name: str, *args: Any) -> Any:
-        answer = getattr(self.steady, name)(*args)
-        assert getattr(self.reborn, name)(*args) == answer
+    def both(self, command: Callable[..., Any], *args: Any) -> Any:
+        answer = command(self.steady, *args)
+        assert command(self.reborn, *args) == answer
         return answer
 
     @property
@@ -63,12 +68,12 @@ class History:
             ("", "", "g", "h")[(b // 5) % 4],
         )
         self.model.store(special, self.stamp)
-        self.both("place", self.stamp, special)
+        self.both(SharedSubscription.place, self.stamp, special)
 
     def skip(self, a: int, b: int) -> None:
         if self.next_offset < RECORDS_MAX:
             self.model.cells.append(attributes_model.Cell(DONE))
-            self.both("skip", self.next_offset - 1, self.next_offset - 1)
+            self.both(SharedSubscription.skip, self.next_offset - 1, self.next_offset - 1)
 
     def configure(self, a: int, b: int) -> None:
         for each in (self.steady, self.reborn, self.model):
@@ -78,7 +83,9 @@ class History:
         self.stamp += a % 9
 
     def restart(self, a: int, b: int) -> None:
-        self.reborn = finished(SharedSubscription.restored(cbor2.loads(cbor2.dumps(self.reborn.snapshot()))))
+        self.reborn = finished(
+            restore_subscription(cbor2.loads(cbor2.dumps(finished(snapshot_subscription(self.reborn)))))
+        )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
         self._lease(a, b, self.model.eligible()[: 1 + a % 4])
@@ -91,14 +98,14 @@ class History:
         self.lease_id += 1
         lease_ms, consumer = (1, 5, 9, NEVER_MS)[b % 4], CONSUMERS[a % 2]
         ranges = [(offset, offset) for offset in wanted]
-        granted = self.both("lease", self.stamp, self.lease_id, consumer, ranges, lease_ms)
+        granted = self.both(SharedSubscription.lease, self.stamp, self.lease_id, consumer, ranges, lease_ms)
         got = [offset for first, last, _ in granted for offset in range(first, last + 1)]
         assert got == self.model.lease(self.stamp, self.lease_id, consumer, wanted, lease_ms)
 
     def claim(self, a: int, b: int) -> None:
         self.lease_id += 1
         wanted = (self.lease_id, CONSUMERS[a % 2], [], (1, 5, NEVER_MS)[b % 3], a % 4, 1 + b % 3, a % 3 > 0)
-        granted = self.both("claim", self.stamp, *wanted)
+        granted = self.both(claim, self.stamp, *wanted)
         got = [offset for first, last, _ in granted for offset in range(first, last + 1)]
         assert got == self.model.claim(self.stamp, *wanted[:2], *wanted[3:])
 
@@ -108,7 +115,7 @@ class History:
 
     def _settle(self, command: str, offsets: list[int], *more: Any) -> None:
         items = [(self.model.cells[offset].lease_id, offset, offset) for offset in offsets]
-        assert self.both(command, self.stamp, items, *more) == (len(offsets), [])
+        assert self.both(getattr(SharedSubscription, command), self.stamp, items, *more) == (len(offsets), [])
 
     def ack(self, a: int, b: int) -> None:
         held = self._held(a, b)
@@ -131,7 +138,7 @@ class History:
         consumer = CONSUMERS[a % 2]
         held = [offset for offset in self.model.of(LEASED) if self.model.cells[offset].consumer == consumer]
         by_lease = sorted(held, key=lambda offset: (self.model.cells[offset].lease_id, offset))
-        assert self.both("consumer_gone", self.stamp, consumer) == len(held)
+        assert self.both(SharedSubscription.consumer_gone, self.stamp, consumer) == len(held)
         for offset in by_lease:
             self.model.back(offset, self.stamp)
 
@@ -141,8 +148,8 @@ class History:
             self.steady.foresee(self.stamp, 1 + a % 5)
             chosen = chooser.choose(1 + b % 5, self.next_offset)
         for _ in range(RECORDS_MAX):
-            self.both("due", self.stamp)
-            deadline = self.both("next_deadline_ms")
+            self.both(SharedSubscription.due, self.stamp)
+            deadline = self.both(SharedSubscription.next_deadline_ms)
             if deadline is None or deadline > self.stamp:
                 break
         else:
@@ -154,13 +161,13 @@ class History:
 
     def due_in_steps(self, a: int, b: int) -> None:
         most = 1 + b % 3
-        while self.both("due_runs", self.stamp, most)[1] >= most:
-            assert self.steady.snapshot() == self.reborn.snapshot()
+        while self.both(SharedSubscription.due_runs, self.stamp, most)[1] >= most:
+            assert finished(snapshot_subscription(self.steady)) == finished(snapshot_subscription(self.reborn))
         self.model.due(self.stamp)
 
     def drop_oldest(self, a: int, b: int) -> None:
         gone = self.model.of(*HELD_BY_NOBODY)[: a % 4]
-        assert self.both("drop_oldest", self.stamp, a % 4, self.next_offset) == len(gone)
+        assert self.both(drop_oldest, self.stamp, a % 4, self.next_offset) == len(gone)
         for offset in gone:
             self.model.finish(offset)
 
@@ -169,7 +176,7 @@ class History:
         gone = [o for o in self.model.of(*HELD_BY_NOBODY, *((LEASED,) if leased else ())) if o < before]
         count = at = 0
         while at < before:
-            some, at = self.both("purge", self.stamp, at, before, leased)
+            some, at = self.both(purge, self.stamp, at, before, leased)
             count += some
         assert count == len(gone)
         for offset in gone:
@@ -178,21 +185,21 @@ class History:
     def give_up_oldest(self, a: int, b: int) -> None:
         # returned and delayed ones first, as they lie below the end
         gone = self.model.of(*HELD_BY_NOBODY)[: a % 3]
-        assert self.both("give_up_oldest", self.stamp, a % 3, self.next_offset) == len(gone)
+        assert self.both(give_up_oldest, self.stamp, a % 3, self.next_offset) == len(gone)
         for offset in gone:
             self.model.finish(offset, DEAD_LETTER_PENDING, shared.OVERFLOW)
 
     def given_up(self, a: int, b: int) -> None:
         waiting = self.model.of(DEAD_LETTER_PENDING)[:1]
         for offset in waiting:
-            assert self.both("given_up", offset, offset) == 1
+            assert self.both(SharedSubscription.given_up, offset, offset) == 1
             self.model.finish(offset)
 
     def take_out(self, a: int, b: int) -> None:
         first = a % (self.next_offset + 1)
         last = min(first + b % 4, self.next_offset - 1)
         there = [offset for offset in self.model.of(*HELD_BY_NOBODY) if first <= offset <= last]
-        taken = self.both("take_out", first, last)
+        taken = self.both(take_out, first, last)
         assert [offset for low, high in taken for offset in range(low, high + 1)] == there
         self.model.take_out(there)
         self.redriven |= dict.fromkeys(there)
@@ -200,18 +207,18 @@ class History:
     def take_back(self, a: int, b: int) -> None:
         there = [offset for offset in self.redriven if self.model.cells[offset].kind == DEAD_LETTER_PENDING]
         for offset in there[a % 3 : a % 3 + 2]:
-            self.both("take_back", offset, offset)
+            self.both(take_back, offset, offset)
             self.model.take_back([offset])
             del self.redriven[offset]
 
     def trim(self, a: int, b: int) -> None:
         start = min(a % 20, self.next_offset)
-        self.both("trim", start)
+        self.both(SharedSubscription.trim, start)
         for offset in range(start):
             self.model.finish(offset)
 
     def is_the_model(self) -> None:
-        assert self.reborn.snapshot() == self.steady.snapshot()
+        assert finished(snapshot_subscription(self.reborn)) == finished(snapshot_subscription(self.steady))
         expected = sorted(self.model.given_up)
         self.model.given_up = []
         for subscription in (self.steady, self.reborn):
@@ -224,9 +231,9 @@ class History:
 
     @staticmethod
     def kind_of(subscription: SharedSubscription, offset: int) -> int:
-        found = subscription.runs(offset, offset)
+        found = subscription.window.runs(offset, offset)
         if not found:
-            return NEW if offset >= subscription.end else DONE
+            return NEW if offset >= subscription.window.end else DONE
         state = found[0][2]
         if state == SCHEDULED:
             return attributes_model.SCHEDULED
@@ -243,7 +250,9 @@ class History:
         chooser.reset()
         live = [offset for offset, cell in enumerate(self.model.cells) if cell.kind != DONE]
         assert subscription.live_ranges(self.next_offset) == tidy((offset, offset) for offset in live)
-        assert subscription.floor == (live[0] if live and live[0] < subscription.end else subscription.end)
+        assert subscription.window.floor == (
+            live[0] if live and live[0] < subscription.window.end else subscription.window.end
+        )
         assert subscription.summary().delayed == len(self.model.of(DELAYED, attributes_model.SCHEDULED))
 
 
@@ -281,8 +290,8 @@ def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(sorted_ints, "BLOCK_NUMBERS_MAX", 4)
     if request.param == "narrow":
         monkeypatch.setattr(shared, "DUE_RUNS_MAX", 2)
-        monkeypatch.setattr(shared, "SWEEP_RUNS_MAX", 2)
-        monkeypatch.setattr(shared, "PURGE_RUNS_MAX", 1)
+        monkeypatch.setattr("node.delivery.purge.SWEEP_RUNS_MAX", 2)
+        monkeypatch.setattr("node.delivery.purge.PURGE_RUNS_MAX", 1)
 
 
 @given(history=HISTORIES)

@@ -8,6 +8,7 @@ from types import FrameType
 from typing import Any
 
 from node.delivery.attributes import Special
+from node.delivery.overflow import drop_oldest, older
 from node.delivery.subscription import DUE_RUNS_MAX, SharedSubscription
 from node.dispatch.lease_selector import LeaseChooser
 
@@ -85,8 +86,8 @@ def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_he
         queue = waiting(records)
         for number in range(records - 10):
             queue.lease(1, number, "1.1.1", [(2 * number, 2 * number)], 1_000 + number)
-        queue.drop_oldest(1, 1, 2 * records)
-        return calls(lambda: queue.drop_oldest(1, queue.older(1, 2 * records), 2 * records))
+        drop_oldest(queue, 1, 1, 2 * records)
+        return calls(lambda: drop_oldest(queue, 1, older(queue, 1, 2 * records), 2 * records))
 
     assert cost(MANY) == cost(FEW)
 
@@ -94,6 +95,6 @@ def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_he
 def test_a_queue_that_has_far_more_than_it_may_lets_go_of_it_little_by_little() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
-        return calls(lambda: queue.drop_oldest(1, queue.older(records, 2 * records), 2 * records))
+        return calls(lambda: drop_oldest(queue, 1, older(queue, records, 2 * records), 2 * records))
 
     assert cost(MANY) == cost(FEW)

@@ -81,7 +81,7 @@ class Replicas:
         self.do(Command.LEASE, QUEUE, CONSUMERS[a % 2], (2, 9, 99)[b % 3], self._somewhere(a, b))
 
     def _held(self, a: int) -> list[tuple[int, int, int]]:
-        runs = [run for run in self.steady.shared[QUEUE].runs() if run[2].kind == LEASED]
+        runs = [run for run in self.steady.shared[QUEUE].window.runs() if run[2].kind == LEASED]
         return [(state.lease_id, first, last) for first, last, state in runs[a % len(runs) :][:2]] if runs else []
 
     def settle(self, a: int, b: int) -> None:

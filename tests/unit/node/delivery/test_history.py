@@ -11,6 +11,7 @@ from node.delivery import history as trail_module
 from node.delivery.attributes import Special
 from node.delivery.history import TRAIL_MS
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED
+from node.delivery.redrive_locks import take_back, take_out
 from node.partition.trace import story
 from node.records.entries import Command
 from node.state.machine import PartitionState
@@ -111,9 +112,9 @@ def test_claims_purges_and_redrives_are_told() -> None:
     assert queue.tell(0, 30)["state"] == "acked"
     assert queue.words(5, 30) == [(30, "dropped")]
     assert queue.tell(8, 30)["state"] == "ready"
-    queue.state.shared[""].take_out(8, 9)
+    take_out(queue.state.shared[""], 8, 9)
     queue.state.shared[""].given_up(8, 8)
-    queue.state.shared[""].take_back(9, 9)
+    take_back(queue.state.shared[""], 9, 9)
     assert [each["what"] for each in queue.tell(8, 30)["events"]] == ["taken-back", "moved"]
     assert [each["what"] for each in queue.tell(9, 30)["events"]] == ["taken-back", "stayed"]
 

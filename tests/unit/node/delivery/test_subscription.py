@@ -6,8 +6,11 @@ import pytest
 
 from node.delivery import inflight_window, record_state, subscription
 from node.delivery.attributes import Special
+from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.purge import PURGE_RUNS_MAX, purge
 from node.delivery.record_state import NEVER_MS, OVERFLOW
-from node.delivery.subscription import PURGE_RUNS_MAX, SharedSubscription
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
+from node.delivery.subscription import SharedSubscription
 from node.dispatch.lease_selector import LeaseChooser
 from replication.machine.interface import finished
 
@@ -18,7 +21,7 @@ def test_leased_records_are_done_when_they_are_acknowledged() -> None:
     queue = SharedSubscription()
     assert queue.lease(100, 1, A, [(0, 9)], 30_000) == [(0, 9, 1)]
     assert queue.ack(200, [(1, 0, 9)]) == (10, [])
-    assert (queue.floor, queue.end, queue.range_count) == (10, 10, 0)
+    assert (queue.window.floor, queue.window.end, queue.window.range_count) == (10, 10, 0)
     assert queue.backlog_records(15) == 5
 
 
@@ -26,7 +29,7 @@ def test_the_floor_stays_at_the_first_record_that_is_not_done() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 30_000)
     queue.ack(200, [(1, 1, 9)])
-    assert queue.floor == 0
+    assert queue.window.floor == 0
     assert queue.live_ranges(12) == [(0, 0), (10, 11)]
 
 
@@ -51,7 +54,7 @@ def test_a_delivery_that_was_not_made_is_not_counted() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 30_000)
     queue.return_(150, [(1, 0, 9)], count_delivery=False)
-    assert queue.snapshot() == SharedSubscription().snapshot()
+    assert finished(snapshot_subscription(queue)) == finished(snapshot_subscription(SharedSubscription()))
 
 
 def test_an_expired_lease_comes_back_when_the_leader_says_so_and_not_before() -> None:
@@ -61,7 +64,7 @@ def test_an_expired_lease_comes_back_when_the_leader_says_so_and_not_before() ->
     assert queue.due(149) == 0
     assert queue.ack(151, [(1, 0, 0)]) == (1, [])  # late, and nobody else was given it
     assert queue.due(151) == 9
-    assert queue.returned_within() == [(1, 9)]
+    assert queue.window.returned_within() == [(1, 9)]
     assert queue.next_deadline_ms() is None
 
 
@@ -103,7 +106,7 @@ def test_extending_moves_the_deadline_of_just_those_records() -> None:
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.extend(120, [(1, 0, 4)], 500) == (5, [])
     assert queue.due(200) == 5
-    assert queue.returned_within() == [(5, 9)]
+    assert queue.window.returned_within() == [(5, 9)]
     assert queue.next_deadline_ms() == 620
     queue.extend(210, [(1, 0, 0)], 0)
     assert queue.next_deadline_ms() == 210
@@ -118,7 +121,7 @@ def test_a_consumer_that_is_gone_gives_everything_back() -> None:
     assert queue.consumers() == [A, B]
     assert queue.consumer_gone(120, A) == 9
     assert queue.consumers() == [B]
-    assert queue.returned_within() == [(0, 1), (3, 4), (10, 14)]
+    assert queue.window.returned_within() == [(0, 1), (3, 4), (10, 14)]
 
 
 def test_a_return_with_a_delay_comes_back_when_it_is_due() -> None:
@@ -141,7 +144,7 @@ def test_what_is_no_longer_available_is_skipped() -> None:
 def test_a_choice_that_was_never_applied_leaves_its_records_to_be_delivered() -> None:
     queue = SharedSubscription()
     assert queue.lease(100, 2, A, [(10, 19)], 50) == [(10, 19, 1)]
-    assert queue.returned_within() == [(0, 9)]
+    assert queue.window.returned_within() == [(0, 9)]
     assert queue.lease(100, 3, A, [(0, 9)], 50) == [(0, 9, 1)]
 
 
@@ -149,13 +152,13 @@ def test_a_lease_id_that_still_holds_records_leases_nothing() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.lease(100, 1, B, [(10, 19)], 50) == []
-    assert queue.end == 10
+    assert queue.window.end == 10
 
 
 def test_dropping_spares_what_somebody_holds() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
-    assert queue.drop_oldest(110, 3, 20) == 3
+    assert drop_oldest(queue, 110, 3, 20) == 3
     assert queue.live_ranges(20) == [(0, 4), (8, 19)]
     assert queue.ack(120, [(1, 0, 4)]) == (5, [])
 
@@ -167,7 +170,7 @@ def test_a_purge_takes_all_that_is_waiting() -> None:
     assert queue.drop(110, last=19) == 17
     assert queue.live_ranges(20) == [(2, 4)]
     assert queue.drop(110, last=19, leased=True) == 3
-    assert (queue.floor, queue.end) == (20, 20)
+    assert (queue.window.floor, queue.window.end) == (20, 20)
     assert queue.ack(120, [(1, 2, 4)]) == (0, [(2, 4)])
 
 
@@ -177,7 +180,7 @@ def test_a_purge_of_delayed_messages_is_one_step_however_many_they_are() -> None
         queue.place(100, Special(offset, offset, deliver_at_ms=1_000 + 7 * offset % 500, priority=offset % 3))
     queue.due(1_000)
     assert queue.lease(1_000, 1, A, [(0, 0)], 50) == [(0, 0, 1)]
-    assert queue.purge(1_000, 0, records, leased=False) == (records - 1, records)
+    assert purge(queue, 1_000, 0, records, leased=False) == (records - 1, records)
     assert queue.live_ranges(records) == [(0, 0)]
     assert queue.discarded
     assert queue.next_deadline_ms() == 1_050
@@ -187,10 +190,10 @@ def test_a_purge_that_spares_much_goes_on_where_it_stopped() -> None:
     queue, records = SharedSubscription(), 40 * PURGE_RUNS_MAX
     for offset in range(records):
         queue.place(100, Special(offset, offset, priority=offset % 3, expires_at_ms=5_000 + offset))
-    gone, at = queue.purge(1_000, 0, records // 2, leased=False)
+    gone, at = purge(queue, 1_000, 0, records // 2, leased=False)
     assert 0 < gone == at <= 2 * PURGE_RUNS_MAX
     while at < records // 2:
-        some, at = queue.purge(1_000, at, records // 2, leased=False)
+        some, at = purge(queue, 1_000, at, records // 2, leased=False)
         gone += some
     assert gone == records // 2
     assert queue.live_ranges(records) == [(records // 2, records - 1)]
@@ -200,7 +203,7 @@ def test_what_is_given_up_waits_for_the_dead_letter_queue_and_is_then_done() -> 
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
     queue.return_(105, [(1, 1, 2)])
-    assert queue.give_up_oldest(110, 4, 20) == 4
+    assert give_up_oldest(queue, 110, 4, 20) == 4
     assert queue.given_up_now == [(1, 2, OVERFLOW), (5, 6, OVERFLOW)]
     assert queue.lease(120, 2, B, [(0, 7)], 50) == [(7, 7, 1)]
     assert queue.drop(125, last=19, leased=True) == 16
@@ -216,7 +219,7 @@ def test_records_before_the_logs_start_are_gone() -> None:
     assert queue.trim(5) == 5
     assert queue.ack(110, [(1, 0, 9)]) == (5, [(0, 4)])
     assert queue.trim(25) == 15
-    assert (queue.floor, queue.end) == (25, 25)
+    assert (queue.window.floor, queue.window.end) == (25, 25)
     assert queue.trim(3) == 0
 
 
@@ -235,7 +238,7 @@ def test_a_full_window_leases_only_what_was_returned(monkeypatch: pytest.MonkeyP
     chooser = LeaseChooser(queue)
     for lease_id in range(3):
         queue.lease(100, lease_id, A, [(lease_id, lease_id)], 50)
-    assert queue.room == 0
+    assert queue.window.room == 0
     assert queue.lease(100, 9, A, [(3, 3)], 50) == []
     assert (chooser.available(100), chooser.choose(5, 100)) == (0, [])
     queue.return_(110, [(1, 1, 1)])
@@ -264,7 +267,7 @@ def test_many_due_leases_come_back_in_bounded_turns(monkeypatch: pytest.MonkeyPa
     while (due_ms := queue.next_deadline_ms()) is not None and due_ms <= 150:
         turns.append(queue.due(150))
     assert turns == [8, 8, 4]
-    assert queue.returned_count == 20
+    assert queue.summary().returned == 20
 
 
 def test_a_restored_replica_takes_the_same_turns_as_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -275,18 +278,18 @@ def test_a_restored_replica_takes_the_same_turns_as_the_others(monkeypatch: pyte
     steady.extend(100, [(1, 8, 12)], 90)
     steady.extend(100, [(1, 11, 14)], 50)  # and back, reaching further
     steady.extend(100, [(1, 10, 10)], 50)
-    reborn = finished(SharedSubscription.restored(steady.snapshot()))
-    while steady.leased_count:
+    reborn = finished(restore_subscription(finished(snapshot_subscription(steady))))
+    while steady.window.leased_count:
         assert steady.due(200) == reborn.due(200)
-        assert steady.snapshot() == reborn.snapshot()
-    assert reborn.leased_count == 0
+        assert finished(snapshot_subscription(steady)) == finished(snapshot_subscription(reborn))
+    assert reborn.window.leased_count == 0
 
 
 def test_memory_follows_what_is_outstanding_and_not_the_backlog() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 49)], 50)
     assert queue.backlog_records(5_000_000) == 5_000_000
-    assert queue.range_count == 1
+    assert queue.window.range_count == 1
 
 
 def test_ranges_of_one_state_are_one_run() -> None:
@@ -295,7 +298,7 @@ def test_ranges_of_one_state_are_one_run() -> None:
     queue.lease(100, 2, A, [(10, 19)], 50)
     queue.return_(110, [(1, 0, 9)])
     queue.return_(110, [(2, 10, 19)])
-    assert queue.runs() == [(0, 19, record_state.RecordState(record_state.RETURNED, 1, 100))]
+    assert queue.window.runs() == [(0, 19, record_state.RecordState(record_state.RETURNED, 1, 100))]
 
 
 def test_equal_states_have_equal_snapshots_whatever_their_histories() -> None:
@@ -305,12 +308,12 @@ def test_equal_states_have_equal_snapshots_whatever_their_histories() -> None:
     other.lease(100, 1, A, [(0, 9)], 50)
     for offset in (3, 0, 4, 2, 1):
         other.ack(105 + offset, [(1, offset, offset)])
-    assert one.snapshot() == other.snapshot()
+    assert finished(snapshot_subscription(one)) == finished(snapshot_subscription(other))
 
 
 def test_a_snapshot_of_a_newer_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format 4"):
-        finished(SharedSubscription.restored([4, 0, [], []]))
+        finished(restore_subscription([4, 0, [], []]))
 
 
 def test_pending_lists_by_offset_and_in_bounded_pages() -> None:

@@ -6,6 +6,7 @@ that most commands have something to do.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import cbor2
@@ -15,7 +16,11 @@ from hypothesis import strategies as st
 
 from node.delivery import inflight_window as window_module
 from node.delivery import subscription as shared
+from node.delivery.claim import claim
+from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch.lease_selector import LeaseChooser
 from node.structures.ranges import tidy
@@ -39,10 +44,10 @@ class History:
         self.stamp = 1_000
         self.lease_id = 0
 
-    def both(self, name: str, *args: Any, **options: Any) -> Any:
+    def both(self, command: Callable[..., Any], *args: Any, **options: Any) -> Any:
         """Apply a command to both; they must answer the same."""
-        answer = getattr(self.steady, name)(*args, **options)
-        assert getattr(self.reborn, name)(*args, **options) == answer
+        answer = command(self.steady, *args, **options)
+        assert command(self.reborn, *args, **options) == answer
         return answer
 
     @property
@@ -64,7 +69,9 @@ class History:
         self.stamp += a % 12
 
     def restart(self, a: int, b: int) -> None:
-        self.reborn = finished(SharedSubscription.restored(cbor2.loads(cbor2.dumps(self.reborn.snapshot()))))
+        self.reborn = finished(
+            restore_subscription(cbor2.loads(cbor2.dumps(finished(snapshot_subscription(self.reborn)))))
+        )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
         available = self.model.of(NEW, RETURNED)[: 1 + a % 12]
@@ -78,7 +85,7 @@ class History:
     def _lease(self, a: int, b: int, ranges: list[tuple[int, int]]) -> None:
         self.lease_id += a % AGAIN > 0
         wanted = (self.lease_id, CONSUMERS[a % 3], ranges, LEASES_MS[b % 8])
-        granted = self.both("lease", self.stamp, *wanted)
+        granted = self.both(SharedSubscription.lease, self.stamp, *wanted)
         got = [(offset, n) for first, last, n in granted for offset in range(first, last + 1)]
         assert got == self.model.lease(self.stamp, *wanted)
 
@@ -86,66 +93,70 @@ class History:
         self.lease_id += a % AGAIN > 0
         ranges = [[a % 60, a % 60 + b % 30]] if b % 2 else []
         wanted = (self.lease_id, CONSUMERS[a % 3], ranges, LEASES_MS[b % 8], a % 10, 1 + b % 7, a % 5 > 0)
-        granted = self.both("claim", self.stamp, *wanted)
+        granted = self.both(claim, self.stamp, *wanted)
         got = [(offset, n) for first, last, n in granted for offset in range(first, last + 1)]
         assert got == self.model.claim(self.stamp, *wanted)
 
     def ack(self, a: int, b: int) -> None:
         items = self.held(a, b)
-        assert self.both("ack", self.stamp, items) == Settled(*self.model.ack(items))
+        assert self.both(SharedSubscription.ack, self.stamp, items) == Settled(*self.model.ack(items))
 
     def return_(self, a: int, b: int) -> None:
         items, delay_ms, counted = self.held(a, b), (0, 0, 4, 15)[a % 4], b % 3 > 0
         expected = self.model.return_(self.stamp, items, delay_ms, counted)
-        assert self.both("return_", self.stamp, items, delay_ms, counted) == Settled(*expected)
+        assert self.both(SharedSubscription.return_, self.stamp, items, delay_ms, counted) == Settled(*expected)
 
     def extend(self, a: int, b: int) -> None:
         items, lease_ms = self.held(a, b), LEASES_MS[a % 8]
         expected = self.model.extend(self.stamp, items, lease_ms)
-        assert self.both("extend", self.stamp, items, lease_ms) == Settled(*expected)
+        assert self.both(SharedSubscription.extend, self.stamp, items, lease_ms) == Settled(*expected)
 
     def consumer_gone(self, a: int, b: int) -> None:
         consumer = CONSUMERS[a % 3]
-        assert self.both("consumer_gone", self.stamp, consumer) == self.model.consumer_gone(self.stamp, consumer)
+        assert self.both(SharedSubscription.consumer_gone, self.stamp, consumer) == self.model.consumer_gone(
+            self.stamp, consumer
+        )
 
     def consumer_gone_in_steps(self, a: int, b: int) -> None:
         consumer, most = CONSUMERS[a % 3], 1 + b % 3
-        while self.both("give_up_leases", self.stamp, consumer, most):
-            assert self.steady.snapshot() == self.reborn.snapshot()
+        while self.both(SharedSubscription.give_up_leases, self.stamp, consumer, most):
+            assert finished(snapshot_subscription(self.steady)) == finished(snapshot_subscription(self.reborn))
         self.model.consumer_gone(self.stamp, consumer)
 
     def due(self, a: int, b: int) -> None:
-        assert self.both("due", self.stamp) == self.model.due(self.stamp)
+        assert self.both(SharedSubscription.due, self.stamp) == self.model.due(self.stamp)
 
     def due_in_steps(self, a: int, b: int) -> None:
         most = 1 + b % 3
-        while self.both("due_runs", self.stamp, most)[1] >= most:
-            assert self.steady.snapshot() == self.reborn.snapshot()
+        while self.both(SharedSubscription.due_runs, self.stamp, most)[1] >= most:
+            assert finished(snapshot_subscription(self.steady)) == finished(snapshot_subscription(self.reborn))
         while self.model.due(self.stamp):
             pass
 
     def drop(self, a: int, b: int) -> None:
         first = a % (self.next_offset + 1)
         last, leased = min(first + b % 6, self.next_offset - 1), a % 3 == 0
-        assert self.both("drop", self.stamp, last, first, leased) == self.model.drop(first, last, leased)
+        assert self.both(SharedSubscription.drop, self.stamp, last, first, leased) == self.model.drop(
+            first, last, leased
+        )
 
     def purge(self, a: int, b: int) -> None:
         before, leased = a % (self.next_offset + 1), b % 3 == 0
         gone = at = 0
         while at < before:
-            some, at = self.both("purge", self.stamp, at, before, leased)
+            some, at = self.both(purge, self.stamp, at, before, leased)
             gone += some
         assert gone == self.model.drop(0, before - 1, leased)
 
     def drop_oldest(self, a: int, b: int) -> None:
         limit = a % 9
-        assert self.both("drop_oldest", self.stamp, limit, self.next_offset) == self.model.drop_oldest(limit)
+        assert self.both(drop_oldest, self.stamp, limit, self.next_offset) == self.model.drop_oldest(limit)
 
     def give_up_oldest(self, a: int, b: int) -> None:
         limit = a % 6
         expected = self.model.give_up_oldest(limit)
         count = sum(last - first + 1 for first, last in expected)
-        assert self.both("give_up_oldest", self.stamp, limit, self.next_offset) == count
+        assert self.both(give_up_oldest, self.stamp, limit, self.next_offset) == count
         for subscription in (self.steady, self.reborn):
             given_up, subscription.given_up_now = subscription.given_up_now, []
             assert tidy((first, last) for first, last, _ in given_up) == expected
@@ -153,21 +164,21 @@ class History:
     def given_up(self, a: int, b: int) -> None:
         first = self.model.of(DEAD_LETTER_PENDING)[a % 3 : a % 3 + 1] or [b % 60]
         span = first[0], first[0] + b % 5
-        assert self.both("given_up", *span) == self.model.given_up(*span)
+        assert self.both(SharedSubscription.given_up, *span) == self.model.given_up(*span)
 
     def trim(self, a: int, b: int) -> None:
-        start = min(max(0, self.steady.floor + a % 12 - 2), self.next_offset)
-        assert self.both("trim", start) == self.model.trim(start)
+        start = min(max(0, self.steady.window.floor + a % 12 - 2), self.next_offset)
+        assert self.both(SharedSubscription.trim, start) == self.model.trim(start)
 
     def seek(self, a: int, b: int) -> None:
         offset = a % (self.next_offset + 1)
         self.model.seek(offset)
-        self.both("seek", offset)
+        self.both(SharedSubscription.seek, offset)
 
     def is_the_model(self) -> None:
         expected = self.model.snapshot()
         for subscription in (self.steady, self.reborn):
-            assert subscription.snapshot() == expected
+            assert finished(snapshot_subscription(subscription)) == expected
             self._answers_as_the_model(subscription)
 
     def every_record_is_somewhere(self) -> None:
@@ -181,18 +192,18 @@ class History:
         live = [offset for offset, cell in enumerate(model.cells) if cell.kind != DONE]
         leased = model.of(LEASED)
         below = [offset for offset in model.of(NEW) if offset < end]
-        assert subscription.floor == (live[0] if live and live[0] < end else end)
-        assert subscription.end == end
+        assert subscription.window.floor == (live[0] if live and live[0] < end else end)
+        assert subscription.window.end == end
         assert subscription.live_ranges(next_offset) == joined(live)
         assert subscription.backlog_records(next_offset) == len(live)
-        assert subscription.outstanding == sum(offset < end for offset in live)
-        assert subscription.leased_count == len(leased)
-        assert subscription.returned_count == len(model.of(RETURNED)) + len(below)
-        assert subscription.range_count == len(model.runs())
-        assert subscription.room == model.room()
+        assert subscription.window.outstanding == sum(offset < end for offset in live)
+        assert subscription.window.leased_count == len(leased)
+        assert subscription.summary().returned == len(model.of(RETURNED)) + len(below)
+        assert subscription.window.range_count == len(model.runs())
+        assert subscription.window.room == model.room()
         assert subscription.next_deadline_ms() == model.deadline()
-        assert subscription.returned_within() == joined(sorted(model.of(RETURNED) + below))
-        assert list(subscription.ready) == subscription.returned_within()
+        assert subscription.window.returned_within() == joined(sorted(model.of(RETURNED) + below))
+        assert list(subscription.window.ready) == subscription.window.returned_within()
         owners = {model.cells[offset].consumer for offset in leased}
         assert subscription.consumers() == sorted(owners)
         for consumer in CONSUMERS:
@@ -256,9 +267,9 @@ class Choices:
     def free(self) -> list[int]:
         """The slow way: what is returned or undelivered and not promised."""
         taken = {o for _, ranges in self.promised for first, last in ranges for o in range(first, last + 1)}
-        held = {o for first, last, state in self.shared.runs() for o in range(first, last + 1)}
-        returned = {o for first, last in self.shared.returned_within() for o in range(first, last + 1)}
-        undelivered = set(range(self.shared.end, self.next_offset)) - held
+        held = {o for first, last, state in self.shared.window.runs() for o in range(first, last + 1)}
+        returned = {o for first, last in self.shared.window.returned_within() for o in range(first, last + 1)}
+        undelivered = set(range(self.shared.window.end, self.next_offset)) - held
         return sorted((returned | undelivered) - taken)
 
     def publish(self, a: int, b: int) -> None:
@@ -281,7 +292,7 @@ class Choices:
             self.chooser.release(ranges)
 
     def held(self, a: int, b: int) -> list[tuple[int, int, int]]:
-        runs = [run for run in self.shared.runs() if run[2].kind == LEASED]
+        runs = [run for run in self.shared.window.runs() if run[2].kind == LEASED]
         if not runs:
             return []
         first, last, state = runs[a % len(runs)]
@@ -298,7 +309,7 @@ class Choices:
         self.shared.due(10)
 
     def drop_oldest(self, a: int, b: int) -> None:
-        self.shared.drop_oldest(0, a % 6, self.next_offset)
+        drop_oldest(self.shared, 0, a % 6, self.next_offset)
 
     def role_changes(self, a: int, b: int) -> None:
         self.promised.clear()

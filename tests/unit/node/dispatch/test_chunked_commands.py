@@ -68,7 +68,7 @@ class Leader:
             self.turn()
 
     def _pieces(self) -> set[Any]:
-        return {(name, run) for name, shared in self.state.shared.items() for run in shared.runs()}
+        return {(name, run) for name, shared in self.state.shared.items() for run in shared.window.runs()}
 
 
 def scattered(consumers: int = 1) -> Leader:
@@ -82,13 +82,16 @@ def scattered(consumers: int = 1) -> Leader:
         first = number * share
         lease_id, _ = leader.do(Command.LEASE, "", f"1.1.{number}", 1_000, [[first, first + share - 1]])
         leader.do(Command.ACK, "", [[lease_id, at, at] for at in range(first, first + share, 2)])
-    assert leader.state.shared[""].range_count == PIECES
+    assert leader.state.shared[""].window.range_count == PIECES
     return leader
 
 
 def is_back(leader: Leader) -> bool:
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
-    return shared.returned_within() == tidy((at, at) for at in range(1, 2 * PIECES, 2)) and not shared.consumers()
+    return (
+        shared.window.returned_within() == tidy((at, at) for at in range(1, 2 * PIECES, 2))
+        and not shared.consumers()
+    )
 
 
 def test_what_a_consumer_held_in_many_pieces_comes_back_a_few_at_a_time() -> None:
@@ -113,7 +116,7 @@ def test_so_does_what_the_consumers_of_a_node_held() -> None:
 
 def test_so_does_what_was_leased_until_now() -> None:
     leader = scattered()
-    leader.do(Command.EXTEND, "", [[leader.state.shared[""].runs()[0][2].lease_id, 0, 2 * PIECES]], 0)
+    leader.do(Command.EXTEND, "", [[leader.state.shared[""].window.runs()[0][2].lease_id, 0, 2 * PIECES]], 0)
     leader.have(Command.DUE)
     leader.finish()
     assert (leader.answers, is_back(leader)) == ([None], True)
@@ -128,7 +131,7 @@ def test_delayed_messages_are_ready_a_few_at_a_time_each_at_its_own_time() -> No
     leader.state.next_offset = 400
     leader.have(Command.DUE)
     leader.finish()
-    assert shared.returned_count + 400 - shared.end == 400
+    assert shared.summary().returned + 400 - shared.window.end == 400
     assert max(leader.changed) <= 3 * ENTRY_RANGES_MAX, "a run, and its neighbours"
 
 
@@ -144,12 +147,12 @@ def test_what_messages_ask_for_counts(wish: dict[str, Any]) -> None:
     leader.do(Command.LEASE, "", "1.1.1", 1_000, [[0, 3 * ENTRY_RANGES_MAX - 1]])
     leader.have(Command.CONSUMER_GONE, "1.1.1")
     leader.turn()
-    assert shared.returned_count in (FIRST_RUNS, FIRST_RUNS + 1)
+    assert shared.summary().returned in (FIRST_RUNS, FIRST_RUNS + 1)
     leader.turn()
-    assert shared.returned_count <= FIRST_RUNS + ENTRY_RANGES_MAX + 2
+    assert shared.summary().returned <= FIRST_RUNS + ENTRY_RANGES_MAX + 2
     leader.finish()
     assert leader.answers == [None]
-    assert not shared.leased_count
+    assert not shared.window.leased_count
 
 
 def test_steps_go_on_with_what_is_left_when_another_one_leads() -> None:

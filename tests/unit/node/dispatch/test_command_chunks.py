@@ -104,9 +104,9 @@ def test_one_range_that_names_many_pieces_is_cut() -> None:
     command = [Command.RETURN, "", [[lease_id, 0, 39], [lease_id, 5, 1 << 62]], 0]
     entries = list(in_entries([(command, answers.append)], state.costs, state.cut))
     for number, part in enumerate(entries, 4):
-        before = state.shared[""].leased_count
+        before = state.shared[""].window.leased_count
         results = state.apply(command_entry(number, 1, *[command for command, _ in part]))
-        assert before - state.shared[""].leased_count <= 3
+        assert before - state.shared[""].window.leased_count <= 3
         for (_, told), result in zip(part, results, strict=True):
             told(result)
     lost = [(each, each) for each in range(0, 30, 2)]

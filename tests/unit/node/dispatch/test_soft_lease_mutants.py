@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
-from node.delivery.subscription import SharedSubscription
+from node.delivery.inflight_window import InflightWindow
 from node.dispatch.soft_leases import SoftLeases
 from node.partition.actor import Partition
 from node.partition.delivery_policy import Serving
@@ -58,7 +58,7 @@ MUTANTS = (
         "what a full turn has promised is ready as soon as it is stored",
         (),
         "Two consumers have a message that expires.",
-        (edit(SharedSubscription._keep_promises, ("if self.promised:", "if False:")),),
+        (edit(InflightWindow._keep_promises, ("if self.promised:", "if False:")),),
     ),
 )
 

@@ -30,7 +30,7 @@ from tests.unit.node.soft_queue import LEASES_MS, PREFETCH, Queue, commands_of, 
 def test_a_soft_lease_goes_out_without_a_word_in_the_log_and_its_ack_is_one() -> None:
     queue, _ = soft_queue()
     assert queue.group.proposed == []
-    assert queue.shared.leased_count == 0
+    assert queue.shared.window.leased_count == 0
     asked = queue.ack(1, 2)
     assert commands_of(queue) == [Command.ACK_SOFT]
     assert not asked.done, "no answer before the disk"
@@ -147,7 +147,7 @@ def test_leases_that_cannot_be_written_now_are_written_later() -> None:
     queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
     queue.turn()
     queue.commit()
-    assert queue.shared.leased_count == 2
+    assert queue.shared.window.leased_count == 2
     queue.drain()
 
 
@@ -189,7 +189,7 @@ def test_a_consumer_that_comes_back_while_it_is_being_leased_something_holds_no_
     for offset in queue.held_by(name):
         queue.ack(offset)
     queue.commit()
-    assert queue.partition.consumers.soft.records("") + queue.shared.leased_count == PREFETCH
+    assert queue.partition.consumers.soft.records("") + queue.shared.window.leased_count == PREFETCH
 
 
 def test_a_leader_hands_out_nothing_softly_until_a_majority_says_that_it_leads() -> None:
@@ -218,7 +218,11 @@ def test_what_waits_for_the_word_of_a_majority_is_not_given_to_who_has_left() ->
     queue.commit()
     queue.group.speak()
     queue.turn()
-    assert (queue.shared.leased_count, queue.soft.records(QUEUE_SUBSCRIPTION), queue.shared.promised.count) == (
+    assert (
+        queue.shared.window.leased_count,
+        queue.soft.records(QUEUE_SUBSCRIPTION),
+        queue.shared.window.promised.count,
+    ) == (
         0,
         0,
         0,
@@ -301,7 +305,7 @@ def test_settings_change_while_leases_are_out() -> None:
     queue.partition.change(queue._topic())
     queue.publish(Delivery())
     queue.commit()
-    assert queue.shared.leased_count == 3, "no lease of the log goes out before it knows those of before"
+    assert queue.shared.window.leased_count == 3, "no lease of the log goes out before it knows those of before"
     queue.ack(1, 2)
     queue.commit()
     queue.drain()
@@ -468,5 +472,5 @@ def test_few_ranges_are_soft_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     queue, _ = soft_queue(2)
     queue.publish(Delivery())
     queue.commit()
-    assert (queue.soft.records(QUEUE_SUBSCRIPTION), queue.shared.leased_count) == (0, 2)
+    assert (queue.soft.records(QUEUE_SUBSCRIPTION), queue.shared.window.leased_count) == (0, 2)
     queue.drain()

@@ -67,6 +67,6 @@ def test_what_was_about_to_come_and_is_dropped_is_not_ready() -> None:
         shared.rules = Rules(dead_letters=True)
         shared.place(0, Special(0, 0, deliver_at_ms=100))
         shared.foresee(100, 1)
-        assert list(shared.ready) == [(0, 0)]
+        assert list(shared.window.ready) == [(0, 0)]
         assert drop(shared, 100, 1, 1) == 1
-        assert list(shared.ready) == []
+        assert list(shared.window.ready) == []

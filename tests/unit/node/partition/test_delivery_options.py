@@ -175,7 +175,7 @@ def test_a_full_queue_lets_go_of_nothing_for_messages_that_it_has_already(overfl
         assert queue.partition.state.live_entries() == [(0, 2)]
     deliveries.publish(queue, three[0], Delivery(dedup="d"))
     assert queue.partition.state.backlog_records() == 3
-    assert queue.partition.state.shared[""].free(0, 7) == [(1, 2), (7, 7)], "one has come, and one is gone"
+    assert queue.partition.state.shared[""].window.free(0, 7) == [(1, 2), (7, 7)], "one has come, and one is gone"
 
 
 @pytest.mark.parametrize("committed", [True, False])
@@ -191,12 +191,12 @@ def test_a_full_queue_lets_go_of_nothing_for_a_transaction_before_it_is_committe
     queue.partition.post(Publish(batch, read_header(batch), "c"))
     queue.commit()
     state = queue.partition.state
-    assert state.shared[""].free(0, 3) == [(0, 1)]
+    assert state.shared[""].window.free(0, 3) == [(0, 1)]
     queue.partition.post(Submit([Command.END_TRANSACTION, 7, 0, committed, 1_000]))
     queue.commit()
-    assert state.shared[""].free(0, 3) == [(0, 3 if committed else 1)]
+    assert state.shared[""].window.free(0, 3) == [(0, 3 if committed else 1)]
     deliveries.publish(queue, PLAIN)
-    assert state.shared[""].free(0, 4) == ([(3, 4)] if committed else [(1, 1), (4, 4)])
+    assert state.shared[""].window.free(0, 4) == ([(3, 4)] if committed else [(1, 1), (4, 4)])
 
 
 def test_a_queue_that_is_full_by_bytes_keeps_what_has_room_however_many_messages_come_at_once() -> None:

@@ -82,7 +82,7 @@ class Queue:
 
     def settle(self, number: int, action: Command) -> None:
         """A consumer settles all that it holds."""
-        runs = [run for run in self.shared.runs() if run[2].consumer == f"1.1.{number}"]
+        runs = [run for run in self.shared.window.runs() if run[2].consumer == f"1.1.{number}"]
         items = [[state.lease_id, first, last] for first, last, state in runs]
         self.command([action, QUEUE_SUBSCRIPTION, items, *([0] if action is Command.RETURN else [])])
 
@@ -178,7 +178,7 @@ def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the
     queue.come(2, since_ms=2)
     queue.choose(single=True)
     queue.apply_all()
-    ((first, last, state),) = queue.shared.runs()
+    ((first, last, state),) = queue.shared.window.runs()
     queue.command([Command.BEGIN_TRANSACTION, 7, 0, 1_000])
     queue.command([Command.TAKE_IN_TRANSACTION, 7, 0, QUEUE_SUBSCRIPTION, [[state.lease_id, first, last]]])
     (grant,) = queue.choose(single=True)

@@ -108,7 +108,7 @@ async def test_what_transactions_gave_up_behind_it_does_not_stop_it(
     topic = Topic(nursery, batches=20)
     for batch in range(1, 20, 2):
         topic.state.shared["s"].drop(1, batch * 10 + 9, batch * 10)
-    assert topic.state.shared["s"].range_count == 10
+    assert topic.state.shared["s"].window.range_count == 10
     topic.sifting.look(True)
     await trio.testing.wait_all_tasks_blocked()
-    assert topic.state.shared["s"].ready.count
+    assert topic.state.shared["s"].window.ready.count

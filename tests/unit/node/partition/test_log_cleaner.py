@@ -192,9 +192,9 @@ async def test_a_shared_subscription_passes_over_what_is_gone(autojump_clock: Mo
         entry = command_entry(100, world.stamp_ms, [Command.LEASE, "billing", "1.1.1", 30_000, [[0, 4]]])
         ((lease_id, runs),) = world.state.apply(entry)
         assert runs == [(1, 1, 1), (3, 4, 1)]
-        assert shared.leased_count == 3
+        assert shared.window.leased_count == 3
         settled = shared.ack(world.stamp_ms, [(lease_id, 0, 4)])
-        assert (settled.records, shared.floor, shared.backlog_records(5)) == (3, 5, 0)
+        assert (settled.records, shared.window.floor, shared.backlog_records(5)) == (3, 5, 0)
 
 
 async def test_young_records_are_left_alone(autojump_clock: MockClock) -> None:

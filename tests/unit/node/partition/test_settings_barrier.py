@@ -18,7 +18,7 @@ from node.groups.leader_hints import Whereabouts
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
 from node.records.entries import Command
-from node.state import machine as state_module
+from node.state.handlers import dead_letters
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import Overloaded
 from replication.group.driver import Group
@@ -142,7 +142,7 @@ def test_settings_hold_that_are_changed_while_too_much_waits_for_a_majority() ->
 def test_dead_letters_for_which_there_is_no_queue_any_more_go_little_by_little(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(state_module, "LOST_LETTERS", 2)
+    monkeypatch.setattr(dead_letters, "LOST_LETTERS", 2)
     queue = Queue(QueueSettings(dead_letter="failed"))
     state = queue.partition.state
     state.apply(batch_entry(90, 0, *[b"x"] * 20))

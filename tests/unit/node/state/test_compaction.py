@@ -71,7 +71,7 @@ def test_what_is_leased_at_a_time_has_few_gaps() -> None:
         assert sum(state.costs("a", *each) for each in ranges) <= 7 + 1
         ((_, runs),) = state.apply(command_entry(index, 1, [Command.LEASE, "a", "1.1.1", 100, ranges]))
         index, leased = index + 1, leased + sum(last - first + 1 for first, last, _ in runs)
-    assert leased == shared.leased_count == 51
+    assert leased == shared.window.leased_count == 51
 
 
 def test_passes_are_remembered_until_their_tombstones_are_ripe() -> None:

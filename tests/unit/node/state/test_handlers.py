@@ -7,7 +7,8 @@ from typing import Any
 import cbor2
 
 from node.delivery.attributes import Special
-from node.delivery.subscription import PURGE_RUNS_MAX, SWEEP_RUNS_MAX, Settled
+from node.delivery.purge import PURGE_RUNS_MAX, SWEEP_RUNS_MAX
+from node.delivery.subscription import Settled
 from node.records.entries import LEASE_POSITIONS, Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from node.state.redrive import DELETED, Redrive
@@ -153,13 +154,13 @@ def test_a_redrive_takes_what_is_to_come_later_and_gives_it_back_to_come_when_it
     shared.place(100, Special(4, 5, deliver_at_ms=170))
     log.state.next_offset = 6
     log.apply(Command.REDRIVE, "", ORDER)
-    assert shared.free(0, 5) == [(0, 5)]
+    assert shared.window.free(0, 5) == [(0, 5)]
     log.apply(Command.REDRIVE_STEP, "", 1, 0, 6, [["a/0/7", [[0, 0], [4, 4]]], ["b/0/8", [[1, 1], [5, 5]]]], [])
     assert log.state.redrive.waiting == 4
     log.apply(Command.REDRIVEN, "", 1, "a/0/7", 0, 0)
     log.apply(Command.REDRIVEN, "", 1, "a/0/7", 4, 4)
     log.apply(Command.REDRIVE_BACK, "", 1, "b/0/8")
-    assert (log.live, shared.free(0, 5)) == ([1, 2, 3, 5], [(1, 3), (5, 5)])
+    assert (log.live, shared.window.free(0, 5)) == ([1, 2, 3, 5], [(1, 3), (5, 5)])
     for stamp_ms, delayed in ((149, 2), (150, 1), (169, 1), (170, 0)):
         log.apply(Command.DUE, stamp_ms=stamp_ms)
         assert shared.summary().delayed == delayed

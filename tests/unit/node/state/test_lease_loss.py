@@ -36,8 +36,10 @@ class Replicas:
         assert self.restored.apply(entry) == results
         assert self.restored.snapshot() == self.state.snapshot()
         shared = self.state.shared[""]
-        assert shared.suspects == sum(last - first + 1 for first, last, state in shared.runs() if state.suspicion)
-        assert shared.lost_several <= set(shared.consumers())
+        assert shared.window.suspects == sum(
+            last - first + 1 for first, last, state in shared.window.runs() if state.suspicion
+        )
+        assert shared.window.lost_several <= set(shared.consumers())
         return results[0]
 
     def lease(self, first: int, last: int) -> int:

@@ -55,7 +55,7 @@ def test_it_begins_without_a_look_at_what_transactions_have(how: str) -> None:
     if how == "is sought":
         Consumer(log, "eu").consume(100)
         log.command(1, Command.SEEK, "eu", 1, 0)
-    assert log.state.shared["eu"].range_count == 0
+    assert log.state.shared["eu"].window.range_count == 0
 
 
 def test_what_is_leased_at_a_time_has_few_pieces_of_transactions() -> None:
@@ -66,7 +66,7 @@ def test_what_is_leased_at_a_time_has_few_pieces_of_transactions() -> None:
         assert sum(log.state.shared["eu"].costs(*each) for each in ranges) <= 2 * 7 + 2
         log.command(1, Command.LEASE, "eu", "1.1.1", 100, [list(each) for each in ranges])
         consumer.chooser.release(ranges)
-    assert log.state.shared["eu"].leased_count == 20
+    assert log.state.shared["eu"].window.leased_count == 20
 
 
 def test_nobody_is_given_more_than_he_may_hold_since_transactions_lie_there() -> None:

@@ -128,12 +128,12 @@ def test_retention_goes_through_few_exceptions_at_a_time() -> None:
         topic.do(Command.SHARE, name, 5 + number, 0, STRICT, False)
         lease_id = topic.lease(name, 0, 899)
         topic.do(Command.ACK, name, [[lease_id, each, each] for each in range(0, 900, 2)])
-    topic.do(Command.REJECT, "a", [[topic.state.shared["a"].runs()[0][2].lease_id, 3, 3]])
+    topic.do(Command.REJECT, "a", [[topic.state.shared["a"].window.runs()[0][2].lease_id, 3, 3]])
     there = topics.Topic(1, "topic", "events", TopicSettings(retention_ms=5), (1,), 0)
-    seen = [topic.state.shared["b"].range_count]
+    seen = [topic.state.shared["b"].window.range_count]
     for command in trimming(there, topic.state, stamp_ms=100):
         topic.do(*command)
-        seen.append(topic.state.shared["b"].range_count)
+        seen.append(topic.state.shared["b"].window.range_count)
     assert max(before - after for before, after in pairwise(seen)) <= 50
     assert topic.state.start_offset == 1_000
     assert trimming(there, topic.state, stamp_ms=100) == []
@@ -274,7 +274,7 @@ def test_a_transaction_has_nothing_of_a_subscription_that_began_anew_since(how: 
     again = topic.lease("a", 2, 3, "1.1.2")
     assert topic.do(Command.TAKE_IN_TRANSACTION, 8, 0, "a", [[again, 2, 3]]).records == 2
     topic.do(Command.END_TRANSACTION, 7, 0, committed, 1_000)
-    assert topic.state.shared["a"].returned_within(2, 3) == [], "they are the other transaction's"
+    assert topic.state.shared["a"].window.returned_within(2, 3) == [], "they are the other transaction's"
     topic.do(Command.END_TRANSACTION, 8, 0, not committed, 1_000)
     assert topic.left("a") == ([(0, 9)] if committed else [(0, 1), (4, 9)])
 

@@ -38,6 +38,10 @@ def _few_points(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_index, "GAPS", 3)
 
 
+def bytes_between(points: Milestones, first: int, last: int) -> int:
+    return points._bytes_before(last + 1) - points._bytes_before(first)
+
+
 def noted(steps: list[tuple[int, int, int, int]]) -> tuple[Milestones, list[Batch]]:
     points = Milestones()
     log: list[Batch] = []
@@ -82,14 +86,13 @@ def test_bytes_between_batches_are_near_the_truth(steps: list[tuple[int, int, in
     points, log = noted(steps)
     total = sum(batch.size_bytes for batch in log)
     assert points.live_bytes == total
-    assert points.bytes_between(0, points.next_offset - 1) == total
+    assert bytes_between(points, 0, points.next_offset - 1) == total
     largest = max((batch.size_bytes for batch in log), default=0)
     so_far = 0
     for batch in log:
         so_far += batch.size_bytes
-        about = points.bytes_between(0, batch.offset + batch.count - 1)
+        about = bytes_between(points, 0, batch.offset + batch.count - 1)
         assert abs(about - so_far) <= total // 3 + largest
-    assert points.bytes_between(5, 4) == 0
 
 
 @given(STEPS, st.lists(st.integers(0, 3_000), max_size=5))
@@ -112,7 +115,7 @@ def test_restored_milestones_go_on_as_the_first_ones(
 def test_after_a_trim_only_what_is_left_counts(steps: list[tuple[int, int, int, int]], cut: int) -> None:
     points, _ = noted(steps)
     start = min(cut, points.next_offset)
-    behind = points.bytes_between(start, points.next_offset - 1)
+    behind = bytes_between(points, start, points.next_offset - 1)
     points.trim(start)
     assert points.start_offset == start
     assert points.live_bytes == behind
@@ -155,7 +158,7 @@ def test_points_stay_few_and_cover_the_whole_log_whatever_its_rhythm(monkeypatch
     assert MILESTONES_MAX // 4 < len(points) <= MILESTONES_MAX
     half = points.trim_point(stamp_ms, stamp_ms // 2, None)
     assert abs(half - 100_000) <= 12_000  # a burst, and the thinning's one percent
-    assert abs(points.bytes_between(0, 99_999) - 10_000_000) <= 20_000_000 // 100
+    assert abs(bytes_between(points, 0, 99_999) - 10_000_000) <= 20_000_000 // 100
 
 
 def test_milestones_of_a_newer_format_are_refused() -> None:

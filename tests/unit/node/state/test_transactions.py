@@ -97,7 +97,7 @@ def test_what_was_taken_before_a_seek_is_no_more_of_its_transaction() -> None:
             assert log.command(3, *take) == (0, [(0, 0)]), "its lease went with the seek"
     log.end(4, 7, committed=True)
     log.end(5, 8, committed=False)
-    assert log.state.shared["eu"].returned_within() == [(0, 0)]
+    assert log.state.shared["eu"].window.returned_within() == [(0, 0)]
 
 
 def test_messages_that_ask_for_something_of_their_own_are_pieces_of_their_own() -> None:
@@ -176,9 +176,9 @@ def test_a_transaction_in_many_pieces_ends_a_few_at_a_time(is_queue: bool, commi
     steps = 0
     is_more = True
     while is_more:
-        before = set(log.state.shared[name].runs())
+        before = set(log.state.shared[name].window.runs())
         is_more = log.command(2, Command.END_TRANSACTION, 7, 0, committed, UNTIL_MS, 10)
-        assert len(before - set(log.state.shared[name].runs())) <= 30, "a run and its neighbours, ten times"
+        assert len(before - set(log.state.shared[name].window.runs())) <= 30, "a run and its neighbours, ten times"
         steps += 1
     assert steps > 12
     assert not other.command(2, Command.END_TRANSACTION, 7, 0, committed, UNTIL_MS)

@@ -298,8 +298,8 @@ class World(RuleBasedStateMachine):
         for number in QUEUES:
             state = self.partitions[number]
             shared = state.shared[QUEUE_SUBSCRIPTION]
-            offered = {offset for low, high in shared.returned_within() for offset in range(low, high + 1)}
-            offered |= set(range(shared.end, state.next_offset))
+            offered = {offset for low, high in shared.window.returned_within() for offset in range(low, high + 1)}
+            offered |= set(range(shared.window.end, state.next_offset))
             assert offered == {offset for queue, offset in available if queue == number}
 
     @invariant()
@@ -334,9 +334,9 @@ class World(RuleBasedStateMachine):
             assert not state.transactions.open
             assert not state.transactions.held_records
             assert state.readable_next == state.next_offset
-            assert all(each.kind != HELD for shared in state.shared.values() for _, _, each in shared.runs()), (
-                number
-            )
+            assert all(
+                each.kind != HELD for shared in state.shared.values() for _, _, each in shared.window.runs()
+            ), number
         self.queues_offer_exactly_what_is_decided()
         self.readers_see_exactly_what_is_decided()
 

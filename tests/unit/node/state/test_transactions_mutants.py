@@ -8,7 +8,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from cluster.transactions.fences import Fences
 from cluster.transactions.table import TransactionTable
-from node.delivery.inflight_window import Holding
+from node.delivery import transaction_locks
 from node.state.transactions import Transactions
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught
@@ -37,7 +37,7 @@ MUTANTS = (
         "acknowledgements are half done",
         (),
         "What is still on lease is taken, though other leases were lost.",
-        (edit(Holding.take, ("return [], lost", "pass")),),
+        (edit(transaction_locks.take, ("return [], lost", "pass")),),
     ),
     Mutant(
         "acknowledged messages are gone though the transaction was given up",
@@ -46,7 +46,7 @@ MUTANTS = (
         (
             edit(
                 Transactions._let_go_of_taken,
-                (".give_back(stamp_ms, first, last)", ".finish_held(first, last, ACKED)"),
+                (".give_back(shared, stamp_ms, first, last)", ".finish_held(shared, first, last, ACKED)"),
             ),
         ),
     ),

@@ -83,8 +83,6 @@ def test_lists_are_combined_as_sets_are(some: list[Range], others: list[Range]) 
     assert ranges.intersect(left, right) == tidy_of(offsets_of(some) & offsets_of(others))
     assert ranges.subtract(left, right) == tidy_of(offsets_of(some) - offsets_of(others))
     assert ranges.count(left) == len(offsets_of(some))
-    for offset in range(42):
-        assert ranges.contains(left, offset) == (offset in offsets_of(some))
 
 
 @given(st.sets(OFFSETS))
