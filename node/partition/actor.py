@@ -256,7 +256,7 @@ class Partition(Actor):
     def holds_leases(self) -> bool:
         """It serves, and somebody holds records, or its place as a consumer."""
         state, soft = self.state, self.consumers.soft
-        leased = (each.leased_count for each in state.shared.values())
+        leased = (each.window.leased_count for each in state.shared.values())
         return self._led and any((soft, state.usage.consumers, *leased))
 
     def refusal(self) -> PlaitError:

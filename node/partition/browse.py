@@ -204,7 +204,7 @@ class Looking:
     def _list_held(self, page: Page, held: Held, offset: int) -> int | None:
         """One step; the offset to go on from, or None."""
         now_ms, passed, behind = self._stamp_ms(), 0, offset
-        for first, last, state in islice(self._shared(held.subscription).runs_from(offset), STEP_RUNS):
+        for first, last, state in islice(self._shared(held.subscription).window.runs_from(offset), STEP_RUNS):
             if page.is_full:
                 page.passed(passed)
                 return behind

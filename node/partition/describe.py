@@ -39,7 +39,7 @@ def figures_of(partition: Partition) -> Figures:
     shared = {
         name: (
             held.backlog_records(state.next_offset),
-            held.leased_count + consumers.soft.records(name),
+            held.window.leased_count + consumers.soft.records(name),
             consumers.attached(name),
         )
         for name, held in state.shared.items()
