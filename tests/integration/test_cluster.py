@@ -60,7 +60,9 @@ async def test_leases_of_a_dead_node_stand_until_it_starts_again(tmp_path: Path)
         await inbox.wait_for(1)
         await cluster.kill(_id(leader))
         new = await cluster.leader("jobs")
-        assert cluster.replica(_id(new), "jobs").state.shared[""].leased_count == 1, "its node may come back"
+        assert cluster.replica(_id(new), "jobs").state.shared[""].window.leased_count == 1, (
+            "its node may come back"
+        )
         await cluster.start(_id(leader))
         again, _ = await _receive(cluster, "jobs")
         assert again.items[0][3] >= 2

@@ -50,7 +50,7 @@ async def test_prefetch_bounds_what_is_out_and_pausing_stops_it(tmp_path: Path) 
         attachment.pause()
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 1)]).wait()
         leader = await cluster.leader("jobs")
-        await until(lambda: cluster.replica(leader.node_id, "jobs").state.shared[""].leased_count == 0)
+        await until(lambda: cluster.replica(leader.node_id, "jobs").state.shared[""].window.leased_count == 0)
         assert inbox.values == [b"a", b"b"]
         attachment.resume()
         await arrived(inbox, 4)
@@ -140,7 +140,7 @@ async def test_what_consumers_of_a_dead_node_hold_comes_back_when_it_is_given_up
         leader = await cluster.leader("jobs")
         partition = cluster.replica(leader.node_id, "jobs")
         await until(lambda: not partition.consumers.ids())
-        assert partition.state.shared[""].leased_count == 1, "its node may come back"
+        assert partition.state.shared[""].window.leased_count == 1, "its node may come back"
         await patiently(lambda: given_up(cluster.node(leader.node_id), dead))
         again, _ = await consume(leader.broker, "jobs")
         await arrived(again, 1)

@@ -78,7 +78,7 @@ def test_messages_that_expire_while_somebody_has_them_cost_nothing_until_they_co
     assert many.next_deadline_ms() == 1_000_001, "the end of their lease"
     many.return_(500_000, [(1, 0, MANY - 1)])
     assert many.due(500_000) == DUE_RUNS_MAX
-    assert many.window.would_lease(500_000, [(0, many.end - 1)]) == [], "all of them have expired"
+    assert many.window.would_lease(500_000, [(0, many.window.end - 1)]) == [], "all of them have expired"
 
 
 def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_held_before_them() -> None:

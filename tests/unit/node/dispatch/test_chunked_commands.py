@@ -8,6 +8,7 @@ import pytest
 
 from cluster.model.features import DEPTH_FEATURE, FEATURES
 from node.delivery.attributes import Special
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import (
     ENTRY_RANGES_MAX,
@@ -23,6 +24,7 @@ from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.structures.ranges import tidy
 from node.structures.run_map import BLOCK_BOUNDARIES_MAX
 from plait.wire.errors import NotLeader
+from replication.machine.interface import finished
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 PIECES = 1_500
@@ -235,7 +237,7 @@ def test_a_subscription_gives_the_same_back_in_steps_as_at_once() -> None:
         while runs := other.give_up_leases(3, "1.1.0", most):
             assert runs <= most
         assert count == held
-        assert one.snapshot() == other.snapshot()
+        assert finished(snapshot_subscription(one)) == finished(snapshot_subscription(other))
 
 
 def test_a_snapshot_takes_small_steps_and_is_of_the_moment_in_which_it_was_begun() -> None:

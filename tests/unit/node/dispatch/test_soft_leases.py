@@ -13,7 +13,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.model.topic_settings import Leases
+from node.delivery.claim import claim
 from node.delivery.record_state import UNDELIVERED
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch import soft_leases as soft_module
 from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer, Terms
@@ -256,13 +258,13 @@ def test_a_restored_replica_gives_back_in_the_same_steps_what_was_written_down_l
         shared = SharedSubscription()
         shared.lease(0, 20, "1.1.1", [(0, 4)], 1_000)
         shared.make_durable(0, 10, "1.1.1", [(5, 9)], 1_000)
-        restored = finished(SharedSubscription.restored(shared.snapshot()))
+        restored = finished(restore_subscription(finished(snapshot_subscription(shared))))
         for each in (shared, restored):
             if claims:
-                each.claim(500, 30, "1.1.2", [], 1_000, 100, 3, True)
+                claim(each, 500, 30, "1.1.2", [], 1_000, 100, 3, True)
             else:
                 each.give_up_leases(500, "1.1.1", 1)
-        assert shared.snapshot() == restored.snapshot()
+        assert finished(snapshot_subscription(shared)) == finished(snapshot_subscription(restored))
 
 
 def test_nobody_is_the_only_consumer_while_another_one_holds_something_softly() -> None:

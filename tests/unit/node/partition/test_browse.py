@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
+from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.partition import browse as looking_module
 from node.partition import browse_cursor
 from node.partition.browse import Held, Looking, Traced
@@ -20,6 +21,7 @@ from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import NotFound, Overloaded, PlaitError, StorageDamaged
 from plait.wire.fields import I63_MAX
+from replication.machine.interface import finished
 from replication.runtime.actor import Promise
 from replication.storage.log import GroupLog
 from tests.unit.node.delivery.attributes_model import DONE, NEW, SCHEDULED, Cell
@@ -141,7 +143,7 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
 ) -> None:
     place = Place(lived(history))
     place.log.hot_from = cold
-    before, words = place.history.steady.snapshot(), expected_words(place.history)
+    before, words = finished(snapshot_subscription(place.history.steady)), expected_words(place.history)
     cells = place.history.model.cells
     found = place.look(lambda looking: messages(looking, ALL._replace(limit=limit, offset=first)))
     assert [(each["offset"], each["state"]) for each in found] == [
@@ -158,7 +160,7 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
     for word in ("ready", "waiting", "leased", "delayed", "dead-letter"):
         seen = place.look(lambda looking, word=word: messages(looking, ALL._replace(limit=limit, state=word)))
         assert [each["offset"] for each in seen] == [offset for offset, each in words.items() if each == word]
-    assert place.history.steady.snapshot() == before
+    assert finished(snapshot_subscription(place.history.steady)) == before
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cluster.model.topic_settings import QueueSettings
+from node.delivery import overflow
 from node.delivery.attributes import Special
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
@@ -62,7 +63,7 @@ def test_nothing_comes_before_its_time() -> None:
 
 
 def test_what_was_about_to_come_and_is_dropped_is_not_ready() -> None:
-    for drop in (SharedSubscription.drop_oldest, SharedSubscription.give_up_oldest):
+    for drop in (overflow.drop_oldest, overflow.give_up_oldest):
         shared = SharedSubscription()
         shared.rules = Rules(dead_letters=True)
         shared.place(0, Special(0, 0, deliver_at_ms=100))
