@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.model.topic_settings import Leases
-from node.delivery.claim import claim
+from node.delivery.claim import claim as claim_idle
 from node.delivery.record_state import UNDELIVERED
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
@@ -261,7 +261,7 @@ def test_a_restored_replica_gives_back_in_the_same_steps_what_was_written_down_l
         restored = finished(restore_subscription(finished(snapshot_subscription(shared))))
         for each in (shared, restored):
             if claims:
-                claim(each, 500, 30, "1.1.2", [], 1_000, 100, 3, True)
+                claim_idle(each, 500, 30, "1.1.2", [], 1_000, 100, 3, True)
             else:
                 each.give_up_leases(500, "1.1.1", 1)
         assert finished(snapshot_subscription(shared)) == finished(snapshot_subscription(restored))
