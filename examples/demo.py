@@ -1,12 +1,11 @@
-"""A week of earthquakes through a cluster of three that loses a node on the way. Run it with scripts/demo.
+"""Failover demo: stream a week of earthquakes through a three-node cluster. Run it with scripts/demo.
 
-                       ┌─> topic "quakes" ──> subscription "strongest" (looks for the largest)
+                       ┌─> topic "quakes" ──> subscription "strongest" (finds the largest)
     earthquakes.ndjson ┤                 └──> subscription "regions"   (counts by network)
                        └─> queue "alarms" ──> three workers
 
-In the middle the node that leads the busiest partition gets SIGKILL, and is started again on the same data when
-the others have taken over, while everybody goes on. At the end every event that was acknowledged has to be there,
-once. It uses nothing but Plait's public client.
+Halfway through, the leader of the busiest partition is killed with SIGKILL, and it is restarted after failover.
+The demo then checks that every acknowledged event was stored exactly once. It uses only the public client API.
 """
 
 from __future__ import annotations
@@ -32,13 +31,13 @@ import plait
 
 EVENTS_FILE = Path(__file__).parent / "data" / "earthquakes.ndjson"
 CHUNK_EVENTS = 100
-"""Events that are published, and waited for, together."""
+"""Events per `publish_many` call."""
 NODES = 3
 PARTITIONS = 3
-"""Of the topic; events go by their id."""
+"""The topic's partition count. Events are keyed by id."""
 WORKERS = 3
 GIVE_UP_AFTER_S = 120
-"""The demonstration takes a few seconds; after this it has failed."""
+"""Overall timeout. A normal run takes a few seconds."""
 
 
 class Broker:
@@ -55,35 +54,35 @@ class Broker:
         self._process: subprocess.Popen[bytes] | None = None
 
     def begin(self) -> None:
-        """Start it; it is ready in a while."""
+        """Start the process without waiting for it to be ready."""
         self._ready.unlink(missing_ok=True)
         with (self._folder / "log").open("ab") as log:
             self._process = subprocess.Popen(self._command, stderr=log)
 
     async def ready(self) -> None:
-        """Wait until it serves."""
+        """Wait until the node accepts clients."""
         while not self._ready.exists():
             if self._process is None or self._process.poll() is not None:
                 sys.exit((self._folder / "log").read_text())
             await anyio.sleep(0.005)
 
     def kill(self) -> None:
-        """SIGKILL, and gone."""
+        """Send SIGKILL and wait for the process to exit."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     async def stop(self) -> int:
-        """SIGTERM, and its exit code."""
+        """Send SIGTERM and return the exit code."""
         assert self._process is not None, "not started"
         self._process.terminate()
-        while self._process.poll() is None:  # noqa: ASYNC110 - nobody tells
+        while self._process.poll() is None:  # noqa: ASYNC110 - Popen has no async wait
             await anyio.sleep(0.005)
         return self._process.returncode
 
 
 class Cluster:
-    """Three of them."""
+    """Three local nodes."""
 
     def __init__(self, folder: Path) -> None:
         ports = free_ports(2 * NODES)
@@ -95,24 +94,24 @@ class Cluster:
         self.addresses = ",".join(native)
 
     async def start(self) -> None:
-        """Start all, and wait until they serve."""
+        """Start all nodes and wait until they are ready."""
         for node in self.nodes.values():
             node.begin()
         for node in self.nodes.values():
             await node.ready()
 
     async def stop(self) -> bool:
-        """SIGTERM to one after the other; whether all ended well."""
+        """Stop the nodes in turn, and return whether all exited cleanly."""
         return [await node.stop() for node in self.nodes.values()] == [0] * NODES
 
     def kill(self) -> None:
-        """Whatever still runs."""
+        """Kill any nodes that are still running."""
         for node in self.nodes.values():
             node.kill()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on now."""
+    """Return `count` unused loopback ports."""
     with ExitStack() as stack:
         sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
         return [int(each.getsockname()[1]) for each in sockets]
@@ -120,55 +119,55 @@ def free_ports(count: int) -> list[int]:
 
 @dataclass
 class Ledger:
-    """What everybody has seen; the final account is made from it."""
+    """Publish and delivery counts for the final report."""
 
     published: Counter[str] = field(default_factory=Counter)
     """Acknowledged events, by target."""
     seen: dict[str, Counter[str]] = field(default_factory=dict)
-    """How often each event came, by subscription; "alarms" is the queue."""
+    """Delivery counts by subscription and event id. The key "alarms" is the queue."""
     offsets: dict[int, str] = field(default_factory=dict)
-    """Which event stands at which offset of the queue."""
+    """Event ids by queue offset."""
     work: Counter[str] = field(default_factory=Counter)
     """Messages by worker."""
     redelivered: int = 0
     without_service_s: float = 0.0
-    """From the kill until everything could be published again."""
+    """Time from the kill until publishing resumed."""
     strongest: tuple[float, str] = (0.0, "")
     regions: Counter[str] = field(default_factory=Counter)
     news: anyio.Event = field(default_factory=anyio.Event)
 
     def note(self, who: str, event_id: str) -> None:
-        """`who` has been given an event."""
+        """Count one delivery of an event."""
         self.seen.setdefault(who, Counter())[event_id] += 1
         self.tell()
 
     def tell(self) -> None:
-        """Something has changed: whoever waits may look again."""
+        """Wake the tasks waiting in `until`."""
         self.news.set()
         self.news = anyio.Event()
 
     async def until(self, reached: Callable[[], bool]) -> None:
-        """Wait until it is so."""
+        """Wait until `reached()` is true."""
         while not reached():
             await self.news.wait()
 
 
 class Stopwatch:
-    """Where the time went: the stretches between the calls of `lap`."""
+    """Measures the duration of each phase."""
 
     def __init__(self) -> None:
         self.laps: list[tuple[str, float]] = []
         self._last = time.perf_counter()
 
     def lap(self, what: str) -> None:
-        """What was done since the last call."""
+        """Record the time since the previous call under a label."""
         now = time.perf_counter()
         self.laps.append((what, now - self._last))
         self._last = now
 
 
 def events(rounds: int) -> Iterator[plait.Message]:
-    """The week's events, `rounds` times over, each with an id of its own as the key."""
+    """Yield the week's events `rounds` times, each with a unique key."""
     lines = EVENTS_FILE.read_bytes().splitlines()
     names = [json.loads(line)["id"] for line in lines]
     for number in range(rounds):
@@ -177,7 +176,7 @@ def events(rounds: int) -> Iterator[plait.Message]:
 
 
 async def feed(to: plait.Topic | plait.Queue, feed_events: list[plait.Message], ledger: Ledger) -> None:
-    """Publish everything; a chunk counts when the broker has acknowledged it."""
+    """Publish all events, counting each chunk once it is acknowledged."""
     for at in range(0, len(feed_events), CHUNK_EVENTS):
         chunk = feed_events[at : at + CHUNK_EVENTS]
         ledger.published[to.name] += await to.publish_many(chunk)
@@ -185,7 +184,7 @@ async def feed(to: plait.Topic | plait.Queue, feed_events: list[plait.Message], 
 
 
 async def find_strongest(topic: plait.Topic, ledger: Ledger) -> None:
-    """The first subscription."""
+    """Track the earthquake with the highest magnitude."""
     async for message in topic.subscribe("strongest"):
         found = json.loads(message.value)["properties"]
         ledger.strongest = max(ledger.strongest, (found["mag"] or 0.0, found["place"]))
@@ -193,14 +192,14 @@ async def find_strongest(topic: plait.Topic, ledger: Ledger) -> None:
 
 
 async def count_regions(topic: plait.Topic, ledger: Ledger) -> None:
-    """The second subscription."""
+    """Count earthquakes by seismic network."""
     async for message in topic.subscribe("regions"):
         ledger.regions[json.loads(message.value)["properties"]["net"]] += 1
         ledger.note("regions", (message.key or b"").decode())
 
 
 async def work(address: str, name: str, ledger: Ledger) -> None:
-    """One of the three workers, on a connection of its own."""
+    """Run one queue worker on its own connection."""
     async with plait.connect(address, name=name) as client:
         queue = await client.queue("alarms")
         async with queue.consume() as consumer:
@@ -216,12 +215,12 @@ async def work(address: str, name: str, ledger: Ledger) -> None:
 
 async def settled(queue: plait.Queue) -> None:
     """Wait until every message of the queue is acknowledged."""
-    while (await queue.backlog()).records:  # noqa: ASYNC110 - the broker is asked, and does not tell by itself
+    while (await queue.backlog()).records:  # noqa: ASYNC110 - the backlog can only be polled
         await anyio.sleep(0.02)
 
 
 async def stored_twice(topic: plait.Topic) -> int:
-    """Events that the topic holds more than once."""
+    """Count the duplicate events in the topic."""
     found: Counter[str] = Counter()
     async for message in topic.read(to_end=True):
         found[(message.key or b"").decode()] += 1
@@ -230,7 +229,7 @@ async def stored_twice(topic: plait.Topic) -> int:
 
 @asynccontextmanager
 async def in_background(*tasks: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
-    """Run these beside the block, and end them with it."""
+    """Run tasks in the background until the block ends."""
     async with anyio.create_task_group() as group:
         for task in tasks:
             group.start_soon(task)
@@ -239,13 +238,13 @@ async def in_background(*tasks: Callable[[], Coroutine[Any, Any, None]]) -> Asyn
 
 
 async def busiest_leader(topic: plait.Topic) -> int:
-    """The node that leads the partition with the most events."""
+    """Return the id of the node that leads the largest partition."""
     details = (await topic.describe()).details["partitions_detail"]
     return int(max(details, key=lambda each: each["end"] - each["start"])["leader"])
 
 
 async def run(folder: Path, rounds: int) -> bool:
-    """The whole demonstration. Returns whether nothing was lost or doubled."""
+    """Run the demo, and return whether no event was lost or duplicated."""
     watch, ledger, cluster = Stopwatch(), Ledger(), Cluster(folder)
     stream = list(events(rounds))
     watch.lap("read the file")
@@ -282,7 +281,7 @@ async def publish_through_a_kill(
     ledger: Ledger,
     watch: Stopwatch,
 ) -> None:
-    """Publish to both; when half is acknowledged, kill a node, and start it again when the others lead."""
+    """Publish to the topic and queue, killing a node halfway through and restarting it after failover."""
     async with anyio.create_task_group() as group:
         group.start_soon(feed, topic, stream, ledger)
         group.start_soon(feed, queue, stream, ledger)
@@ -295,7 +294,7 @@ async def publish_through_a_kill(
             f"node {number}, which leads the busiest partition, is killed (SIGKILL) "
             f"with {before.total():,} of {2 * len(stream):,} publishes acknowledged"
         )
-        # of what was under way at the kill all may be acknowledged already: the chunk behind it counts
+        # The chunk in flight at the kill may already be acknowledged, so wait for the one after it.
         after = {name: min(before[name] + CHUNK_EVENTS, len(stream) - 1) for name in (topic.name, queue.name)}
         await ledger.until(lambda: all(ledger.published[name] > count for name, count in after.items()))
         ledger.without_service_s = time.perf_counter() - killed
@@ -307,7 +306,7 @@ async def publish_through_a_kill(
 
 
 def report(total: int, ledger: Ledger, doubled: int, watch: Stopwatch) -> bool:
-    """Print the account. Returns whether nothing was lost or doubled."""
+    """Print the report, and return whether no event was lost or duplicated."""
     lost = sum(ledger.published[name] - total for name in ("quakes", "alarms"))
     print()
     line("published to topic", ledger.published["quakes"])
@@ -333,21 +332,21 @@ def report(total: int, ledger: Ledger, doubled: int, watch: Stopwatch) -> bool:
     print("\nwhere the time went")
     for what, seconds in watch.laps:
         print(f"  {what:<34}{seconds:>8.2f} s")
-    print(f"  {'altogether':<34}{sum(seconds for _, seconds in watch.laps):>8.2f} s")
+    print(f"  {'total':<34}{sum(seconds for _, seconds in watch.laps):>8.2f} s")
     return lost == 0 and doubled == 0
 
 
 def line(what: str, count: int, more: str = "") -> None:
-    """One line of the account."""
+    """Print one line of the report."""
     print(f"{what:<42}{count:>8,}   {more}".rstrip())
 
 
 def main() -> int:
-    """Run the demonstration. Returns 0 when nothing was lost or doubled."""
+    """Run the demo, and return 0 if no event was lost or duplicated."""
     parser = argparse.ArgumentParser(
-        description="Stream earthquakes through three nodes, one of which is killed on the way."
+        description="Stream earthquakes through a three-node cluster while one node is killed and restarted."
     )
-    parser.add_argument("--rounds", type=int, default=12, help="how often the week is streamed (default 12)")
+    parser.add_argument("--rounds", type=int, default=12, help="number of times to stream the data (default 12)")
     rounds = parser.parse_args().rounds
     with tempfile.TemporaryDirectory(prefix="plait-demo-") as folder:
         print(f"streaming {EVENTS_FILE.name}, {rounds} times over, to a topic and a queue on three nodes")

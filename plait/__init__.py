@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from plait.client.browse import Held as Held
     from plait.client.browse import Page as Page
     from plait.client.browse import Peeked as Peeked
+    from plait.client.browse import PeekedMessage as PeekedMessage
+    from plait.client.browse import PendingRange as PendingRange
     from plait.client.browse import Trace as Trace
     from plait.client.browse import TraceEvent as TraceEvent
     from plait.client.client import Backlog as Backlog
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from plait.client.messages import Received as Received
     from plait.client.producer import Producer as Producer
     from plait.client.queue_admin import Redriven as Redriven
+    from plait.client.queue_admin import RedriveStatus as RedriveStatus
     from plait.client.reader import Reader as Reader
     from plait.client.shared_subscription import SharedConsumer as SharedConsumer
     from plait.client.shared_subscription import SharedSubscription as SharedSubscription
@@ -73,11 +76,11 @@ if TYPE_CHECKING:
     from plait.wire.filters import Filter as Filter
 
 _HOMES = {
-    "plait.client.queue_admin": ("Redriven",),
+    "plait.client.queue_admin": ("RedriveStatus", "Redriven"),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
     "plait.client.consumer": ("Consumer",),
     "plait.client.group": ("GroupSubscription",),
-    "plait.client.browse": ("Held", "Page", "Peeked", "Trace", "TraceEvent"),
+    "plait.client.browse": ("Held", "Page", "Peeked", "PeekedMessage", "PendingRange", "Trace", "TraceEvent"),
     "plait.client.messages": ("Leased", "Message", "Received"),
     "plait.client.producer": ("Producer",),
     "plait.client.reader": ("Reader",),

@@ -1,4 +1,4 @@
-"""The client for programs without an event loop: the same names, without `async` and `await`.
+"""The synchronous client: the same API without `async` and `await`.
 
     with plait.blocking.connect("127.0.0.1:4150") as client:
         orders = client.queue("orders")
@@ -6,10 +6,8 @@
         for message in orders.consume():
             message.ack()
 
-    program's thread ── call ──> portal ──> the client of `plait`, in an event loop in a thread of its own
-
-Nothing is done twice: every method here runs the one it is named after, and has its signature and its words. What
-goes in a stream (`Producer.send`, `ack_soon`) is handed over in batches, and iterators take batches back.
+Each method calls its async counterpart on an event loop in a background thread, and shares its signature and
+docstring. `Producer.send`, `ack_soon` and iterators pass items between the threads in batches.
 """
 
 from __future__ import annotations
@@ -40,11 +38,11 @@ from plait.client.transaction import Transaction as AsyncTransaction
 from plait.wire import Buffer
 
 PULL_RECORDS_MAX = 1_000
-"""Messages that an iterator takes from the loop's thread at once."""
+"""Maximum messages that a reader takes from the event loop thread at once."""
 INBOX_GATHER_S = 0.001
-"""How long the first of them waits for others: going from thread to thread costs as much as a hundred items."""
+"""Linger time for batching items, since a thread switch costs as much as a hundred items."""
 INBOX_ITEMS_MAX = 10_000
-"""Records or acknowledgements on their way to the loop's thread before the program waits for it."""
+"""The caller blocks when this many records or acks are queued for the event loop thread."""
 
 A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -56,7 +54,7 @@ I = TypeVar("I")  # noqa: E741 - the type of the inner object
 
 
 class _Wrapped(Generic[I]):
-    """An object of the client, and the way into its loop."""
+    """An async client object and the portal to its event loop."""
 
     def __init__(self, portal: BlockingPortal, inner: I) -> None:
         self._portal = portal
@@ -67,7 +65,7 @@ class _Wrapped(Generic[I]):
 
 
 def _call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-    """The blocking form of a coroutine method."""
+    """Wrap a coroutine method as a blocking method."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         result: T = self._portal.call(partial(method, self._inner, *args, **kwargs))
@@ -78,7 +76,7 @@ def _call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Conca
 
 
 def _make(method: Callable[Concatenate[Any, P], Any], wrapper: type[B]) -> Callable[Concatenate[Any, P], B]:
-    """The blocking form of a method, plain or coroutine, whose result needs a blocking form too."""
+    """Wrap a sync or async method as a blocking method, and wrap its result in `wrapper`."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> B:
         return wrapper(self._portal, self._portal.call(partial(method, self._inner, *args, **kwargs)))
@@ -88,7 +86,7 @@ def _make(method: Callable[Concatenate[Any, P], Any], wrapper: type[B]) -> Calla
 
 
 def _words_of(method: Callable[..., Any]) -> Callable[[F], F]:
-    """Gives a method the documentation of the one that it stands for."""
+    """Return a decorator that copies the docstring of `method`."""
 
     def give(to: F) -> F:
         to.__doc__ = method.__doc__
@@ -98,7 +96,7 @@ def _words_of(method: Callable[..., Any]) -> Callable[[F], F]:
 
 
 class _Inbox(Generic[T]):
-    """Items from the program's threads to the loop's, in order, as many at once as have gathered."""
+    """A FIFO queue that passes items in batches from application threads to the event loop."""
 
     def __init__(self, portal: BlockingPortal, deliver: Callable[[T], Awaitable[None]]) -> None:
         self._portal = portal
@@ -110,7 +108,7 @@ class _Inbox(Generic[T]):
         self._lock: anyio.Lock | None = None
 
     def put(self, item: T) -> None:
-        """Hand over an item; waits when INBOX_ITEMS_MAX are on their way. Raises what an earlier one met."""
+        """Enqueue an item, blocking at INBOX_ITEMS_MAX. Raises the error of an earlier item."""
         self._items.append(item)
         if not self._scheduled:
             self._scheduled = True
@@ -121,23 +119,23 @@ class _Inbox(Generic[T]):
             self._raise_error()
 
     def wait(self) -> None:
-        """Wait until all items are delivered. Raises what one of them met."""
+        """Wait until all items are delivered. Raises the first error among them."""
         self._portal.call(self._drain)
         self._raise_error()
 
     async def _gather(self) -> None:
         await anyio.sleep(INBOX_GATHER_S)
-        self._scheduled = False  # before looking: what comes from now on asks for another round
+        self._scheduled = False  # reset first, so that later items schedule another drain
         await self._drain()
 
     async def _drain(self) -> None:
         if self._lock is None:
             self._lock = anyio.Lock()
-        async with self._lock:  # rounds one behind the other keep the order
+        async with self._lock:  # one drain at a time preserves order
             while self._items:
                 try:
                     await self._deliver(self._items.popleft())
-                except Exception as error:  # carried to the program's thread, which raises it
+                except Exception as error:  # re-raised in the application thread
                     self._error = self._error or error
 
     def _raise_error(self) -> None:
@@ -147,10 +145,10 @@ class _Inbox(Generic[T]):
 
 
 class _Block(_Wrapped[I]):
-    """An object with an `async with` block."""
+    """A blocking wrapper of an async context manager."""
 
     def __enter__(self: A) -> A:
-        self._portal.call(self._inner.__aenter__)  # type: ignore[attr-defined]  # every I of a _Block has them
+        self._portal.call(self._inner.__aenter__)  # type: ignore[attr-defined]  # I is a context manager
         return self
 
     def __exit__(
@@ -179,7 +177,7 @@ class Producer(_Block[AsyncProducer]):
         if delivery:
             headers = header_pairs(headers, delivery)
         if type(value) is not bytes and isinstance(value, bytearray | memoryview):
-            value = bytes(value)  # the program may change its buffer before the loop's thread sees it
+            value = bytes(value)  # the caller may modify its buffer before the event loop reads it
         self._inbox.put((value, key, headers, timestamp_ms, partition))
 
     @_words_of(AsyncProducer.flush)
@@ -215,7 +213,7 @@ class Leased(Received):
 
     @property
     def deliveries(self) -> int:
-        """How often the message was handed out, this time included: 1 the first time."""
+        """The delivery count, which is 1 on the first delivery."""
         return self._inner.deliveries
 
     @property
@@ -301,7 +299,7 @@ class Reader(_Block[AsyncReader]):
 
     @property
     def skipped_records(self) -> int:
-        """Records that retention removed before they were read."""
+        """The number of records that retention removed before they were read."""
         return self._inner.skipped_records
 
 
@@ -315,7 +313,7 @@ class Subscription(Reader):
     def seek(self, to: Position, partition: int | None = None) -> None:
         assert isinstance(self._inner, AsyncSubscription), "made by Topic.subscribe"
         if partition is None or (self._here and self._here[0].partition == partition):
-            self._here.clear()  # what is here is of one partition
+            self._here.clear()  # all buffered messages are from one partition
         self._portal.call(self._inner.seek, to, partition)
 
 
@@ -335,7 +333,8 @@ class Queue(_Wrapped[source.Queue]):
     change = _call(source.Queue.change)
     purge = _call(source.Queue.purge)
     redrive = _call(source.Queue.redrive)
-    redriven = _call(source.Queue.redriven)
+    redrive_status = _call(source.Queue.redrive_status)
+    redriven = redrive_status  # compatibility alias
     stop_redrive = _call(source.Queue.stop_redrive)
     describe = _call(source.Queue.describe)
     delete = _call(source.Queue.delete)
@@ -389,7 +388,7 @@ class Topic(_Wrapped[source.Topic]):
 
     @property
     def partitions(self) -> int:
-        """How many partitions it has."""
+        """The topic's partition count."""
         return self._inner.partitions
 
 
@@ -451,8 +450,8 @@ class Client(_Wrapped[source.Client]):
 class connect(AbstractContextManager[Client]):  # noqa: N801 - used like a function
     """Connect to a broker: `with plait.blocking.connect("127.0.0.1:4150") as client:`.
 
-    The arguments are those of `plait.connect`, and what it raises. The event loop runs in a thread that ends with
-    the block. A client may be used by many threads at once.
+    Takes the same arguments and raises the same errors as `plait.connect`. A background thread runs the event loop
+    until the block ends. The client is thread-safe.
     """
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -480,7 +479,7 @@ def _or_stop(portal: BlockingPortal, inner: Any) -> list[Any]:
 
 
 async def _pull(inner: Any) -> list[Any]:
-    """The next message, and all that are here with it; [] at the end."""
+    """Wait for a message and return it with other prefetched ones, or return [] at the end."""
     try:
         first = await anext(inner)
     except StopAsyncIteration:

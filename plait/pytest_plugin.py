@@ -1,10 +1,7 @@
-"""A running broker for tests: pytest loads this by itself when Plait is installed. See docs/testing-with-plait.md.
+"""The `plait_broker` pytest fixture, available automatically when Plait is installed.
 
-    def test_something(plait_broker): ...     plait_broker.address, .namespace, .connect(), .connect_blocking()
-
-One broker process a test session (with xdist: a worker), started when a test first asks for it and gone with the
-session, however that ends. Every test has a namespace of its own. Nothing is imported before it is used, so that
-projects that do not use the fixtures pay nothing.
+Each test session (or xdist worker) starts one broker on first use, and the broker exits with the session. Each
+test gets its own namespace. Imports are lazy, so the plugin does not slow down projects that do not use it.
 """
 
 from __future__ import annotations
@@ -24,13 +21,13 @@ if TYPE_CHECKING:
     import plait.blocking
 
 READY_S = 20.0
-"""Longest that a broker may take to be ready, on a machine that does much else."""
+"""Broker startup timeout, allowing for a busy machine."""
 READY_LOOK_S = 0.005
-"""Time between two looks for its ready file."""
+"""Polling interval for the broker's ready file."""
 CLEAN_UP_S = 10.0
-"""Longest that taking away what a test has made may wait for the broker."""
+"""Socket timeout for deleting a test's topics and queues."""
 LOG_TAIL_BYTES = 4_000
-"""How much of a broker's log is shown when it does not start."""
+"""How much of the broker's log to show on failure."""
 
 _CHILD = """
 import contextlib, ctypes, os, signal, sys
@@ -44,37 +41,37 @@ sys.exit(main())
 
 
 class BrokerProcess:
-    """The broker of a test session."""
+    """The broker subprocess shared by a test session."""
 
     def __init__(self, process: subprocess.Popen[bytes], address: str, log: Path) -> None:
         self.process = process
         self.address = address
-        """"host:port" of the native protocol."""
+        """The native protocol's address, as "host:port"."""
         self._log = log
 
     def assert_runs(self) -> None:
-        """Fail with the end of its log when the broker is gone."""
+        """Fail the test, showing the end of the broker's log, if the broker has exited."""
         if self.process.poll() is not None:
             pytest.fail(f"the broker ended with code {self.process.returncode}\n{_tail(self._log)}")
 
 
 class PlaitBroker:
-    """What a test gets: a broker, and a namespace in it that is empty."""
+    """The value of the `plait_broker` fixture: a broker address and an empty namespace."""
 
     def __init__(self, address: str, namespace: str) -> None:
         self.address = address
-        """"host:port" of the native protocol."""
+        """The native protocol's address, as "host:port"."""
         self.namespace = namespace
-        """Of this test alone; everything in it is deleted after the test."""
+        """This test's private namespace. Its topics and queues are deleted after the test."""
 
     def connect(self, **options: Any) -> plait.connect:
-        """`async with plait_broker.connect() as client:`, on asyncio and trio. Options as of `plait.connect`."""
+        """Connect to the test's namespace, for use with `async with`. Takes the options of `plait.connect`."""
         import plait
 
         return plait.connect(self.address, namespace=self.namespace, **options)
 
     def connect_blocking(self, **options: Any) -> plait.blocking.connect:
-        """`with plait_broker.connect_blocking() as client:` for tests that are not async."""
+        """Connect a blocking client to the test's namespace. Takes the options of `plait.connect`."""
         import plait.blocking
 
         return plait.blocking.connect(self.address, namespace=self.namespace, **options)
@@ -82,7 +79,7 @@ class PlaitBroker:
 
 @pytest.fixture(scope="session")
 def plait_broker_process() -> Iterator[BrokerProcess]:
-    """The broker process of this session; tests want `plait_broker`."""
+    """The session's broker process. Most tests should use `plait_broker` instead."""
     import shutil
     import tempfile
     from pathlib import Path
@@ -137,7 +134,7 @@ def _start(folder: Path) -> BrokerProcess:
 
 
 def _environment() -> dict[str, str]:
-    """The environment without settings for the developer's own broker."""
+    """Return the environment without the developer's PLAIT_* settings."""
     return {name: value for name, value in os.environ.items() if not name.startswith("PLAIT_")}
 
 
@@ -146,9 +143,9 @@ def _tail(log: Path) -> str:
 
 
 def _clean_up(address: str, namespace: str) -> None:
-    """Delete whatever the namespace has, over a plain socket: no event loop, half a millisecond.
+    """Delete the namespace's topics and queues over a plain socket, which avoids starting an event loop.
 
-    Queues of connections that are closed by now may go by themselves meanwhile.
+    NotFound is ignored, because queues of closed connections may be auto-deleted concurrently.
     """
     import socket
 
@@ -161,13 +158,13 @@ def _clean_up(address: str, namespace: str) -> None:
     [target] = parse_addresses(address)
 
     def converse(connection: socket.socket) -> list[Ok]:
-        """Send what waits, and receive until everything is answered."""
+        """Send the queued requests and wait for all responses."""
         answers: list[Ok] = []
         connection.sendall(core.outgoing() or b"")
         while core.pending or core.welcome is None:
             data = connection.recv(1 << 16)
             if not data:
-                raise ConnectionError(f"the broker at {address} closed the connection of the clean-up")
+                raise ConnectionError(f"the broker at {address} closed the connection during cleanup")
             for event in core.feed(data):
                 if isinstance(event, Ended):
                     raise event.error

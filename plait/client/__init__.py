@@ -1,0 +1,1 @@
+"""The async client. Import its public names from `plait`."""

@@ -1,13 +1,10 @@
-"""Where records wait to become batches, and batches to be stored: one lane a partition.
+"""Record accumulator: batches published records per partition and sends the batches.
 
-    add() ──> open batch ──(full, or due and there is room)──> Sequencer ──take──> PUBLISH
-                  due: flushed, lingered long enough                        <── answer ── stored / failed
+A batch is closed when it is full, or when it is due (flushed, or past the linger time) and the in-flight window
+has room. While the window is full, new records join the open batch, so batches grow with load.
 
-While a lane has its full number of batches under way, what comes joins its open batch: the busier, the larger
-the batches, without anybody's settings.
-
-A lane publishes by way of the client's own node, or straight to the node that leads (leaders.py). It changes over
-only when nothing is under way, so that no batch overtakes another.
+Batches go through the client's main connection or directly to the leader (leaders.py). A partition switches
+connections only when it has nothing in flight, which preserves order.
 """
 
 from __future__ import annotations
@@ -35,33 +32,36 @@ from plait.wire.partitioning import partition_for_key
 from plait.wire.priority_batch import ArrangedBuilder, Asked, home_of
 
 BATCH_BYTES = 256 * 1024
-"""Default of the size at which a batch is closed and sent."""
+"""Default size at which a batch is closed and sent."""
 BUFFER_BYTES_MAX = 8 * 1024 * 1024
-"""Default of the bytes that one producer holds, sent or not, before `send` waits. All of it must be stored before
-the deadline of its last message: a broker that takes 300 KB/s does that."""
+"""Default limit on a producer's unacknowledged bytes before `send` waits. A full buffer drains within the default
+deadline if the broker accepts 300 KB/s.
+"""
 ASKING_RECORDS_MAX = 2_000
-"""Records of one batch for a queue, from which on none is added that has headers: each may ask for something of
-its own, which costs the broker more than its bytes."""
+"""A queue batch with this many records accepts no more records with headers, because each may carry delivery
+options that are expensive for the broker.
+"""
 RECORD_OVERHEAD_BYTES = 12
-"""Reckoned for each record beside its value: lengths and deltas (checked exactly when the batch is made)."""
+"""Estimated framing per record (lengths and deltas). The exact size is checked on encoding."""
 IDENTITY_RETRY_S = 0.1
-"""Wait before a producer id is asked for again, if the broker gave none."""
+"""Delay before retrying a failed request for a producer id."""
 WAIT_SHARE = 0.75
-"""Share of the time until its deadline that a batch may wait for room at the broker: a refusal is an answer, a
-deadline that passes while it waits there leaves open whether it is stored."""
+"""Fraction of its remaining time that a batch may wait under broker backpressure. A rejection before the deadline
+is definite, whereas a timeout leaves the outcome unknown.
+"""
 WAIT_S_MAX = 3_600.0
-"""Seconds of waiting above which the broker is left to decide."""
+"""For waits longer than this, the broker's default applies."""
 PARTITIONS_LOOK_S = 60.0
-"""Time after which whoever publishes looks whether there are more partitions."""
+"""Interval at which an active producer checks for added partitions."""
 BATCH_BYTES_MAX = 4 * 1024 * 1024
-"""Largest `batch_bytes` that can be asked for."""
+"""Largest allowed `batch_bytes`."""
 
 Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 
 
 @dataclass(frozen=True, slots=True)
 class OutboxOptions:
-    """What producers differ in."""
+    """Batching and retry settings of one producer."""
 
     linger_s: float = 0.0
     batch_bytes: int = BATCH_BYTES
@@ -70,13 +70,13 @@ class OutboxOptions:
     idempotent: bool = True
     deadline_s: float = 30.0
     transaction: tuple[int, int] | None = None
-    """(producer id, epoch) of the transaction that all of it belongs to."""
+    """(producer id, epoch) of the transaction, if the producer is transactional."""
     arranged: bool = False
-    """It is for a queue: messages of one priority may be neighbours (plait/wire/priority_batch.py)."""
+    """Whether records may be grouped by priority within a batch. True for queues."""
 
 
 class OpenBatch:
-    """Records of one partition that are not encoded yet; later the answer to them."""
+    """A batch being filled for one partition, and the future for its publish result."""
 
     __slots__ = (
         "_places",
@@ -95,21 +95,21 @@ class OpenBatch:
         self.lane = lane
         self.opened_s = opened_s
         self.timestamp_ms = timestamp_ms
-        """Of all records that bring none."""
+        """Default timestamp for records without their own."""
         self.size_bytes = HEADER_BYTES
         self.values: list[bytes] = []
-        """Plain values; once a record has more than a value, all are in the builder."""
+        """Fast path for value-only records. They move to `builder` when any other record is added."""
         self.builder: BatchBuilder | ArrangedBuilder | None = None
         self.records = 0
-        """How many there were, once it is encoded."""
+        """The record count, set by `encode`."""
         self._places: list[int] | None = None
         self.watched = False
-        """Somebody waits for the answer, so that the producer's next call need not raise its error."""
+        """A caller awaits the result, so the producer's next call need not raise the error."""
         self.answer: Answer[Published] = Answer()
 
     @property
     def count(self) -> int:
-        """Records so far."""
+        """The number of records added so far."""
         return len(self.values) if self.builder is None else self.builder.count
 
     def append(
@@ -120,7 +120,7 @@ class OpenBatch:
         timestamp_ms: int | None,
         options: OutboxOptions,
     ) -> None:
-        """Add a record that has more than a value."""
+        """Add a record through the builder, which supports keys, headers and timestamps."""
         if self.builder is None:
             builder = BatchBuilder(self.timestamp_ms, options.compression)
             self.builder = ArrangedBuilder(builder) if options.arranged else builder
@@ -130,7 +130,7 @@ class OpenBatch:
         self.builder.append(value, key, headers, self.timestamp_ms if timestamp_ms is None else timestamp_ms)
 
     def encode(self, compression: Compression) -> bytes:
-        """The RecordBatch; the records themselves are let go."""
+        """Return the encoded RecordBatch and free the buffered records."""
         self.records = self.count
         if self.builder is not None:
             data = self.builder.build()
@@ -141,24 +141,24 @@ class OpenBatch:
         return data
 
     def place(self, number: int) -> int:
-        """Where the record that was added as that one is in the encoded batch."""
+        """Map a record's insertion index to its index in the encoded batch."""
         return number if self._places is None else self._places[number]
 
 
 class Lane:
-    """One partition's open batch and its batches on their way."""
+    """One partition's open batch, in-flight batches and connection."""
 
     __slots__ = ("due", "goal", "identity", "open", "partition", "sequencer", "timer_s", "via")
 
     def __init__(self, partition: int, idempotent: bool, via: Connection) -> None:
         self.partition = partition
         self.via = via
-        """What is under way was sent on this connection."""
+        """The connection that carries the in-flight batches."""
         self.goal = via
-        """What comes is to be sent on this one."""
+        """The connection to switch to once nothing is in flight."""
         self.open: OpenBatch | None = None
         self.due = False
-        """The open batch goes as soon as there is room for it."""
+        """Whether to send the open batch as soon as the in-flight window has room."""
         self.sequencer = Sequencer(idempotent)
         self.identity: tuple[int, int] | None = None
         """The last producer id and epoch that the sequencer was given."""
@@ -166,25 +166,25 @@ class Lane:
 
 
 class Outbox:
-    """All lanes of one producer. `add` is synchronous; whoever must wait, waits for answers or for `space`."""
+    """One producer's buffers for all partitions. `add` never waits; use `wait_for_space` for backpressure."""
 
     def __init__(
         self, connection: Connection, leaders: Leaders, name: str, partitions: int, options: OutboxOptions
     ) -> None:
         self.name = name
         self.partitions = partitions
-        """As many as are known; there may be more later, never fewer."""
+        """The known partition count, which can only grow."""
         self.options = options
         self.sticky: OpenBatch | None = None
-        """The open batch that records without a key join, as long as it holds values only: the fast way in."""
+        """The open batch for keyless records while it holds only values. Used by `Producer.send`'s fast path."""
         self.buffered_bytes = 0
-        """Encoded and not answered; open batches come on top."""
+        """Bytes of encoded, unacknowledged batches. Open batches are not counted."""
         self.closed = False
         self.on_unwatched: Callable[[PlaitError], None] | None = None
         self._connection = connection
         self._leaders = leaders
         self._others: dict[Connection, None] = {}
-        """Connections to leaders that tell this outbox when they go down."""
+        """Direct leader connections on which this accumulator is registered as a listener."""
         self._lanes: dict[int, Lane] = {}
         self._turn = 0
         self._owners: dict[Batch, OpenBatch] = {}
@@ -197,7 +197,7 @@ class Outbox:
         self._look_s = anyio.current_time() + PARTITIONS_LOOK_S
         connection.listeners[self] = None
 
-    # records in
+    # Adding records
 
     def add(
         self,
@@ -207,14 +207,14 @@ class Outbox:
         timestamp_ms: int | None,
         partition: int | None,
     ) -> tuple[OpenBatch, int]:
-        """Put a record into its partition's open batch; the batch, and as which one, for its `place`.
+        """Add a record to its partition's open batch. Return the batch and the record's insertion index.
 
-        Raises RecordTooLarge, NotFound for a partition that there is not, TypeError.
+        Raises RecordTooLarge, TypeError, or NotFound for an unknown partition.
         """
         if self.closed:
             raise self._connection.fatal or closed_error()
         key = None if key is None else _plain(key, "key")
-        if value is not None or key is None:  # without a value a key's last record says that the key is gone
+        if value is not None or key is None:  # a key without a value is a tombstone
             value = _plain(value, "value")
         size_bytes = len(value or b"") + RECORD_OVERHEAD_BYTES + (len(key) if key else 0)
         if type(headers) is Asked:
@@ -233,7 +233,7 @@ class Outbox:
         ):
             self._close(lane, batch)
             self._pump(lane)
-            lane = self._lane(home, partition)  # records without a key go on in the next partition
+            lane = self._lane(home, partition)  # keyless records move on to the next partition
             batch = lane.open
         if batch is None:
             batch = lane.open = self._open_batch(lane)
@@ -248,30 +248,29 @@ class Outbox:
         return batch, batch.count - 1
 
     def home_of(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
-        """What decides on the partition of a record without a key; None: nothing."""
+        """Return the partitioning key that a keyless record's delivery options imply, if any."""
         return home_of(headers) if headers and self.options.arranged and self.partitions > 1 else None
 
     def send_soon(self, batch: OpenBatch) -> None:
-        """An open batch is due: it goes at the next write."""
+        """Mark an open batch as due, to be sent with the next write."""
         if batch.lane.open is batch:
             batch.lane.due = True
             self._due[batch.lane] = None
             self._connection.soon(self._pump_due)
 
     def flush(self) -> None:
-        """All open batches are due."""
+        """Mark all open batches as due."""
         for lane in self._lanes.values():
             if lane.open is not None:
                 self.send_soon(lane.open)
 
     def unanswered(self) -> list[OpenBatch]:
-        """All batches without an answer, open ones too."""
+        """Return all unacknowledged batches, including open ones."""
         open_ones = [lane.open for lane in self._lanes.values() if lane.open is not None]
         return [*self._owners.values(), *open_ones]
 
     @property
     def is_full(self) -> bool:
-        """Whether `space` would wait."""
         return self.buffered_bytes >= self.options.buffer_bytes_max
 
     async def space(self) -> None:
@@ -282,7 +281,7 @@ class Outbox:
             await self._space.settled()
 
     def close(self) -> None:
-        """Take nothing more; what is buffered and was not sent is dropped."""
+        """Stop accepting records and fail all unacknowledged batches."""
         if not self.closed:
             self.closed = True
             self.sticky = None
@@ -293,10 +292,10 @@ class Outbox:
                 batch.answer.reject(closed_error())
             self._make_space()
 
-    # the connection's word
+    # Connection events
 
     def came_up(self) -> None:
-        """Send again what is to be sent again, and whatever waited."""
+        """Resume sending, with a new producer id if the cluster has changed."""
         if self._cluster_id != _cluster_of(self._connection) and self.options.transaction is None:
             self._cluster_id, self._identity = _cluster_of(self._connection), None
             for lane in self._lanes.values():  # the new cluster may issue the same producer id to another client
@@ -305,7 +304,7 @@ class Outbox:
         self.pump()
 
     def went_down(self) -> None:
-        """The callbacks of what was under way have run already; the rest waits for the next connection."""
+        """Retry or fail the batches that were in flight on a lost connection."""
         self._others = {other: None for other in self._others if other.up}
         for lane in self._lanes.values():
             if not lane.via.up:
@@ -313,10 +312,10 @@ class Outbox:
                 lane.via = lane.goal = self._connection
             self._pump(lane)
 
-    # batches out
+    # Sending batches
 
     def pump(self) -> None:
-        """Send whatever can be sent."""
+        """Send every batch that is ready."""
         for lane in self._lanes.values():
             self._pump(lane)
 
@@ -348,7 +347,7 @@ class Outbox:
                 self._post(lane, batch)
 
     def _change_over(self, lane: Lane) -> bool:
-        """Whether something may be sent now; before that, go over to another connection if it is time to."""
+        """Switch the partition to its target connection if idle, and return whether it may send."""
         if not lane.goal.ready or _cluster_of(lane.goal) != self._cluster_id:
             lane.goal = self._connection
         if lane.goal is not lane.via and lane.sequencer.idle:
@@ -356,7 +355,7 @@ class Outbox:
         return lane.via is lane.goal and lane.via.ready
 
     def _timer(self, lane: Lane, when_s: float) -> None:
-        if lane.timer_s == when_s:  # an earlier one has not taken its place
+        if lane.timer_s == when_s:  # not superseded by an earlier timer
             lane.timer_s = None
             self._pump(lane)
 
@@ -370,7 +369,7 @@ class Outbox:
 
     def _answered(self, lane: Lane, batch: Batch, via: Connection, reply: Reply) -> None:
         if not via.up:
-            return  # `went_down` takes care of all that was under way at once
+            return  # `on_disconnect` handles all in-flight batches together
         now_s = anyio.current_time()
         if isinstance(reply, Ok):
             stored = read_result(Published, reply)
@@ -384,8 +383,8 @@ class Outbox:
         self._pump(lane)
 
     def _aim(self, lane: Lane, stored: Published) -> None:
-        """See from an answer where the lane should publish from now on."""
-        if not stored.leader:  # it was led where it was asked, or nobody knows better
+        """Choose the partition's target connection from the leader hint in a publish response."""
+        if not stored.leader:  # the responding node is the leader, or has no hint
             lane.goal = lane.via
             return
         lane.goal = self._leaders.to(stored.leader, stored.address) or self._connection
@@ -393,13 +392,13 @@ class Outbox:
             self._others[lane.goal] = lane.goal.listeners[self] = None
 
     def _identify(self, lane: Lane) -> bool:
-        """Give the lane a producer id that is new to it; if there is none, ask the broker for one."""
+        """Assign a producer id that this partition has not used, or request one and return False."""
         if self._identity is not None and self._identity != lane.identity:
             lane.identity = self._identity
             lane.sequencer.identify(*self._identity)
             return True
         if self.options.transaction is not None:
-            return False  # a batch of it has failed, and so has all of it
+            return False  # a failed batch fails the whole transaction
         if not self._asking_identity and self._connection.ready:
             self._asking_identity = True
             self._connection.post(NewProducer(0), self._identity_came)
@@ -432,7 +431,7 @@ class Outbox:
             space, self._space = self._space, None
             space.resolve(None)
 
-    # batches in the making
+    # Building batches
 
     def _lane(self, key: bytes | None, partition: int | None) -> Lane:
         if partition is None:
@@ -441,7 +440,8 @@ class Outbox:
         if lane is None:
             if not 0 <= partition < self.partitions:
                 raise NotFound(
-                    f"{self.name!r} has partitions 0 to {self.partitions - 1}, no {partition}; nothing was stored."
+                    f"{self.name!r} has no partition {partition}; nothing was stored. Use partitions 0 "
+                    f"to {self.partitions - 1}."
                 )
             lane = self._lanes[partition] = Lane(partition, self.options.idempotent, self._connection)
         return lane
@@ -457,19 +457,19 @@ class Outbox:
         return OpenBatch(lane, now_s, self._connection.outside.wall_ms())
 
     async def refresh_partitions(self) -> None:
-        """Learn of partitions that were added."""
-        with suppress(PlaitError):  # there is another look later
+        """Update the partition count from the broker."""
+        with suppress(PlaitError):  # retried at the next refresh
             found = await partitions_now(self._connection, self.name, self.partitions)
             self.partitions = max(self.partitions, found)
 
     def _lingered(self) -> None:
-        """Batches that have been open for the linger time are due; look again when the next one will be."""
+        """Mark batches past the linger time as due, and set the timer for the next one."""
         now_s = anyio.current_time()
         oldest_s = None
         for lane in self._lanes.values():
             if lane.open is None or lane.due:
                 continue
-            if lane.open.opened_s + self.options.linger_s <= now_s:  # the very sum that the timer was set to
+            if lane.open.opened_s + self.options.linger_s <= now_s:  # same sum as the timer's, so it rounds alike
                 lane.due = True
                 self._pump(lane)
             elif oldest_s is None or lane.open.opened_s < oldest_s:
@@ -479,7 +479,7 @@ class Outbox:
             self._connection.timers.call_at(oldest_s + self.options.linger_s, self._lingered)
 
     def _close(self, lane: Lane, opened: OpenBatch) -> None:
-        """Encode the open batch and line it up; the next record without a key opens one in the next partition."""
+        """Encode and enqueue the open batch, and advance the sticky partition."""
         if self.sticky is opened:
             self.sticky = None
         if lane.partition == self._turn:
@@ -501,8 +501,8 @@ class Outbox:
         size_bytes -= RECORD_OVERHEAD_BYTES
         if type(limit) is int and size_bytes > limit:
             raise RecordTooLarge(
-                f"A record of {size_bytes} bytes is over the broker's limit of {limit} bytes; it was not sent. "
-                "Send it in parts, or keep it elsewhere and send where.",
+                f"A record of {size_bytes} bytes is over the broker's limit of {limit} bytes; it was not "
+                "sent. Split it, or store it elsewhere and publish a reference.",
                 limit_bytes=limit,
                 size_bytes=size_bytes,
             )
@@ -513,7 +513,7 @@ def _cluster_of(connection: Connection) -> str:
 
 
 def _wait_ms(via: Connection, batch: Batch) -> int:
-    """How long a batch may wait for room at the broker: short enough to hear of it before the deadline."""
+    """Return how long the broker may hold a batch under backpressure, or -1 for the broker's default."""
     left_s = (batch.deadline_s - anyio.current_time()) * WAIT_SHARE
     if via.welcome is None or not via.welcome.has(FEATURE_WAIT) or not left_s < WAIT_S_MAX:
         return -1
@@ -524,5 +524,7 @@ def _plain(content: Buffer | None, what: str) -> bytes:
     if type(content) is bytes:
         return content
     if isinstance(content, bytes | bytearray | memoryview):
-        return bytes(content)  # the caller may change its buffer before the batch is made
-    raise TypeError(f"a {what} is bytes, not {type(content).__name__}: encode it first, for example text.encode()")
+        return bytes(content)  # the caller may modify its buffer before the batch is encoded
+    raise TypeError(
+        f"{what} must be bytes, got {type(content).__name__}: encode it first, for example text.encode()"
+    )

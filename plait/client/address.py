@@ -1,4 +1,4 @@
-"""Where brokers are: "host:port", several separated by commas. Pure."""
+"""Parsing of broker addresses."""
 
 from __future__ import annotations
 
@@ -7,17 +7,14 @@ from collections.abc import Sequence
 from plait.wire.errors import BadRequest
 
 NATIVE_PORT = 4150
-"""The port of the native protocol where an address names none."""
+"""Default port of the native protocol."""
 
 
 def parse_addresses(address: str | Sequence[str]) -> list[tuple[str, int]]:
-    """The (host, port) pairs of "host", "host:port", "[::1]:port"; several with commas between, or as a list.
-
-    Raises BadRequest.
-    """
+    """Parse a list or comma-separated string of "host", "host:port" or "[::1]:port". Raises BadRequest."""
     parts = address.split(",") if isinstance(address, str) else address
     if not isinstance(parts, Sequence) or not all(isinstance(part, str) for part in parts):
-        raise BadRequest(f"The address {address!r} is no text: write it as HOST:PORT.")
+        raise BadRequest(f"The address {address!r} is not a string: write it as HOST:PORT.")
     found = [_parse(part.strip()) for part in parts if part.strip()]
     if not found:
         raise BadRequest(f"The address {address!r} names no broker: write it as HOST:PORT.")
@@ -30,9 +27,7 @@ def _parse(text: str) -> tuple[str, int]:
         host, port = text, str(NATIVE_PORT)
     host = host.removeprefix("[").removesuffix("]")
     if "/" in host:
-        raise BadRequest(
-            f"The address {text!r} is not HOST:PORT: leave out what stands before // and behind the port."
-        )
+        raise BadRequest(f"The address {text!r} is not HOST:PORT: remove the URL scheme and path.")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
         raise BadRequest(f"The address {text!r} is not HOST:PORT with a port from 1 to 65535.")
     return host, int(port)

@@ -1,20 +1,19 @@
-"""How long to wait before trying again: doubling, bounded, and spread by chance. Pure."""
+"""Exponential backoff with jitter."""
 
 from __future__ import annotations
 
 from random import Random
 
 BACKOFF_FIRST_S = 0.02
-"""Longest wait before the second try."""
+"""Maximum delay before the first retry."""
 BACKOFF_MAX_S = 2.0
-"""Longest wait before any try."""
+"""Maximum delay before any retry."""
 
 
 class Backoff:
-    """The waits of one thing that is tried again and again.
+    """Retry delays for one operation.
 
-    Each wait lies between half of the current bound and the whole of it, so that a thousand clients of one
-    restarted broker do not all come back in the same millisecond.
+    Each delay is 50% to 100% of the current bound, so clients of a restarted broker do not all reconnect at once.
     """
 
     __slots__ = ("_bound_s", "_random")
@@ -24,11 +23,11 @@ class Backoff:
         self._bound_s = BACKOFF_FIRST_S
 
     def next_s(self) -> float:
-        """Seconds to wait now; the next wait may be twice as long."""
+        """Return the next delay and double the bound."""
         bound_s = self._bound_s
         self._bound_s = min(2 * bound_s, BACKOFF_MAX_S)
         return bound_s * (0.5 + 0.5 * self._random.random())
 
     def reset(self) -> None:
-        """It worked: begin from the shortest wait again."""
+        """Return to the shortest delay after a success."""
         self._bound_s = BACKOFF_FIRST_S

@@ -1,7 +1,6 @@
-"""Looking at a queue or shared subscription without touching it: `peek`, `pending`, `trace`.
+"""Read-only inspection of queues and shared subscriptions: `peek`, `pending` and `trace`.
 
-The first two give pages. A page says where the next one begins, also if nothing was found in it: the broker looks
-at a bounded number of messages at a time.
+The broker scans a bounded number of messages per request, so even an empty page may have a continuation cursor.
 """
 
 from __future__ import annotations
@@ -27,20 +26,22 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PAGE_ITEMS = 100
-"""Default of the items of one page."""
+"""Default page size."""
 
 State = Literal["ready", "waiting", "leased", "delayed", "held", "dead-letter"]
-"""What a message in a queue can be: to be had now; behind another one of its group; with a consumer; not yet to be
-had; on its way to the dead-letter queue."""
+"""The state of a queued message: deliverable now (ready), blocked by an earlier message of its group (waiting),
+with a consumer (leased), not yet due (delayed), locked by a transaction (held), or being moved to the dead-letter
+queue (dead-letter).
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """Some of what was asked for: `for message in page`. It may be short, or empty, and not the last one."""
+    """An iterable page of results. A short or empty page is not necessarily the last; check `after`."""
 
     items: Sequence[T]
     after: str | None
-    """Ask again with `after=` this to go on; None: there is no more."""
+    """The cursor to pass as `after=` for the next page, or None on the last page."""
 
     def __iter__(self) -> Iterator[T]:
         return iter(self.items)
@@ -49,8 +50,8 @@ class Page(Generic[T]):
         return len(self.items)
 
 
-class Peeked(Received):
-    """A message in a queue, as it was when somebody looked. Times are milliseconds since 1970 UTC."""
+class PeekedMessage(Received):
+    """A message and its delivery state at the time of `peek`. Times are Unix milliseconds."""
 
     __slots__ = (
         "consumer",
@@ -68,21 +69,21 @@ class Peeked(Received):
         super().__init__(record, partition, namespace)
         self.state: State = found["state"]
         self.deliveries: int = found["deliveries"]
-        """How often it was handed out; looking does not count."""
+        """The delivery count. Peeking does not increase it."""
         self.first_delivery_ms: int | None = found.get("first_delivery_ms")
         self.consumer: str = found.get("consumer", "")
-        """Who has it; "" if nobody has."""
+        """The consumer that holds the lease, or "" if the message is not leased."""
         self.lease_id: int | None = found.get("lease_id")
         self.leased_ms: int | None = found.get("leased_ms")
-        """Since when."""
+        """When the current lease started."""
         self.until_ms: int | None = found.get("until_ms")
-        """Leased: until when; delayed: when it comes."""
+        """When the lease expires, or when a delayed message becomes available."""
         self.expires_at_ms: int | None = found.get("expires_at_ms")
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
-    """Messages of one partition that a consumer has: offsets `first` to `last`, both included."""
+class PendingRange:
+    """A range of unacknowledged messages leased to one consumer: offsets `first` to `last`, inclusive."""
 
     partition: int
     first: int
@@ -90,67 +91,74 @@ class Held:
     consumer: str
     lease_id: int
     deliveries: int
-    """How often they were handed out, this time included."""
+    """The delivery count, including the current delivery."""
     idle_ms: int
-    """How long the consumer has had them."""
+    """How long the consumer has held the messages."""
     first_delivery_ms: int
-    """When they were handed out for the first time, in ms since 1970 UTC."""
+    """Time of the first delivery, in Unix milliseconds."""
     deadline_ms: int | None = None
-    """When they come back; None: when the consumer is gone."""
+    """When the lease expires, in Unix milliseconds, or None if it lasts until the consumer disconnects."""
 
     @property
     def count(self) -> int:
-        """How many messages these are."""
+        """The number of messages in the range."""
         return self.last - self.first + 1
 
 
 @dataclass(frozen=True, slots=True)
 class TraceEvent:
-    """Something that happened to a message."""
+    """One event in a message's delivery history."""
 
     at_ms: int
-    """When, in ms since 1970 UTC."""
+    """Time of the event, in Unix milliseconds."""
     what: str
-    """leased, and how that ended: acked, returned, lease-ended, consumer-gone, claimed; given-up, taken-back,
-    stayed, moved; dropped, duplicate, sought."""
+    """The event type. Leases: leased, acked, returned, lease-ended, consumer-gone, claimed. Dead-lettering and
+    redrive: given-up, taken-back, stayed, moved. Others: dropped, duplicate, sought.
+    """
     consumer: str = ""
-    """Who had it."""
+    """The consumer that held the message."""
     deliveries: int = 0
-    """How often it had been handed out."""
+    """The delivery count at the time of the event."""
     until_ms: int | None = None
-    """Leased: until when; returned for later: when it comes again."""
+    """When the lease expires, or when a message requeued with a delay becomes available."""
     why: str = ""
-    """Given up or dropped: overflow, expired, max-deliveries, rejected."""
+    """Why the message was dead-lettered or dropped: overflow, expired, max-deliveries or rejected."""
     queue: str = ""
-    """Moved: to which dead-letter queue."""
+    """The dead-letter queue that the message was moved to."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """Where a message is, and what has happened to it as far as that is remembered."""
+    """A message's current state and retained delivery history. Times are Unix milliseconds."""
 
     partition: int
     offset: int
     state: str
-    """As `Peeked.state`; or how it ended: acked, moved, dropped, duplicate, expired; "gone": that is forgotten."""
+    """A `PeekedMessage.state`, a final outcome (acked, moved, dropped, duplicate, expired), or "gone" if the
+    outcome is no longer known.
+    """
     published_ms: int | None
-    """When it was stored; None: that is forgotten."""
+    """When the message was stored, or None if no longer known."""
     events: Sequence[TraceEvent]
-    """The oldest first."""
+    """The retained events, oldest first."""
     known_since_ms: int
-    """Before that, events may be forgotten."""
+    """Events before this time may have been evicted."""
     acks_since_ms: int
-    """Before that, acknowledgements may be forgotten, too; they are many, and go first."""
+    """Ack events before this time may have been evicted. They are evicted before other events."""
+
+
+Held = PendingRange  # compatibility alias
+Peeked = PeekedMessage  # compatibility alias
 
 
 class Looking:
-    """What a queue, or a shared subscription, has for those who only look."""
+    """Read-only inspection methods of queues and shared subscriptions."""
 
     name: str
     partitions: int
     _connection: Connection
     _subscription = ""
-    """Of a topic; "": it is a queue."""
+    """The shared subscription's name, or "" for a queue."""
 
     async def peek(
         self,
@@ -164,19 +172,21 @@ class Looking:
         from_offset: int = 0,
         partition: int | None = None,
         after: str | None = None,
-    ) -> Page[Peeked]:
-        """Look at messages that are in the queue; nothing is leased, counted or changed.
+    ) -> Page[PeekedMessage]:
+        """Return a page of up to `limit` messages without leasing or changing them.
 
-        `order`: "offset" shows all in the order of publishing, "delivery" those that are ready, the next one
-        first. Only those with that `state`, with that `header` (a name, or a name with its value), published from
-        `since` on and before `until` (by their timestamps). `partition`: only that one; else one after the other.
-        Go on with `after=page.after` and everything else as it was.
+        - `order`: "offset" lists all messages in publish order; "delivery" lists ready messages in delivery order.
+        - `state`, `header`: filter by state, and by a header name or (name, value) pair.
+        - `since`, `until`: filter by message timestamp; `until` is exclusive.
+        - `from_offset`: the offset to start at in each partition.
+        - `partition`: scan only this partition instead of each in turn.
+        - `after`: the previous page's cursor. Keep the other arguments unchanged.
 
-        Raises NotFound, BadRequest.
+        Raises NotFound or BadRequest.
         """
         if order == "delivery" and (from_offset or state not in (None, "ready")):
             raise BadRequest(
-                "In the order of delivery there is only what is ready, the next one first: leave out "
+                "Delivery order lists only ready messages, starting with the next one. Omit "
                 "`from_offset` and `state`."
             )
         name, value = (header, None) if isinstance(header, str) else header or ("", None)
@@ -189,8 +199,8 @@ class Looking:
                 I63_MAX if until is None else _ms(until),
             )
 
-        def read(found: dict[str, Any], number: int) -> list[Peeked]:
-            return [Peeked(each, number, self._connection.namespace) for each in found["messages"]]
+        def read(found: dict[str, Any], number: int) -> list[PeekedMessage]:
+            return [PeekedMessage(each, number, self._connection.namespace) for each in found["messages"]]
 
         return await self._page(ask, read, limit, from_offset, partition, after)
 
@@ -202,29 +212,29 @@ class Looking:
         idle_s: float = 0,
         partition: int | None = None,
         after: str | None = None,
-    ) -> Page[Held]:
-        """Who has which messages: those that were delivered and are not settled, by offset.
+    ) -> Page[PendingRange]:
+        """Return a page of delivered but unacknowledged messages and their consumers, in offset order.
 
-        Only what that `consumer` has, and has had for at least `idle_s` seconds. `limit` counts ranges of messages
-        that were leased together. `partition`, `after`: as for `peek`.
+        `consumer` filters by consumer id, and `idle_s` by the minimum seconds held. `limit` counts ranges of
+        messages leased together. `partition` and `after` work as in `peek`.
 
-        Raises NotFound, BadRequest.
+        Raises NotFound or BadRequest.
         """
         idle_ms = round(idle_s * 1_000)
 
         def ask(number: int, _: int, offset: int, room: int) -> Request:
             return Pending(0, self.name, number, self._subscription, offset, room, consumer or "", idle_ms)
 
-        def read(found: dict[str, Any], number: int) -> list[Held]:
-            return [Held(partition=number, **each) for each in found["ranges"]]
+        def read(found: dict[str, Any], number: int) -> list[PendingRange]:
+            return [PendingRange(partition=number, **each) for each in found["ranges"]]
 
         return await self._page(ask, read, limit, 0, partition, after)
 
     async def trace(self, partition: int, offset: int) -> Trace:
-        """Where a message is, and what has happened to it: published, leased by whom, returned, acked, moved.
+        """Return a message's current state and delivery history.
 
-        The broker remembers a bounded number of events, and says since when. Raises NotFound for a message that is
-        not published yet.
+        The broker retains a bounded number of events; see `Trace.known_since_ms`. Raises NotFound if the offset
+        has not been published yet.
         """
         asked = await self._connection.request(
             lambda: TraceRequest(0, self.name, partition, self._subscription, offset), Described
@@ -243,9 +253,9 @@ class Looking:
         partition: int | None,
         after: str | None,
     ) -> Page[T]:
-        """One partition after the other, until the page is full or the broker has looked for long enough."""
+        """Scan partitions in turn until the page is full or the broker reaches its scan limit."""
         if limit < 1:
-            raise BadRequest(f"A page has at least 1 item, not {limit}.")
+            raise BadRequest(f"limit must be at least 1, got {limit}.")
         number, priority, offset = _place(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
@@ -268,11 +278,11 @@ class Looking:
 
 
 def _place(after: str) -> tuple[int, int, int]:
-    """(partition, priority, offset) of a page's `after`."""
+    """Parse a page cursor into (partition, priority, offset)."""
     try:
         number, priority, offset = map(int, after.split(":"))
     except ValueError:
-        raise BadRequest(f"{after!r} is not where a page ended; nothing was looked at.") from None
+        raise BadRequest(f"{after!r} is not a page cursor. Pass `after` from the previous page.") from None
     return number, priority, offset
 
 

@@ -1,4 +1,4 @@
-"""The client: one connection, and the queues and topics behind it."""
+"""The SDK's entry points: `connect`, `Client`, `Queue` and `Topic`."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from plait.client.address import parse_addresses
 from plait.client.browse import Looking
 from plait.client.connection import Connection, closed_error
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
-from plait.client.dead_letter import warn_if_missing
+from plait.client.dead_letter import check_dead_letter, warn_if_missing
 from plait.client.delivery import DeliveryOptions
-from plait.client.environment import Outside
+from plait.client.environment import ClientEnvironment
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
 from plait.client.leaders import Leaders
 from plait.client.messages import Headers, Message, Received, header_pairs
 from plait.client.producer import Producer
-from plait.client.queue_admin import REDRIVE_LOOK_S, Redriven, begin_redrive, delete, purge, redrive_status
+from plait.client.queue_admin import REDRIVE_LOOK_S, RedriveStatus, begin_redrive, delete, purge, redrive_status
 from plait.client.reader import Position, Reader, locate
 from plait.client.shared_subscription import HasSubscriptions, SharedConsumer, SharedOptions
 from plait.client.subscription import AUTO_COMMIT_S, Subscription
@@ -60,20 +60,21 @@ from plait.wire.messages import (
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
 
 DEADLINE_S = 30.0
-"""Default of the time within which a request is carried out, connecting and trying again if need be."""
+"""Default request timeout, including reconnects and retries."""
 CONNECT_TIMEOUT_S = 5.0
-"""Default of the time within which the first connection must be there."""
+"""Default timeout for the first connection."""
 CLOSE_S = 10.0
-"""Longest that closing a client waits for publishes under way."""
+"""Maximum time that closing a client waits for in-flight publishes."""
 
 Kind = Literal["topic", "queue"]
 
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """Where a published message is stored: partition, offset, the broker's time in ms since 1970 (-1: unknown).
+    """The position of a stored message.
 
-    `duplicate`: it had been stored by an earlier try of the same publish; this is its place from then.
+    `timestamp_ms` is the broker's time in Unix milliseconds, or -1 if unknown. `duplicate` means that an earlier
+    attempt of the same publish had already stored the message at this position.
     """
 
     partition: int
@@ -84,14 +85,14 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """What the broker says of a topic or queue, as of now."""
+    """A snapshot of a topic's or queue's settings and state."""
 
     name: str
     kind: Kind
     partitions: int
     settings: dict[str, Any]
     details: dict[str, Any]
-    """Everything, as it came: `partitions_detail` has start, end, backlog and leases of each partition."""
+    """The broker's full response. `partitions_detail` has each partition's offsets, backlog and leases."""
 
     @property
     def discarded(self) -> dict[str, int]:
@@ -101,7 +102,7 @@ class Description:
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """What waits in a queue: records not yet acknowledged, their bytes, and how many of them are on lease."""
+    """A queue's depth: the count and size of unacknowledged messages, and how many of them are leased."""
 
     records: int
     size_bytes: int
@@ -109,10 +110,10 @@ class Backlog:
 
 
 class Client:
-    """A connection to a broker. Made by `connect`; everything else is reached from here.
+    """A connection to a Plait cluster, created by `connect`. Tasks may share one client.
 
-    It connects again by itself, waiting a little longer after each failure. What is asked meanwhile waits, until
-    `deadline_s` is over: then it raises Unavailable. Many tasks may use one client at once.
+    The client reconnects automatically with backoff. Requests wait for the connection, and raise Unavailable after
+    `deadline_s` seconds.
     """
 
     def __init__(self, connection: Connection) -> None:
@@ -127,81 +128,86 @@ class Client:
         return welcome.cluster_id if welcome is not None else ""
 
     async def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
-        """The queue of that name, made with these settings if there is none.
+        """Return the named queue, creating it with `settings` if it does not exist.
 
-        With `create=False`: NotFound if there is none. Settings are those of docs/limits.md, for example
-        `lease_ms`, `max_backlog_records`, `overflow`, `partitions`.
-        Raises AlreadyExists when it has other settings, WrongKind for a topic, NameInvalid, SettingInvalid.
+        Settings include `lease_ms`, `max_backlog_records`, `overflow`, `dead_letter` and `partitions`.
+
+        Raises NotFound if the queue is missing and `create` is false, AlreadyExists if it has different settings,
+        WrongKind if the name belongs to a topic, NameInvalid or SettingInvalid.
         """
         return Queue(self, await self._get_or_create("queue", name, create, settings))
 
     async def topic(self, /, name: str, *, create: bool = True, **settings: Any) -> Topic:
-        """The topic of that name, made with these settings if there is none (`partitions`, `retention_ms`, ...).
+        """Return the named topic, creating it with `settings` if it does not exist.
 
-        Raises as `queue` does.
+        Settings include `partitions` and `retention_ms`. Raises the same errors as `queue`.
         """
         return Topic(self, await self._get_or_create("topic", name, create, settings))
 
     async def describe(self, name: str) -> Description:
-        """What the broker knows of a topic or queue. Raises NotFound."""
+        """Return the settings and current state of a topic or queue. Raises NotFound."""
         found = await self._connection.request(lambda: Describe(0, name), Described)
         return _description(found.description)
 
     async def list(self, kind: Kind | None = None) -> Sequence[Description]:
-        """All topics and queues of the namespace, or those of one kind, by name."""
+        """List the namespace's topics and queues, or only those of `kind`, sorted by name."""
         found = await self._connection.request(lambda: ListNames(0, kind or ""), Listed)
         return sorted((_description(item) for item in found.items), key=lambda each: each.name)
 
     async def cluster_status(self) -> dict[str, Any]:
-        """How the cluster's nodes are: a map with `nodes`, each with what the catalogue knows of it and, if it was
-        heard, what it says of itself."""
+        """Return the cluster's status. `nodes` has each node's metadata and, if reachable, its own report."""
         return (await self._connection.request(lambda: ClusterStatus(0), Described)).description
 
     async def resize(self, name: str, *, partitions: int = 0, replicas: int = 0) -> Description:
-        """Give a topic or queue more partitions (never fewer), or another number of replicas; 0 leaves it.
+        """Increase the partition count or change the replica count. A value of 0 leaves that count unchanged.
 
-        Keys may go to other partitions from then on. Raises NotFound, SettingInvalid, LimitReached.
+        Adding partitions may map keys to different partitions. Raises NotFound, SettingInvalid or LimitReached.
         """
         found = await self._connection.request(lambda: Resize(0, name, partitions, replicas), Described)
         return _description(found.description)
 
     async def change(self, /, name: str, **settings: Any) -> Description:
-        """Give settings of a topic or queue other values while it serves; the others stay as they are.
+        """Update the given settings of a live topic or queue, and return once all partitions have applied them.
 
-        They hold in all partitions when this returns. Raises NotFound, SettingInvalid; nothing was changed then.
-        Raises OutcomeUnknown where a partition is out of reach: they are stored, and may not hold there yet.
-        `partitions` and `replicas` are changed by `resize`.
+        Use `resize` for `partitions` and `replicas`. Raises NotFound or SettingInvalid without changing anything.
+        Raises OutcomeUnknown if the settings are stored but an unreachable partition may not have applied them.
         """
+        check_dead_letter(settings)
         found = await self._connection.request(lambda: Change(0, name, settings), Described)
         warn_if_missing(found.description, name, settings)
         return _description(found.description)
 
     async def change_node(self, node_id: int, state: Literal["active", "draining", "leaving"]) -> None:
-        """Have a node serve, hand over what it has, or do that and leave the cluster for good; `cluster_status`
-        shows how far it is. Raises NotFound, and Unavailable for the last node that serves."""
+        """Activate a node, drain its replicas, or drain it and remove it permanently ("leaving").
+
+        `cluster_status` shows the progress. Raises NotFound, or Unavailable for the last active node.
+        """
         await self._connection.request(lambda: ChangeNode(0, node_id, state), Nothing)
 
     async def cluster_settings(self) -> Sequence[dict[str, Any]]:
-        """The settings of the whole cluster: maps with `name`, `value`, `default`, `changed`, `unit`,
-        `description`, and `over`, which says what counts instead where it is given by name."""
+        """List the cluster-wide settings.
+
+        Each has `name`, `value`, `default`, `changed`, `unit`, `description`, and `over`, which names the more
+        specific setting that overrides it.
+        """
         return (await self._connection.request(lambda: ClusterSettings(0), Listed)).items
 
     async def change_cluster_settings(
         self, values: Mapping[str, int | None], *, reset: Sequence[str] = ()
     ) -> Sequence[dict[str, Any]]:
-        """Give settings of the whole cluster other values while it serves, and those in `reset` their defaults.
+        """Update cluster-wide settings, restore the defaults of those in `reset`, and return all settings.
 
-        All of them, as `cluster_settings` gives them, behind the change. Raises SettingInvalid, and Unavailable
-        while a node is of a version that does not know them; nothing was changed then.
+        Raises SettingInvalid, or Unavailable while a node's version does not support a setting. Neither error
+        changes anything.
         """
         asked = dict(values), list(reset)
         return (await self._connection.request(lambda: ChangeClusterSettings(0, *asked), Listed)).items
 
     async def delete(self, name: str) -> None:
-        """Delete a topic or queue with everything in it. Raises NotFound.
+        """Delete a topic or queue and all its messages. Raises NotFound.
 
-        Dead letters that are on their way from there go with it; a queue's backlog does not count them, `describe`
-        does.
+        Dead letters not yet moved to the dead-letter queue are deleted too. `describe` counts them; the backlog
+        does not.
         """
         try:
             await delete(self._connection, name)
@@ -210,26 +216,26 @@ class Client:
                 outbox.close()
 
     def transaction(self, name: str, *, timeout_s: float = TRANSACTION_S) -> Transaction:
-        """Publish and acknowledge, all or nothing: `async with client.transaction("worker-7") as transaction:`.
+        """Publish and acknowledge atomically: `async with client.transaction("worker-7") as transaction:`.
 
-        `name`: who does it, the same after a restart: beginning one gives up an earlier one of the same name that
-        was left behind, and no other program that has it can commit any more. `timeout_s` (1 to 900): after that
-        the broker gives it up. See docs/transactions.md.
+        `name` is the transactional id and should be stable across restarts. Beginning a transaction aborts any
+        open one with the same name and fences its owner. The broker aborts the transaction after `timeout_s`
+        seconds (1 to 900).
         """
         return Transaction(self._connection, self._leaders, name, timeout_s)
 
     async def transactions(self) -> Sequence[dict[str, Any]]:
-        """The transactions that have not ended: name, state, began_ms, timeout_ms, partitions, ... of each."""
+        """List unfinished transactions, with fields such as name, state, began_ms, timeout_ms and partitions."""
         return (await self._connection.request(lambda: Transactions(0), Listed)).items
 
     async def describe_transaction(self, name: str) -> dict[str, Any]:
-        """The newest transaction of that name, and why it was given up, if it was. Raises NotFound."""
+        """Describe the latest transaction with this name, including any abort reason. Raises NotFound."""
         return (await self._connection.request(lambda: DescribeTransaction(0, name), Described)).description
 
     async def abort_transaction(self, name: str) -> dict[str, Any]:
-        """Give up the transaction of that name, whoever has it; what it is then. One that is decided stays so.
+        """Abort any client's transaction by name, and return its resulting description.
 
-        Raises NotFound.
+        A transaction whose outcome is already decided keeps that outcome. Raises NotFound.
         """
         found = await self.describe_transaction(name)
         end = EndTransaction(0, name, found["producer_id"], found["epoch"], False)
@@ -237,14 +243,14 @@ class Client:
         return await self.describe_transaction(name)
 
     async def groups(self) -> Sequence[dict[str, Any]]:
-        """The consumer groups that have members: name, members (how many) and topics of each."""
+        """List the consumer groups that have members, each with its name, member count and topics."""
         return (await self._connection.request(lambda: Groups(0), Listed)).items
 
     async def describe_group(self, subscription: str) -> dict[str, Any]:
-        """A consumer group: its `members`, and of each of its `topics` the `partitions` with their holder, whom
-        they are meant for, the committed position (-1: none) and the `lag`.
+        """Describe a consumer group's `members` and `topics`.
 
-        Raises NotFound if it has no members.
+        Each partition of a topic has its current and target owner, committed offset (`position`, -1 if none) and
+        `lag`. Raises NotFound if the group has no members.
         """
         found = await self._connection.request(lambda: DescribeGroup(0, subscription), Described)
         for topic in found.description["topics"]:
@@ -254,7 +260,7 @@ class Client:
         return found.description
 
     async def aclose(self) -> None:
-        """Flush what is being published, end consumers and subscriptions, close the connection."""
+        """Flush pending publishes, cancel consumers, leave consumer groups and close the connection."""
         with anyio.move_on_after(CLOSE_S):
             for outbox in self._outboxes.values():
                 batches = outbox.unanswered()
@@ -270,8 +276,11 @@ class Client:
         self._connection.closed = True
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
+        check_dead_letter(settings)
         if not create and settings:
-            raise SettingInvalid("Settings are for creating: leave out `create=False`, or the settings.")
+            raise SettingInvalid(
+                "Settings cannot be combined with `create=False`. Omit one, or use `change` to update settings."
+            )
         try:
             if not create or not settings:
                 return self._known(self._of_kind(kind, await self.describe(name)))
@@ -285,7 +294,7 @@ class Client:
     def _known(self, found: Description) -> Description:
         outbox = self._outboxes.get(found.name)
         if outbox is not None and outbox.partitions > found.partitions:
-            del self._outboxes[found.name]  # somebody else has deleted it and made it anew
+            del self._outboxes[found.name]  # another client deleted and recreated it
         return found
 
     def _of_kind(self, kind: Kind, found: Description) -> Description:
@@ -294,7 +303,7 @@ class Client:
         return found
 
     def _outbox(self, name: str, partitions: int, arranged: bool) -> Outbox:
-        """The outbox of publishes that wait for their answers, one a topic."""
+        """Return the accumulator shared by `publish` and `publish_many` calls for a topic or queue."""
         outbox = self._outboxes.get(name)
         if outbox is None or outbox.options.arranged != arranged:
             options = OutboxOptions(deadline_s=self._connection.deadline_s, arranged=arranged)
@@ -304,10 +313,10 @@ class Client:
 
 
 class _Named:
-    """What queues and topics share: publishing."""
+    """Publishing and administration methods common to queues and topics."""
 
     arranged = False
-    """See OutboxOptions."""
+    """Whether records may be grouped by priority within a batch."""
 
     def __init__(self, client: Client, description: Description) -> None:
         self.name = description.name
@@ -326,16 +335,16 @@ class _Named:
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> Receipt:
-        """Publish one message; returns once it is stored and synced. `delivery`: see DeliveryOptions.
+        """Publish one message and return its position once it is durable.
 
-        `value` None, with a key: a tombstone, which says that there is nothing of that key any more.
+        `key` or `partition` selects the partition. A key with `value=None` is a tombstone. `timestamp_ms` is in
+        Unix milliseconds. For delay, TTL and priority, see `DeliveryOptions`.
 
-        Publishes of many tasks share batches, so many at once are fast; for a stream of them see `producer`.
-        A publish whose answer was lost is sent again and not stored twice. Cancelled while it waits, it may be
-        stored all the same.
+        Concurrent publishes share batches; use `producer` to stream from one task. Retries are idempotent. A
+        cancelled publish may still be stored.
 
-        Raises Overloaded when the broker refused it until the deadline, RecordTooLarge, StorageFull, TimedOut
-        (not stored), OutcomeUnknown (it may be stored: no answer came until the deadline).
+        Raises Overloaded if backpressure lasts until the deadline, RecordTooLarge, StorageFull, TimedOut (not
+        stored), or OutcomeUnknown (no response by the deadline, so possibly stored).
         """
         outbox = self._client._outbox(self.name, self.partitions, self.arranged)
         if isinstance(partition, int) and partition >= outbox.partitions:
@@ -353,9 +362,9 @@ class _Named:
         return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
 
     async def publish_many(self, messages: Iterable[Buffer | Message | Received]) -> int:
-        """Publish all of them, batched; returns their number once all are stored and synced.
+        """Publish messages in batches and return their count once all are durable.
 
-        Raises as `publish` does, for the first that failed; `details["stored"]` says how many were stored.
+        Raises the first failed batch's error (see `publish`). Its `details["stored"]` counts the stored messages.
         """
         outbox = self._client._outbox(self.name, self.partitions, self.arranged)
         batches: dict[OpenBatch, None] = {}
@@ -376,7 +385,7 @@ class _Named:
             if batch not in batches:
                 batch.watched = True
                 batches[batch] = None
-                await checkpoint()  # once a batch, so that a long list lets the others work
+                await checkpoint()  # yield once per batch so that other tasks can run
         for batch in batches:
             outbox.send_soon(batch)
         for batch in batches:
@@ -406,15 +415,18 @@ class _Named:
         idempotent: bool = True,
         deadline_s: float | None = None,
     ) -> Producer:
-        """A buffered, pipelined producer: `async with topic.producer() as producer: await producer.send(b"...")`.
+        """Create a buffered, pipelined producer: `async with topic.producer() as producer:`.
 
-        A batch goes when it has `batch_bytes`, or when its first record has waited for `linger_ms`; while five are
-        under way to a partition, the next one grows. `buffer_bytes_max` bounds what waits, then `send` suspends.
-        `deadline_s`: how long one record is tried (default: the client's). `idempotent=False` saves nothing but
-        the producer's entry in the broker's tables, and a lost answer is OutcomeUnknown then.
+        - `batch_bytes`, `linger_ms`: a batch is sent at this size or age. While a partition has five batches in
+          flight, the next batch keeps growing.
+        - `buffer_bytes_max`: `send` waits while this many bytes are unacknowledged.
+        - `deadline_s`: seconds for which a record is retried. Defaults to the client's deadline.
+        - `idempotent`: if false, the broker keeps no producer state and a lost response raises OutcomeUnknown.
+
+        Raises SettingInvalid if `batch_bytes` is out of range.
         """
         if not 1 <= batch_bytes <= BATCH_BYTES_MAX:
-            raise SettingInvalid(f"batch_bytes is 1 to {BATCH_BYTES_MAX}, not {batch_bytes}.")
+            raise SettingInvalid(f"batch_bytes must be from 1 to {BATCH_BYTES_MAX}, got {batch_bytes}.")
         options = OutboxOptions(
             linger_s=linger_ms / 1000,
             batch_bytes=batch_bytes,
@@ -428,19 +440,19 @@ class _Named:
         return Producer(Outbox(self._connection, leaders, self.name, self.partitions, options))
 
     async def change(self, /, **settings: Any) -> Description:
-        """Give settings of it other values while it serves, see `Client.change`."""
+        """Update this topic's or queue's settings. See `Client.change`."""
         found = await self._client.change(self.name, **settings)
         self.settings, self.partitions = found.settings, found.partitions
         return found
 
     async def describe(self) -> Description:
-        """What the broker knows of it now."""
+        """Return this topic's or queue's settings and current state. Raises NotFound."""
         found = await self._client.describe(self.name)
         self.partitions = found.partitions
         return found
 
     async def delete(self) -> None:
-        """Delete it with everything in it, see `Client.delete`."""
+        """Delete this topic or queue and all its messages. See `Client.delete`."""
         await self._client.delete(self.name)
 
     def __repr__(self) -> str:
@@ -448,7 +460,7 @@ class _Named:
 
 
 class Queue(_Named, Looking):
-    """A queue: each message is processed by one consumer, then gone. Made by `Client.queue`."""
+    """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
 
     arranged = True
 
@@ -462,16 +474,17 @@ class Queue(_Named, Looking):
         priority: int = 0,
         exclusive: bool = False,
     ) -> Consumer:
-        """Messages on lease: `async for message in queue.consume(): ...; await message.ack()`.
+        """Create a consumer: `async for message in queue.consume(): ...; await message.ack()`.
 
-        `prefetch`: how many may be on lease and not settled; more is faster, fewer share better between consumers.
-        The partitions share it, and each gives at least one. With 0 nothing comes but what it claims
-        (`Consumer.claim`).
-        `prefetch_bytes`: the broker stops leasing while this many bytes wait here for the program.
-        `lease_s`: how long a message is yours before others get it (default: the queue's `lease_ms`); with
-        `auto_extend` that time is extended as long as this program's event loop runs and the consumer is open.
-        `priority`: consumers of a lower one get messages only while this one has as many as it may hold.
-        `exclusive`: be the only consumer; where there is another one, iterating raises InUse, here or there.
+        - `prefetch`: the limit on unacknowledged messages. Higher is faster; lower is fairer between consumers. It
+          is divided among the partitions, with at least one each. With 0, only `Consumer.claim` yields messages.
+        - `prefetch_bytes`: the broker pauses delivery while this many bytes are buffered in the client.
+        - `lease_s`: the visibility timeout in seconds. Defaults to the queue's `lease_ms`.
+        - `auto_extend`: renew leases while the consumer is open and the event loop runs.
+        - `priority`: lower-priority consumers receive messages only while this one is at its prefetch limit.
+        - `exclusive`: allow no other consumer. On a conflict, iterating the later consumer raises InUse.
+
+        Raises SettingInvalid for an invalid prefetch limit.
         """
         check_prefetch(prefetch)
         check_prefetch_bytes(prefetch_bytes)
@@ -482,15 +495,15 @@ class Queue(_Named, Looking):
         return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions)
 
     async def pause(self) -> None:
-        """Deliver nothing more, to nobody, until `resume`. It takes messages; what consumers hold stays theirs."""
+        """Pause delivery to all consumers until `resume`. Publishing and existing leases are unaffected."""
         await self.change(paused=True)
 
     async def resume(self) -> None:
-        """Deliver again."""
+        """Resume delivery after `pause`."""
         await self.change(paused=False)
 
     async def backlog(self) -> Backlog:
-        """How much waits in the queue, as of now."""
+        """Return the current queue depth. Raises NotFound."""
         details = (await self.describe()).details.get("partitions_detail", [])
         return Backlog(
             records=sum(each["backlog_records"] for each in details),
@@ -499,41 +512,44 @@ class Queue(_Named, Looking):
         )
 
     async def purge(self, *, leased: bool = False) -> int:
-        """Remove all messages that nobody holds, and those that somebody holds if `leased`; returns how many.
+        """Remove all unleased messages, and leased ones too if `leased` is true. Return the number removed.
 
-        What is published once this has returned stays; so do dead letters that are on their way. If the connection
-        breaks meanwhile, those that a first try has removed are not counted.
+        Messages published after this returns, and dead letters being moved, are kept. If the request is retried
+        after a lost connection, the count omits messages that the first attempt removed.
         """
         return await purge(self._connection, await self.describe(), leased)
 
     async def redrive(
         self, *, to: str | None = None, from_: str | None = None, limit: int | None = None, wait: bool = True
-    ) -> Redriven:
-        """Take the messages of a dead-letter queue back to the queues that they came from, or all `to` one.
+    ) -> RedriveStatus:
+        """Move messages from this dead-letter queue back to their source queues, or to the queue `to`.
 
-        `from_`: only those that died in that queue. `limit`: at most so many. Messages that somebody holds stay,
-        and so do those that have nowhere to go (`stayed`). Each arrives exactly once, whatever breaks meanwhile;
-        where a target is full, it waits. Returns when it is over, or without `wait` at once: it goes on by itself,
-        see `redriven` and `stop_redrive`. Raises InUse while another one is under way, and NotFound for a target
-        that is not there.
+        `from_` selects messages by source queue, and `limit` caps their number. Leased messages stay, as do those
+        without a target (`RedriveStatus.stayed`). Each message is moved exactly once, even across failures. The
+        redrive waits while a target is full.
+
+        With `wait=False` this returns immediately; see `redrive_status` and `stop_redrive`. Raises InUse if a
+        redrive is already running, or NotFound if `to` does not exist.
         """
         found = await begin_redrive(self._connection, self.name, to, from_, limit)
         while wait and found.state == "running":
             await anyio.sleep(REDRIVE_LOOK_S)
-            found = await self.redriven()
+            found = await self.redrive_status()
         return found
 
-    async def redriven(self) -> Redriven:
-        """How far the last redrive of this queue is."""
+    async def redrive_status(self) -> RedriveStatus:
+        """Return the progress of this queue's latest redrive."""
         return await redrive_status(self._connection, self.name, stop=False)
 
-    async def stop_redrive(self) -> Redriven:
-        """Have a redrive take no more, and give back what was not sent yet; what may have been sent arrives."""
+    redriven = redrive_status  # compatibility alias
+
+    async def stop_redrive(self) -> RedriveStatus:
+        """Stop the redrive. Unsent messages stay in this queue; those possibly in flight still arrive."""
         return await redrive_status(self._connection, self.name, stop=True)
 
 
 class Topic(_Named, HasSubscriptions):
-    """A topic: every subscription gets every message, and can replay. Made by `Client.topic`."""
+    """A replayable log in which every subscription receives every message. See `Client.topic`."""
 
     @overload
     def subscribe(
@@ -568,20 +584,23 @@ class Topic(_Named, HasSubscriptions):
     ) -> Subscription: ...
 
     def subscribe(self, name: str, *, shared: bool = False, **how: Any) -> Subscription | SharedConsumer:
-        """The subscription of that name: messages from where it was last committed, else from `from_`.
+        """Consume a named subscription from its stored position, or from `from_` if it is new.
 
-        `shared`: a subscription that is consumed like a queue, see `SharedConsumer`. `prefetch`, `lease_s` and
-        `auto_extend` are those of `Queue.consume`; the others say what it is to be like, if there is none yet, see
-        `SharedOptions`. All that follows is for subscriptions that are read in order.
+        With `shared=True` this returns a `SharedConsumer`, which works like a queue consumer. It takes the
+        prefetch and lease options of `Queue.consume`, and `SharedOptions`.
 
-        `nearest`: see `Reader`.
-        `group`: share the partitions with all others that read this subscription so, see `GroupSubscription`; the
-        parameters behind it are for that. `session_s`: a member that the broker has not heard of for so long is
-        taken for dead. `handover_s`: how long a partition that goes to another member waits for the message in
-        hand. `on_assigned`, `on_revoked`: called with partitions when they come and before they go.
-        `partitions`: only these (default: all), for programs that share them out by themselves.
-        `filter`: only what matches; the rest counts as processed, and the broker does not send it.
-        See `Subscription` for what is committed when.
+        Otherwise it returns a `Subscription`, which reads partitions in order and commits offsets:
+
+        - `auto_commit_s`: seconds between automatic commits, or None to commit manually.
+        - `partitions`: read only these partitions (manual assignment).
+        - `filter`: receive only matching messages. The rest count as processed.
+        - `nearest`: allow follower reads; see `Reader`.
+        - `group`: divide the partitions among a consumer group; see `GroupSubscription`.
+        - `session_s`: seconds without a heartbeat after which a group member is considered dead.
+        - `handover_s`: seconds that a rebalance waits for the current message to be processed.
+        - `on_assigned`, `on_revoked`: called with partitions after assignment and before revocation.
+
+        Raises SettingInvalid if both `group` and `partitions` are given.
         """
         return self._shared(name, **how) if shared else self._stream(name, **how)
 
@@ -603,7 +622,7 @@ class Topic(_Named, HasSubscriptions):
         if group:
             if partitions is not None:
                 raise SettingInvalid(
-                    "A group shares out the partitions itself: leave out `partitions`, or `group`."
+                    "A consumer group assigns partitions automatically. Omit either `partitions` or `group`."
                 )
             return GroupSubscription(
                 self._connection,
@@ -630,26 +649,28 @@ class Topic(_Named, HasSubscriptions):
         nearest: bool = False,
         filter: Filter | None = None,
     ) -> Reader:
-        """Messages without a subscription, for replay: of one partition or all, from an offset, time or end.
+        """Replay one or all partitions without a subscription.
 
-        With `to_end` the iteration ends at what is the end now; otherwise it waits for what comes. `nearest`: see
-        `Reader`. `filter`: only what matches; the broker sends nothing else.
+        `from_` is an offset, an aware datetime, "beginning" or "end", or a dict of these by partition. With
+        `to_end`, iteration stops at the current end instead of waiting. See `Reader` for `nearest` and `filter`.
         """
         chosen = None if partition is None else [partition]
         return Reader(self._connection, self.name, chosen, from_, to_end, nearest, filter)
 
 
 class connect:  # noqa: N801 - used like a function: `async with plait.connect(...) as client`
-    """Connect to a broker: `async with plait.connect("127.0.0.1:4150") as client:`. On asyncio and on trio.
+    """Connect to a broker on asyncio or trio: `async with plait.connect("127.0.0.1:4150") as client:`.
 
-    `address`: "host:port", or several separated by commas, which are tried in turn. `namespace`: a world of its
-    own inside the broker, where names mean other topics and queues. `name`: who this is, for the broker's logs.
-    `deadline_s`: how long requests are tried before they raise (`math.inf`: for ever); a consumer that has had
-    no connection for that long raises Unavailable. `connect_timeout_s`: the same for the first connection.
-    `outside`: another network, for simulations.
+    - `address`: "host:port", or a list or comma-separated string of addresses to try in turn.
+    - `namespace`: an isolated set of topics and queues.
+    - `name`: the client name shown in the broker's logs.
+    - `deadline_s`: seconds for which requests are retried (`math.inf` for no limit). A consumer that is
+      disconnected for this long raises Unavailable.
+    - `connect_timeout_s`: seconds to wait for the first connection.
+    - `outside`: a `ClientEnvironment` that replaces the network, randomness and wall clock in simulations.
 
-    Raises Unavailable when no broker answers, UnsupportedVersion, BadRequest for an address that is none.
-    Leaving the block flushes, ends the consumers and closes.
+    Leaving the block flushes publishes, cancels consumers and disconnects. Raises Unavailable if no broker
+    responds, UnsupportedVersion, or BadRequest for an invalid address.
     """
 
     def __init__(
@@ -660,14 +681,14 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         name: str = "",
         deadline_s: float = DEADLINE_S,
         connect_timeout_s: float = CONNECT_TIMEOUT_S,
-        outside: Outside | None = None,
+        outside: ClientEnvironment | None = None,
     ) -> None:
         self._addresses = parse_addresses(address)
         self._namespace = namespace
         self._name = name
         self._deadline_s = deadline_s
         self._connect_timeout_s = connect_timeout_s
-        self._outside = outside if outside is not None else Outside()
+        self._outside = outside if outside is not None else ClientEnvironment()
         self._client: Client | None = None
 
     async def __aenter__(self) -> Client:
@@ -688,7 +709,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        assert self._client is not None, "left without being entered"
+        assert self._client is not None, "__aexit__ called before __aenter__"
         for receiver in self._client._connection.receivers.values():
             receiver.failed = error is not None
         try:
@@ -703,7 +724,7 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         self._group.start_soon(run)
 
     async def _end(self, error: BaseException | None) -> None:
-        """End the tasks. An ordinary error of the block goes its way as it is, not wrapped into a group."""
+        """Stop the background tasks without wrapping the block's exception in an ExceptionGroup."""
         self._group.cancel_scope.cancel()
         if isinstance(error, anyio.get_cancelled_exc_class()):
             await self._group.__aexit__(type(error), error, error.__traceback__)

@@ -1,14 +1,9 @@
-"""The client's connection and its keeper: connects, speaks through `core`, and connects again when it breaks.
+"""The client's broker connection: socket I/O around `ConnectionCore`, heartbeats, retries and reconnection.
 
-    run ── connect ── HELLO ── WELCOME ── up ──┬── reader: socket ──> core.feed ──> callbacks, deliveries
-     ^                                         ├── writer: collectors ──> core.outgoing ──> socket
-     │                                         └── watch: PING when it is quiet
-     └────── route.py: where to <──── down: what was under way is handed back ────┘
+After a NotLeader redirect (see failover.py), the connection starts no new requests, gives those in flight DRAIN_S
+to finish, and reconnects.
 
-A broker that does not lead what it was asked for says so, and the connection goes where it points: what is under
-way gets DRAIN_S to be answered, nothing new is begun meanwhile.
-
-Everything else in the client is callbacks of this: no task per consumer, producer or message.
+The rest of the client runs as callbacks of the connection, with no task per consumer, producer or message.
 """
 
 from __future__ import annotations
@@ -25,7 +20,7 @@ import anyio
 
 from plait.client.backoff import Backoff
 from plait.client.core import Answered, ConnectionCore, Ended
-from plait.client.environment import Outside, Stream
+from plait.client.environment import ClientEnvironment, Stream
 from plait.client.failover import Address, Route
 from plait.client.future import Answer
 from plait.client.timers import Timers
@@ -51,27 +46,27 @@ from plait.wire.messages import (
 )
 
 RECEIVE_BYTES_MAX = 256 * 1024
-"""Bytes taken from the socket at once."""
+"""Maximum size of one socket read."""
 FAREWELL_S = 0.5
-"""Longest that a client which is cancelled takes for its last words."""
+"""Maximum time that a cancelled client spends on its final write."""
 CLOSE_S = 1.0
-"""Seconds in which a connection is closed in good order."""
+"""Timeout for closing the socket."""
 CONNECT_ATTEMPT_S = 5.0
-"""Time for one try: TCP connection and handshake."""
+"""Timeout for one attempt at the TCP connection and handshake."""
 QUIET_S = 10.0
-"""Silence of the broker after which it is asked for a sign of life."""
+"""The client sends a PING after receiving nothing for this long."""
 DEAD_S = 15.0
-"""Silence of the broker after which the connection counts as lost: half-open connections end here."""
+"""The connection is dropped after receiving nothing for this long, which detects half-open sockets."""
 CONNECT_ATTEMPT_OF_SEVERAL_S = 1.5
-"""As CONNECT_ATTEMPT_S, where there is another broker to go to."""
+"""Replaces CONNECT_ATTEMPT_S when another broker is available."""
 QUIET_OF_SEVERAL_S = 2.0
-"""As QUIET_S, where there is another broker to go to."""
+"""Replaces QUIET_S when another broker is available."""
 DEAD_OF_SEVERAL_S = 3.5
-"""As DEAD_S, where there is another broker to go to."""
+"""Replaces DEAD_S when another broker is available."""
 PINGS_PER_TIMEOUT = 4
 """Heartbeats sent within the broker's heartbeat timeout."""
 DRAIN_S = 0.25
-"""Time that a broker which does not lead any more has for what is under way, before the connection is left."""
+"""Time allowed for in-flight requests before following a redirect."""
 
 R = TypeVar("R")
 Reply = Ok | PlaitError
@@ -79,7 +74,7 @@ Callback = Callable[[Reply], None]
 
 
 class Listener(Protocol):
-    """Who wants to know when the connection comes and goes."""
+    """An observer of connect and disconnect events."""
 
     def came_up(self) -> None: ...
 
@@ -87,7 +82,7 @@ class Listener(Protocol):
 
 
 class Receiver(Protocol):
-    """Who deliveries of one tag are for."""
+    """The recipient of deliveries for one consumer tag."""
 
     failed: bool
 
@@ -99,7 +94,7 @@ class Receiver(Protocol):
 
 
 class Member(Protocol):
-    """Who is in a consumer group."""
+    """A consumer group member that must leave when the client closes."""
 
     async def leave(self) -> None: ...
 
@@ -107,27 +102,32 @@ class Member(Protocol):
 
 
 class Connection:
-    """Keeps one connection to one of the addresses, for as long as `run` runs."""
+    """Maintains a connection to one of the given brokers while `run` is running."""
 
     def __init__(
-        self, addresses: Sequence[tuple[str, int]], name: str, namespace: str, deadline_s: float, outside: Outside
+        self,
+        addresses: Sequence[tuple[str, int]],
+        name: str,
+        namespace: str,
+        deadline_s: float,
+        outside: ClientEnvironment,
     ) -> None:
         self.deadline_s = deadline_s
         self.outside = outside
         self.timers = Timers()
         self.life = 0
-        """Counts the connections that came up."""
+        """The number of successful connects."""
         self.closed = False
         self.fatal: PlaitError | None = None
-        """Why no further connection is tried."""
+        """The error that permanently stopped reconnection."""
         self.listeners: dict[Listener, None] = {}
         self.receivers: dict[int, Receiver] = {}
         self.memberships: dict[Member, None] = {}
         self.spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None] = _nowhere
-        """Runs something for as long as the client is open; whoever runs this connection says where."""
+        """Starts a task that runs until the client closes. Set by the connection's owner."""
         self.name = name
         self.welcome: Welcome | None = None
-        """What the broker of the last connection said of itself."""
+        """The most recent handshake response."""
         self._route = Route(addresses, outside.random)
         self.namespace = namespace
         self._core: ConnectionCore[Callback] | None = None
@@ -140,31 +140,31 @@ class Connection:
         self._collectors: dict[Callable[[], None], None] = {}
         self._wake = anyio.Event()
         self._sending = False
-        """A frame is on its way to the socket, maybe half of it."""
+        """A write is in progress, so a frame may be partly sent."""
         self._heard_s = 0.0
         self._orphans: deque[Callable[[], None]] = deque()
         self._thread = threading.get_ident()
 
-    # what the rest of the client asks for
+    # Interface for the rest of the client
 
     @property
     def up(self) -> bool:
-        """Whether there is a connection to send something on."""
+        """Whether the client is connected."""
         return self._core is not None
 
     @property
     def ready(self) -> bool:
-        """Whether something new should be begun now: the connection is not about to be left for another broker."""
+        """Whether new requests may start: the connection is up and not draining for a redirect."""
         return self._core is not None and not self._leaving.is_set()
 
     @property
     def in_haste(self) -> bool:
-        """A broker that does not answer is given up soon: there is another one to go to."""
+        """Whether to use the shorter timeouts because another broker is available."""
         return self._route.has_choice
 
     @property
     def down_too_long(self) -> PlaitError | None:
-        """The error to raise when there is no connection and has been none for the whole deadline."""
+        """The error to raise if the client is closed, has failed, or was disconnected for `deadline_s`."""
         if self.fatal is not None or self.closed:
             return self.fatal or closed_error()
         if self.up or anyio.current_time() - self._down_since_s < self.deadline_s:
@@ -173,25 +173,25 @@ class Connection:
 
     @property
     def deadline_at_s(self) -> float:
-        """When something that begins now has to be done (loop's clock)."""
+        """The deadline, on the event loop's clock, of an operation that starts now."""
         return anyio.current_time() + self.deadline_s
 
     def new_tag(self) -> int:
-        """A consumer's tag."""
+        """Allocate a consumer tag."""
         self._tags += 1
         return self._tags
 
     def post(self, request: Request, then: Callback, payload: Sequence[Buffer] = ()) -> None:
-        """Send a request; `then` is called once with the answer, or Unavailable or OutcomeUnknown.
+        """Send a request and invoke the callback once with its response or error.
 
-        Only while `up`. The callback runs in the reader's task and must not wait.
+        Requires `up`. The callback runs in the reader task and must not block.
         """
         assert self._core is not None, "posted without a connection"
         self._core.request(request, then, payload)
         self._wake.set()
 
     def soon(self, collect: Callable[[], None]) -> None:
-        """Call `collect` once before the next write; with no connection, now."""
+        """Call `collect` once before the next write, or immediately if disconnected."""
         if self._core is None:
             collect()
         else:
@@ -199,16 +199,16 @@ class Connection:
             self._wake.set()
 
     def orphaned(self, clean_up: Callable[[], None]) -> None:
-        """Call `clean_up` at the next write. For finalizers, which may run anywhere, even in another thread."""
+        """Schedule `clean_up` for the next write. Safe to call from a finalizer in any thread."""
         self._orphans.append(clean_up)
         if threading.get_ident() == self._thread and not self.closed:
             self._wake.set()
 
     async def request(self, make: Callable[[], Request], result: type[R], *, again: bool = True) -> R:
-        """Send a request and wait for its result. Refusals that may pass, and lost connections, are tried again
-        until the deadline; a lost answer only if `again`: then the request must do no harm when repeated.
+        """Send a request and return its result, retrying transient errors until the deadline.
 
-        Raises PlaitError; OutcomeUnknown also where the last try was refused, but an earlier one had no answer.
+        A request whose response was lost is retried only if `idempotent`. Raises PlaitError. A final transient
+        error becomes OutcomeUnknown if an earlier attempt may have taken effect.
         """
         doubts: list[PlaitError] = []
         try:
@@ -216,15 +216,15 @@ class Connection:
         except PlaitError as error:
             if doubts and not error.unknown and (error.retriable or isinstance(error, Closed)):
                 raise OutcomeUnknown(
-                    f"A request was sent and not answered: it may or may not have been carried out. It was sent "
-                    f"again in vain: {error.message}"
+                    "A request got no response: it may or may not have been carried out. Retrying "
+                    f"failed: {error.message}"
                 ) from error
             raise
 
     async def _request(
         self, make: Callable[[], Request], result: type[R], again: bool, doubts: list[PlaitError]
     ) -> R:
-        """`doubts` gets the errors of tries that may have been carried out."""
+        """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
         deadline_s = self.deadline_at_s
         backoff = Backoff(self.outside.random)
         while True:
@@ -234,7 +234,7 @@ class Connection:
             self.post(request, partial(_give, answer))
             try:
                 with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
-                    return read_result(result, await answer.wait())  # type: ignore[type-var]  # one of its classes
+                    return read_result(result, await answer.wait())  # type: ignore[type-var]  # R is a result class
             except TimeoutError:
                 raise _no_answer(self.deadline_s, again and type(request) in READING) from None
             except PlaitError as error:
@@ -260,7 +260,7 @@ class Connection:
                 await self._up.settled()
 
     def unavailable(self, waited_s: float) -> Unavailable:
-        """The error that says that no broker answers."""
+        """Build the error for when no broker is reachable."""
         where = ", ".join(f"{host}:{port}" for host, port in self._route.addresses)
         cause = f" ({self._last_error})" if self._last_error is not None else ""
         return Unavailable(
@@ -268,20 +268,20 @@ class Connection:
             "Check that `plait serve` runs and listens there."
         )
 
-    # the keeper
+    # Connection lifecycle
 
     async def run(self) -> None:
-        """Keep connected until cancelled or until a broker says that it never will do."""
+        """Reconnect until cancelled, closed or permanently rejected by a broker."""
         while self.fatal is None and not self.closed:
             address, wait_s = self._route.next()
             if wait_s > 0:
                 await anyio.sleep(wait_s)
             await self._attempt(address)
             self._route.ended(anyio.current_time())
-        self._up.resolve(None)  # whoever waits looks again and sees `fatal`
+        self._up.resolve(None)  # wake waiters so that they see `fatal`
 
     async def _attempt(self, address: Address) -> None:
-        """One connection from beginning to end."""
+        """Connect to one address and serve the connection until it ends."""
         stream: Stream | None = None
         core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace)
         try:
@@ -292,11 +292,11 @@ class Connection:
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
                 self._note(error)
                 if isinstance(error, PlaitError) and not error.retriable:
-                    self.fatal = error  # another try would be answered in the same way
+                    self.fatal = error  # a retry would get the same response
             if core.welcome is not None and stream is not None:
                 await self._live(stream, core)
         finally:
-            if stream is not None:  # also when the client is left: the broker would wait for more from it
+            if stream is not None:  # also on cancellation, or the broker would keep waiting
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
 
@@ -308,20 +308,20 @@ class Connection:
                 events = core.feed(data)
             except BadRequest as error:
                 raise BadRequest(
-                    f"What answers at {address[0]}:{address[1]} does not speak Plait's protocol; nothing was "
-                    "done. Use the address that `plait serve` calls native."
+                    f"The server at {address[0]}:{address[1]} does not speak Plait's protocol. Use the "
+                    "native address of `plait serve`."
                 ) from error
             for event in events:
                 if isinstance(event, Ended):
                     raise event.error
         try:
-            self._check(core.welcome)  # before anybody sees it
+            self._check(core.welcome)  # before listeners see the connection
         except PlaitError:
             core.welcome = None
             raise
 
     def _check(self, welcome: Welcome) -> None:
-        """Whether this broker is one to speak to. Raises PlaitError."""
+        """Let subclasses reject a broker after the handshake by raising PlaitError."""
 
     async def _live(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
         self._sending = False
@@ -341,11 +341,11 @@ class Connection:
             self._went_down(core)
 
     async def _say_farewell(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
-        """The client is cancelled: its members leave, others need not wait for the end of their sessions."""
+        """Leave consumer groups on cancellation, so that they rebalance without waiting for a session timeout."""
         for membership in list(self.memberships):
             membership.abandon()
         data = core.outgoing()
-        if data is not None and not self._sending:  # behind half a frame it would be taken for the rest of that
+        if data is not None and not self._sending:  # writing after a partial frame would corrupt the stream
             with (
                 anyio.move_on_after(FAREWELL_S, shield=True),
                 suppress(anyio.BrokenResourceError, anyio.ClosedResourceError),
@@ -396,7 +396,7 @@ class Connection:
             scope.cancel()
 
     def _judge(self, reply: Reply) -> None:
-        """See from an answer whether another broker should be asked from now on."""
+        """Start draining the connection if a response redirects to another broker."""
         if isinstance(reply, Ok):
             self._route.led()
         elif isinstance(reply, NotLeader) and self.ready and self._route.refused(reply, anyio.current_time()):
@@ -405,7 +405,7 @@ class Connection:
         self._answered.set()
 
     async def _leave(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
-        """Once this broker is to be left: wait for the answers that it still owes, within a bound."""
+        """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
         await self._leaving.wait()
         with anyio.move_on_after(DRAIN_S):
             while core.pending_short:
@@ -418,7 +418,7 @@ class Connection:
         while True:
             heard_s = self._heard_s
             await anyio.sleep(max(0.0, heard_s + quiet_s - anyio.current_time()))
-            if self._heard_s == heard_s:  # a sleep may end a rounding too early: nothing was heard, that counts
+            if self._heard_s == heard_s:  # do not check the clock: a sleep may end slightly early
                 self.post(Ping(0), _ignore)
                 await anyio.sleep(dead_s - quiet_s)
                 if self._heard_s == heard_s:
@@ -427,14 +427,14 @@ class Connection:
                     return
 
     async def _send_heartbeats(self) -> None:
-        """`_watch` is not enough: it sends nothing for as long as the client receives."""
+        """Ping regularly, since `_watch` sends nothing while the client keeps receiving."""
         timeout_ms = self.welcome.limits.get("heartbeat_timeout_ms") if self.welcome is not None else None
         while isinstance(timeout_ms, int) and timeout_ms > 0:
             await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
             self.post(Ping(0), _ignore)
 
     def _came_up(self, core: ConnectionCore[Callback]) -> None:
-        assert core.welcome is not None, "came up without a welcome"
+        assert core.welcome is not None, "connected without a WELCOME"
         self._core = core
         self._leaving = anyio.Event()
         self._route.came_up(core.welcome.node_id, anyio.current_time())
@@ -452,7 +452,8 @@ class Connection:
         self._core = None
         self._down_since_s = anyio.current_time()
         lost = OutcomeUnknown(
-            "The connection was lost before the answer came: the request may or may not have been carried out."
+            "The connection was lost before the response arrived: the request may or may not have been "
+            "carried out."
         )
         for then in core.lost():
             then(lost)
@@ -465,27 +466,27 @@ class Connection:
             self.timers.call_later(self.deadline_s, self._wake_waiters)
 
     def _wake_waiters(self) -> None:
-        """The deadline of a connection that went down: consumers that wait look whether it came back."""
+        """Wake waiting consumers if still disconnected at the deadline, so that they raise Unavailable."""
         if not self.up:
             for listener in list(self.listeners):
                 listener.went_down()
 
     def _note(self, error: Exception) -> None:
-        """Remember why there is no connection; what a broker said counts more than that it then hung up."""
+        """Record the cause of a disconnect, preferring the broker's error to the EOF that follows it."""
         if isinstance(error, TimeoutError):
-            error = TimedOut("no answer to a try to connect")
+            error = TimedOut("the connection attempt timed out")
         elif isinstance(error, anyio.EndOfStream | anyio.BrokenResourceError):
             error = self._last_error or Unavailable("the connection was closed by the other side")
         self._last_error = error
 
 
 def _nowhere(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    raise AssertionError("nobody runs this connection")
+    raise AssertionError("Connection.spawn is not set")
 
 
 def closed_error() -> Closed:
-    """The error of everything that is asked of a client that was closed."""
-    return Closed("The client is closed; nothing was done. Ask inside its `async with` block.")
+    """Build the error for an operation on a closed client."""
+    return Closed("The client is closed; nothing was done. Use it inside its `async with` block.")
 
 
 def _give(answer: Answer[Ok], reply: Reply) -> None:
@@ -497,11 +498,9 @@ def _give(answer: Answer[Ok], reply: Reply) -> None:
 
 def _no_answer(waited_s: float, only_read: bool) -> PlaitError:
     if only_read:
-        return TimedOut(f"No answer came within {waited_s:g} s. Ask again, or allow more time with `deadline_s`.")
-    return OutcomeUnknown(
-        f"No answer came within {waited_s:g} s: the request may or may not have been carried out."
-    )
+        return TimedOut(f"No response within {waited_s:g} s. Retry, or increase `deadline_s`.")
+    return OutcomeUnknown(f"No response within {waited_s:g} s: the request may or may not have been carried out.")
 
 
 def _ignore(reply: Reply) -> None:
-    """For requests whose answer nobody needs."""
+    """Discard a response."""

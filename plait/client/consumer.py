@@ -1,12 +1,8 @@
-"""Consuming a queue: leased messages pushed by the broker, handed out one by one, settled in ranges.
+"""The queue consumer: buffers leased messages, yields them one by one and settles them in ranges.
 
-    DELIVER ──> Attachment: leases, runs not handed out ──> Consumer (the program's) ──> Leased ── ack ──┐
-       ^                                                                                                 v
-       └──────────── credit freed by settled records ──────────── SETTLE, once a turn <────────── LeaseBook
-
-The attachment is the part that the connection knows; the consumer is the part that the program holds. A program
-that just drops its consumer (a `break` out of `async for`) leaves an attachment that cancels itself as soon as the
-messages in the program's hands are settled, at the latest when their lease is over.
+The connection references the `Attachment`, and the application references the `Consumer`. If the application drops
+the consumer (for example with `break`), the attachment cancels itself once the yielded messages are settled or
+their leases expire.
 """
 
 from __future__ import annotations
@@ -38,21 +34,21 @@ from plait.wire.messages import Cancel, Consume, Deliver, Ok, Ping, Settle, Sett
 from plait.wire.requests import Request
 
 PREFETCH_RECORDS = 100
-"""Default of the records that one consumer has on lease at a time."""
+"""Default limit on a consumer's unacknowledged messages."""
 TURN_RECORDS_MAX = 128
-"""Messages handed out before other tasks, and the acknowledgements on their way, have a turn."""
+"""Messages returned between yields to the event loop, which sends pending acks."""
 EXTENSIONS_PER_LEASE = 3
-"""How often a lease is extended within its own time: two may be lost on the way."""
+"""Renewals per lease period, so that a lease survives missed renewals."""
 DECODE_RECORDS = 1_000
 """Messages decoded at a time; the blocking client takes these without a call into the event loop."""
 TICK_MIN_S = 0.01
 """Shortest interval at which a consumer checks that its event loop runs."""
 CANCEL_S = 5.0
-"""Longest that leaving a consumer's block waits for the broker's word."""
+"""Maximum time that closing a consumer waits for the broker's confirmation."""
 
 
 class Attachment:
-    """One consumer as the connection knows it; attaches again after every lost connection."""
+    """The connection-side state of a consumer. Reattaches after every reconnect."""
 
     def __init__(
         self,
@@ -65,31 +61,31 @@ class Attachment:
         subscription: str = "",
         prefetch_bytes: int = PREFETCH_BYTES,
     ) -> None:
-        """`options`: of CONSUME. `subscription`: a shared one, of a topic."""
+        """`options` are sent with CONSUME. If `subscription` is set, `queue` names its topic."""
         self._subscription = subscription
         self.connection = connection
         self.queue = queue
         self.prefetch = prefetch
         self.lease_ms = lease_ms
-        """As the broker has it; never 0."""
+        """The lease duration requested from the broker; never 0."""
         self.options = options or {}
         self.book = LeaseBook(self._dirty)
         self.book.source, self.book.subscription = queue, subscription
         self.book.namespace = connection.namespace
         self.error: PlaitError | None = None
-        """Why nothing more comes."""
+        """The error that ended the consumer."""
         self._ready: deque[Leased] = deque()  # the next messages, all of one lease
         self.current: Iterator[Leased] = iter(())
         """The rest of that lease's run, not decoded yet."""
-        self._seen: dict[int, tuple[int, int]] = {}  # by partition: (lease id, offset) last handed out
+        self._seen: dict[int, tuple[int, int]] = {}  # by partition: last yielded (lease id, offset)
         self.failed = False
         """The program left the consumer's block with an exception."""
-        self._awake_s = anyio.current_time()  # what is read from now on did not wait in the socket before this
+        self._awake_s = anyio.current_time()  # lower bound on the arrival time of unread deliveries
         self.has_claimed = False
         self._verifying = False
         self._probed = False
         self.failure: PlaitError | None = None
-        """What went wrong with settlements that nobody waits for."""
+        """The error of an unawaited settlement, raised by the next `flush`."""
         self.closed = False
         self._auto_extend = auto_extend
         self.tag = connection.new_tag()
@@ -100,7 +96,7 @@ class Attachment:
         self._abandoned = False
         self._attached = False
         self.made: Request | None = None
-        """Of a shared subscription: what makes it, as long as this has not consumed it."""
+        """The request that recreates the shared subscription, kept until the first successful attach."""
         self._backoff = Backoff(connection.outside.random)
         connection.listeners[self] = None
         connection.receivers[self.tag] = self
@@ -110,10 +106,10 @@ class Attachment:
             self._extend_again()
         self._tick(self._awake_s)
 
-    # towards the program
+    # Interface for Consumer
 
     def take(self, now_s: float) -> Leased | None:
-        """Hand out the next decoded message if its lease is valid. May be called from another thread."""
+        """Return the next decoded message if its lease is valid. May be called from another thread."""
         try:
             if self._ready[0].lease.valid_until_s <= now_s:
                 return None
@@ -124,7 +120,7 @@ class Attachment:
         return message
 
     def poll(self) -> Leased | None:
-        """As `take`, decoding more messages as needed."""
+        """Return the next message like `take`, decoding more as needed."""
         while not self._ready:
             self._ready.extend(islice(self.current, DECODE_RECORDS))
             if not self._ready and not self.next_run():
@@ -141,7 +137,7 @@ class Attachment:
         return True
 
     async def wait(self) -> None:
-        """Wait for deliveries. Raises whatever ended this consumer, Unavailable, Closed."""
+        """Wait for deliveries. Raises Unavailable, Closed, or the error that ended the consumer."""
         error = self.error or self.connection.down_too_long
         if error is not None or self.closed:
             raise error or closed_error()
@@ -156,7 +152,7 @@ class Attachment:
         await self._wake.wait()
 
     async def flush(self) -> None:
-        """Wait until all settlements are answered. Raises what went wrong with those that nobody waited for."""
+        """Wait until all settlements are confirmed, and raise any error from the unawaited ones."""
         self._collect()
         for settling in list(self._settling):
             await settling.answer.settled()
@@ -166,13 +162,13 @@ class Attachment:
             raise failure
         if lost:
             raise LeaseLost(
-                f"The leases of {lost} messages had ended before they were settled: those messages are or were "
-                "handed out again. Make processing idempotent, or lease for longer (lease_s, auto_extend).",
+                f"The leases of {lost} messages ended before they were settled, so they are redelivered. "
+                "Make processing idempotent, or use longer leases (lease_s, auto_extend).",
                 records=lost,
             )
 
     async def cancel(self) -> None:
-        """Settle what is settled, give back the rest, end the deliveries."""
+        """Send pending settlements, requeue the remaining messages and stop delivery."""
         if self.closed:
             return
         answer: Answer[None] = Answer()
@@ -180,7 +176,7 @@ class Attachment:
             if self.connection.up:
                 self._collect()
                 if not self.closed:
-                    self.closed = True  # nobody else cancels while this waits
+                    self.closed = True  # prevents a second CANCEL while this one waits
                     self.connection.post(self._cancel_request(), lambda _: answer.resolve(None))
                     await answer.settled()
                 for settling in list(self._settling):
@@ -188,7 +184,7 @@ class Attachment:
         self._close()
 
     def abandon(self) -> None:
-        """The program has dropped its consumer: end when the messages in its hands are settled or lapsed."""
+        """Cancel a garbage-collected consumer once its yielded messages are settled or their leases expire."""
         if not self.closed and not self._abandoned:
             self._abandoned = True
             self._auto_extend = False
@@ -196,7 +192,7 @@ class Attachment:
             self._end_if_abandoned()
             self.connection.timers.call_later(self.lease_ms / 1000, self.end_soon)
 
-    # from the connection
+    # Connection events
 
     def came_up(self) -> None:
         if not self._attached and not self.closed:
@@ -215,7 +211,7 @@ class Attachment:
         self._notify()
 
     def _detached(self) -> None:
-        """The broker has ended this attachment: everything it held goes back to the queue."""
+        """Discard buffered messages and leases, which the broker requeues when an attachment ends."""
         self._attached = False
         self._runs.clear()
         self._flow.clear()
@@ -224,9 +220,9 @@ class Attachment:
 
     def delivered(self, deliver: Deliver) -> None:
         if self._abandoned or self.error is not None:
-            return  # CANCEL will give them back
+            return  # CANCEL will requeue them
         now_s = anyio.current_time()
-        if not deliver.runs:  # a lease has timed out, and the broker waits for a sign of life
+        if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
             self._probed = True
             self.book.distrust()
         for each in deliver.runs:
@@ -240,7 +236,7 @@ class Attachment:
         self._notify()
 
     def gone(self, error: PlaitError) -> None:
-        if error.retriable and not self._abandoned:  # the queue is led by another broker now, or will be
+        if error.retriable and not self._abandoned:  # the queue's leader is changing
             self._detached()
             self._attach_later()
         else:
@@ -257,7 +253,7 @@ class Attachment:
         self._attached = False
         made = self.made
         if isinstance(reply, NotFound) and made is not None and self.connection.up and not self.closed:
-            self.connection.post(made, self._made_again)  # it has gone with its last consumer meanwhile
+            self.connection.post(made, self._made_again)  # auto-deleted with its last consumer
         elif not reply.retriable:
             self.gone(reply)
         else:
@@ -270,14 +266,14 @@ class Attachment:
             self.gone(reply)
 
     def _attach_later(self) -> None:
-        if self.connection.up:  # otherwise the next connection's `came_up` does it
+        if self.connection.up:  # otherwise `on_connect` reattaches
             self.connection.timers.call_later(self._backoff.next_s(), self._attach_again)
 
     def _attach_again(self) -> None:
         if self.connection.ready:
             self.came_up()
 
-    # settlements
+    # Settlements
 
     def _dirty(self) -> None:
         self.connection.soon(self._collect)
@@ -310,7 +306,7 @@ class Attachment:
                 if settling.unwatched:
                     self.book.lost_records += sum(last - first + 1 for first, last in settling.lost)
         else:
-            # NotFound: the broker had ended this consumer, and its word of that is on the way
+            # NotFound means that the broker ended this consumer and its notification has not arrived yet.
             ended = isinstance(reply, NotLeader | NotFound)
             self._fail(settling, _never_done() if ended else reply)
 
@@ -326,7 +322,7 @@ class Attachment:
             self.book.renew(anyio.current_time(), older_s / 2, self.lease_ms)
             self.connection.timers.call_later(older_s, self._extend_again)
 
-    # lease validity
+    # Lease validity
 
     def _tick(self, awake_s: float) -> None:
         if not self.closed:
@@ -356,7 +352,7 @@ class Attachment:
         self.book.settle(lease, offset, "release" if self._broker_knows_seen else "return")
 
     def _check_awake(self, late_s: float) -> None:
-        """After the event loop was blocked, deliveries may be old until a round trip has emptied the socket."""
+        """Detect a blocked event loop. Deliveries may then be stale until a round trip has drained the socket."""
         now_s = anyio.current_time()
         if now_s > late_s and self.connection.up and not self.closed:
             self.connection.post(Ping(0), lambda _: self._tick(now_s))
@@ -398,21 +394,21 @@ class Attachment:
                 messages.append(self._ready.popleft())
         return [*messages, *self.current]
 
-    # the end
+    # Shutdown
 
     @property
     def _broker_knows_seen(self) -> bool:
         return self.connection.welcome is not None and self.connection.welcome.has(FEATURE_SEEN)
 
     def _cancel_request(self) -> Cancel:
-        """Without `seen` the broker assumes a crash, and finds the cause among the messages by isolating them."""
+        """Build CANCEL. Without `seen` the broker assumes a crash, and isolates messages to find a poison one."""
         self.drop_runs()
         if not self._broker_knows_seen or (self.failed and self.book.open_records > 1):
             return Cancel(0, self.tag)
         return Cancel(0, self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
 
     def drop_runs(self) -> None:
-        """Hand out nothing more of what is here. The broker has it back with CANCEL."""
+        """Discard prefetched messages. The broker requeues them on CANCEL."""
         for lease, run in self._runs:
             self.book.release(lease, run.count)
         self._runs.clear()
@@ -431,7 +427,7 @@ class Attachment:
             self.end_soon()
 
     def end_soon(self) -> None:
-        """Cancel without waiting for the answer; what is not settled goes back to the queue."""
+        """Cancel without waiting for the response. Unsettled messages are requeued."""
         if not self.closed:
             self.closed = True
             self._collect()
@@ -454,16 +450,15 @@ class Attachment:
 
 
 class Consumer:
-    """Messages of a queue, on lease: `async for message in queue.consume()`.
+    """An iterator of leased messages: `async for message in queue.consume()`.
 
-    Several consumers of one queue share its messages. Up to `prefetch` messages are on lease at a time and wait
-    here, so that the next one is there when you are done with one; the leases are extended while the consumer is
-    open (`auto_extend`), however long the processing takes. After a lost connection the consumer attaches again by
-    itself; messages that it had are handed out anew, and acknowledging the old ones raises LeaseLost.
+    Consumers of one queue compete for its messages. Each holds up to `prefetch` leases, which `auto_extend` renews
+    while the consumer is open. The consumer reattaches automatically after a lost connection. Its unacknowledged
+    messages are then redelivered, and acknowledging the old copies raises LeaseLost.
 
-    With `async with queue.consume() as consumer:` what is not settled at the end of the block goes back to the
-    queue at once. A consumer that is simply dropped does the same once the messages in your hands are settled.
-    Prefetched messages that you never saw go back without counting as delivered.
+    Leaving `async with queue.consume() as consumer:` requeues unsettled messages immediately. A consumer that is
+    dropped without closing does so once the messages you received are settled. Prefetched messages that you never
+    saw are requeued without counting as delivered.
     """
 
     def __init__(self, attach: Callable[[], Attachment], prefetch: int, partitions: int = 1) -> None:
@@ -475,7 +470,7 @@ class Consumer:
         self._closed = False
 
     async def start(self) -> None:
-        """Attach; iterating does it by itself."""
+        """Start receiving messages. Iteration calls this automatically. Raises Closed after `aclose`."""
         if self._closed:
             raise closed_error()
         if self._attachment is None:
@@ -490,20 +485,22 @@ class Consumer:
         limit: int = CLAIM_RECORDS,
         counts: bool = True,
     ) -> Sequence[tuple[int, int]]:
-        """Take over messages that other consumers hold: at most `limit`, held for at least `idle_s` seconds.
+        """Take over up to `limit` messages from other consumers, and return their (partition, offset) pairs.
 
-        `offsets`: only these, (partition, offset) each; without, those that were handed out first. Returns which
-        they are, likewise. They come out of this consumer as all others do, under a new lease; whoever had them is
-        told LeaseLost when settling them. `counts`: it is another delivery of them; a message that has had as many
-        as its queue allows becomes a dead letter instead.
+        `idle_s` is the minimum time held, in seconds. `offsets` selects (partition, offset) pairs; without it, the
+        oldest deliveries are claimed first. Claimed messages arrive through normal iteration with a new lease, and
+        their previous consumer gets LeaseLost when settling them. With `counts`, the claim counts as a delivery,
+        and a message at `max_deliveries` is dead-lettered instead.
+
+        Raises SettingInvalid if `limit` is below 1, or neither `idle_s` nor `offsets` is given.
         """
         await self.start()
         assert self._attachment is not None, "started"
         places = None if offsets is None else list(offsets)
         if places is None and idle_s is None:
-            raise SettingInvalid("Say which messages to claim: `idle_s`, or `offsets`, or both.")
+            raise SettingInvalid("Specify which messages to claim with `idle_s`, `offsets` or both.")
         if limit < 1:
-            raise SettingInvalid(f"limit is at least 1, not {limit}.")
+            raise SettingInvalid(f"limit must be at least 1, got {limit}.")
         if places is None:
             attachment = self._attachment
             self._partitions = await partitions_now(attachment.connection, attachment.queue, self._partitions)
@@ -511,18 +508,17 @@ class Consumer:
         return await claim(self._attachment, self._partitions, places, idle_s or 0, limit, counts)
 
     async def flush(self) -> None:
-        """Wait until everything settled so far, also by `ack_soon`, is on disk.
+        """Wait until all settlements so far, including those from `ack_soon`, are durable.
 
-        Raises LeaseLost or OutcomeUnknown if some of it was not: those messages come again.
+        Raises LeaseLost or OutcomeUnknown if any failed; those messages may be redelivered.
         """
         if self._attachment is not None:
             await self._attachment.flush()
 
     async def aclose(self) -> None:
-        """Send what is settled, give back the rest, and end.
+        """Send pending settlements, requeue the remaining messages and close the consumer.
 
-        What went wrong with settlements that nobody waited for is not raised here: those messages come again. Call
-        `flush` before if you need to know.
+        A failed `ack_soon` is not reported here, and its message is redelivered. Call `flush` first to check.
         """
         self._closed = True
         attachment = self._attachment
@@ -536,7 +532,7 @@ class Consumer:
             self._attachment.release(message.lease, message.offset)
 
     def take_ready(self, limit: int) -> list[Leased]:
-        """Messages that are here already, at most so many."""
+        """Return up to `limit` prefetched messages without waiting."""
         return list(islice(iter(self._attachment.poll, None), limit)) if self._attachment is not None else []
 
     def __aiter__(self) -> Consumer:
@@ -565,7 +561,7 @@ class Consumer:
             self._attachment.end_soon()
 
     async def _next(self) -> Leased:
-        """The next message, after the other tasks had a turn."""
+        """Yield to the event loop, then wait for the next message."""
         self._left = self._turn_records
         if self._attachment is None:
             await self.start()
@@ -580,9 +576,9 @@ class Consumer:
 
 
 def check_prefetch(prefetch: int) -> None:
-    """Raises SettingInvalid where a consumer cannot hold so many messages."""
+    """Raise SettingInvalid unless `prefetch` is a non-negative integer."""
     if type(prefetch) is not int or prefetch < 0:
-        raise SettingInvalid(f"prefetch is a whole number, at least 0, not {prefetch!r}.")
+        raise SettingInvalid(f"prefetch must be an integer of at least 0, got {prefetch!r}.")
 
 
 def _leased(run: RecordRun, lease: Lease) -> Iterator[Leased]:
@@ -591,17 +587,17 @@ def _leased(run: RecordRun, lease: Lease) -> Iterator[Leased]:
 
 def _never_sent() -> LeaseLost:
     return LeaseLost(
-        "The connection was lost before this settlement was sent, and the leases with it: the messages come "
-        "again. Make processing idempotent."
+        "The connection was lost before this settlement was sent, so the messages will be redelivered. "
+        "Make processing idempotent."
     )
 
 
 def _never_done() -> LeaseLost:
     return LeaseLost(
-        "The broker had ended this consumer, as another leads the queue now: this settlement was not carried out, "
-        "and the messages come again. Make processing idempotent."
+        "The queue's leader changed before this settlement was applied, so the messages will be "
+        "redelivered. Make processing idempotent."
     )
 
 
 def _ignore(reply: Reply) -> None:
-    """For a CANCEL that nobody waits for."""
+    """Discard a response."""

@@ -1,9 +1,6 @@
-"""One connection to a broker, without the socket: bytes in, events out; requests in, bytes out. Pure.
+"""Sans-I/O client protocol: encodes requests, and decodes received bytes into events.
 
-    request() ──> outgoing() ──> socket ──> feed() ──> events: Welcome, Answered, Deliver, ConsumerGone, Ended
-
-Every request has a token of the caller's choice, which comes back with the answer; what has no answer when the
-connection breaks comes back from `lost`.
+Each request carries a caller-chosen token, which is returned with its response, or by `lost` after a disconnect.
 """
 
 from __future__ import annotations
@@ -36,13 +33,13 @@ from plait.wire.subscribing import FETCH_MATCHING, POSITION
 T = TypeVar("T")
 
 INCOMING_FRAME_BYTES_MAX = 80 << 20
-"""Largest frame taken from a broker; the largest batch that a broker may be set to store fits into it."""
+"""Maximum incoming frame size. Fits the largest batch that a broker can be configured to store."""
 _CORRELATION_MAX = (1 << 32) - 1
 
 
 @dataclass(slots=True)
 class Answered(Generic[T]):
-    """The answer to one request: `result` is what the broker said, or its error."""
+    """The result or error of one request, with the request's token."""
 
     token: T
     result: Ok | PlaitError
@@ -50,7 +47,7 @@ class Answered(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The broker ends the connection, and says why."""
+    """The broker closed the connection with this error."""
 
     error: PlaitError
 
@@ -62,31 +59,30 @@ class ConnectionCore(Generic[T]):
     """The client's side of the native protocol, version 1 (`plait.wire.messages`)."""
 
     def __init__(self, name: str, namespace: str) -> None:
-        """Begins with HELLO: it is the first thing that `outgoing` gives."""
+        """Queue HELLO as the first outgoing frame."""
         self.welcome: Welcome | None = None
-        """What the broker said of itself; None until then, and nothing may be requested before."""
+        """The handshake response. No request may be sent while this is None."""
         self.outgoing_bytes = 0
         self._reader = FrameReader(INCOMING_FRAME_BYTES_MAX)
         self._outgoing: list[Buffer] = []
         self._pending: dict[int, T] = {}
-        self._fetches: dict[int, None] = {}  # those of `_pending` that are FETCHes
+        self._fetches: dict[int, None] = {}  # correlation ids of pending long polls
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
 
     @property
     def pending(self) -> int:
-        """Requests without an answer."""
+        """The number of in-flight requests."""
         return len(self._pending)
 
     @property
     def pending_short(self) -> int:
-        """Those of them that a broker answers as soon as it can: a FETCH may wait for records, a HEARTBEAT for
-        news."""
+        """The number of in-flight requests, excluding long polls such as FETCH and HEARTBEAT."""
         return len(self._pending) - len(self._fetches)
 
     def request(self, request: Request, token: T, payload: Sequence[Buffer] = ()) -> None:
-        """Send a request; its correlation is chosen here."""
+        """Assign a correlation id to a request and queue it for sending."""
         assert self.welcome is not None, "a request before WELCOME"
         self._correlation = self._correlation % _CORRELATION_MAX + 1
         while self._correlation in self._pending:
@@ -98,7 +94,7 @@ class ConnectionCore(Generic[T]):
             self._fetches[request.correlation] = None
 
     def outgoing(self) -> bytes | None:
-        """All that is to be written now, or None."""
+        """Take the bytes to write to the socket, or None if there are none."""
         if not self._outgoing:
             return None
         data = b"".join(self._outgoing)
@@ -107,7 +103,7 @@ class ConnectionCore(Generic[T]):
         return data
 
     def feed(self, data: bytes) -> list[Event[T]]:
-        """What the broker says in these bytes. Raises BadRequest for what is not the protocol."""
+        """Decode received bytes into events. Raises BadRequest on a protocol violation."""
         self._reader.feed(data)
         events: list[Event[T]] = []
         for head, payload in self._reader.frames():
@@ -124,7 +120,7 @@ class ConnectionCore(Generic[T]):
         return events
 
     def lost(self) -> list[T]:
-        """The connection is gone: the tokens of all requests that have no answer, in the order of sending."""
+        """Clear the in-flight requests after a disconnect, and return their tokens in send order."""
         tokens = list(self._pending.values())
         self._pending.clear()
         self._fetches.clear()
@@ -137,7 +133,7 @@ class ConnectionCore(Generic[T]):
 
     def _welcomed(self, answer: Welcome) -> Welcome:
         if self.welcome is not None or not VERSION_MIN <= answer.version <= VERSION_MAX:
-            raise BadRequest(f"a WELCOME to version {answer.version} was not expected")
+            raise BadRequest(f"unexpected WELCOME with version {answer.version}")
         self.welcome = answer
         return answer
 
@@ -151,4 +147,4 @@ class ConnectionCore(Generic[T]):
         try:
             return self._pending.pop(correlation)
         except KeyError:
-            raise BadRequest(f"an answer to request {correlation}, which has none open") from None
+            raise BadRequest(f"received a response to unknown request {correlation}") from None

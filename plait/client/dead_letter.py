@@ -1,4 +1,4 @@
-"""Warn when a request names a dead-letter queue that does not exist."""
+"""Client-side checks of the `dead_letter` setting."""
 
 from __future__ import annotations
 
@@ -6,8 +6,21 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
+from plait.wire.errors import SettingInvalid
+
 # Not `warnings.warn`: creating the dead-letter queue second is valid, and must not raise under `-W error`.
 logger = logging.getLogger("plait.client.dead_letter")
+
+
+class _NotAQueueName(SettingInvalid, TypeError):
+    """Callers may catch either base: the broker and the frame encoder each raise one for a mistyped setting."""
+
+
+def check_dead_letter(settings: Mapping[str, Any]) -> None:
+    """Raise SettingInvalid if `dead_letter` is not a name, for example a `Queue` object."""
+    value = settings.get("dead_letter")
+    if value is not None and not isinstance(value, str):
+        raise _NotAQueueName(f"dead_letter must be a queue name, got {type(value).__name__}.")
 
 
 def warn_if_missing(response: Mapping[str, Any], source: str, settings: Mapping[str, Any]) -> None:

@@ -1,6 +1,6 @@
-"""What a program asks of a queue for one message, and the headers that carry it.
+"""Per-message delivery options and their encoding as record headers.
 
-publish(value, delay_s=60, priority=9) ──> ("plait.delay", b"60000"), ("plait.priority", b"9")
+For example, `delay_s=60` becomes the header ("plait.delay", b"60000").
 """
 
 from __future__ import annotations
@@ -14,38 +14,37 @@ from plait.wire.errors import BadRequest
 from plait.wire.priority_batch import Asked
 
 ASKED_MAX = 1_024
-"""Different wishes of messages whose headers are remembered."""
+"""The number of option combinations whose encoded headers are cached."""
 
 
 class DeliveryOptions(TypedDict, total=False):
-    """Options of one message. Of its queue only; a topic keeps them and does nothing with them."""
+    """Per-message options for queues. Topics store these options but do not act on them."""
 
     delay_s: float
-    """Deliver it so many seconds after it is stored; 0: at once, also where the queue has a delay."""
+    """Delivery delay in seconds, counted from when the message is stored. 0 overrides the queue's delay."""
     deliver_at: datetime
-    """Deliver it then, and not before. Without a time zone: local time, as datetime has it."""
+    """Earliest delivery time. A naive datetime means local time."""
     ttl_s: float
-    """Deliver it no more when it could be delivered for so many seconds."""
+    """Message TTL in seconds, counted from when the message becomes available."""
     expires_at: datetime
-    """Deliver it no more from then on."""
+    """Expiry time, after which the message is not delivered."""
     priority: int
-    """0 to 9; the highest first."""
+    """Priority from 0 to 9. Higher priorities are delivered first."""
     group: str
-    """Of the messages of a group one is out at a time, in the order of publishing."""
+    """Message group. A group's messages are delivered one at a time, in publish order."""
     dedup_id: str
-    """Of messages with the same one, within the queue's `dedup_window_ms`, only the first is delivered."""
+    """Deduplication id. Only the first message with this id within the queue's `dedup_window_ms` is delivered."""
     correlation_id: str
-    """Which request this is, or is the answer to. For programs; the broker does nothing with it."""
+    """An id that matches a reply to its request. The broker does not interpret it."""
     reply_to: str
-    """The queue to which an answer goes. For programs; the broker does nothing with it."""
+    """The queue to send replies to. The broker does not interpret it."""
 
 
 def asked(options: DeliveryOptions) -> Asked:
-    """The headers of a message with these options; one object for many that ask the same. Raises as
-    `delivery_headers` does."""
+    """Return the result of `delivery_headers`, cached for equal options."""
     try:
         return _remembered(tuple(options), *options.values())
-    except TypeError:  # an option that is no option, or of a type that has none: that says it better
+    except TypeError:  # an unknown option or unhashable value; the uncached call gives the clearer error
         return Asked(delivery_headers(options))
 
 
@@ -55,14 +54,14 @@ def _remembered(names: tuple[str, ...], *values: Any) -> Asked:
 
 
 def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
-    """The headers of a message with these options. Raises BadRequest for what no message can ask, TypeError."""
+    """Encode options as headers. Raises TypeError for a wrong name or type, and BadRequest for a bad value."""
     unknown = options.keys() - DeliveryOptions.__annotations__.keys()
     if unknown:
-        raise TypeError(f"a message has no option {min(unknown)!r}; there are {', '.join(_NAMES)}")
+        raise TypeError(f"unknown delivery option {min(unknown)!r}; valid options are {', '.join(_NAMES)}")
     for name, value in options.items():
         types, words = _TYPES[name]
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
-            raise TypeError(f"{name} is {words}, not {value!r}")
+            raise TypeError(f"{name} must be {words}, got {value!r}")
     asked = Delivery(
         deliver_at_ms=_time_ms(options.get("deliver_at")),
         delay_ms=span_ms("delay_s", options.get("delay_s")),
@@ -77,16 +76,16 @@ def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
 
 
 def span_ms(name: str, seconds: float | None, most_ms: int = TIME_MS_MAX) -> int | None:
-    """A span of time in milliseconds. Raises BadRequest for one that nobody can wait for."""
+    """Convert a duration to milliseconds. Raises BadRequest if it is out of range."""
     if seconds is None:
         return None
-    if not 0 <= seconds * 1_000 <= most_ms:  # what is no number at all is not, either
-        raise BadRequest(f"{name} is a number of seconds from 0 to {most_ms // 1_000:,}, not {seconds}.")
+    if not 0 <= seconds * 1_000 <= most_ms:  # also rejects NaN
+        raise BadRequest(f"{name} must be a number of seconds from 0 to {most_ms // 1_000:,}, got {seconds}.")
     return round(seconds * 1_000)
 
 
 def _time_ms(when: datetime | None) -> int:
-    """0 says that there is none, so a time before 1970 is just after it."""
+    """Convert to Unix milliseconds. 0 means unset, so times before 1970 become 1."""
     return 0 if when is None else max(1, round(when.timestamp() * 1_000))
 
 
@@ -98,6 +97,6 @@ _TYPES: dict[str, tuple[Any, str]] = {
     **dict.fromkeys(("delay_s", "ttl_s"), _SECONDS),
     **dict.fromkeys(("deliver_at", "expires_at"), _WHEN),
     **dict.fromkeys(("group", "dedup_id", "correlation_id", "reply_to"), _TEXT),
-    "priority": (int, "a whole number"),
+    "priority": (int, "an integer"),
 }
-"""What each option is, also in words."""
+"""Each option's accepted types, and their description for error messages."""

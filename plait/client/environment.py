@@ -1,4 +1,4 @@
-"""What the client needs of the world, in one place, so that a simulation can hand in another world."""
+"""The client's network, randomness and wall clock, which simulations can replace."""
 
 from __future__ import annotations
 
@@ -13,31 +13,34 @@ import anyio
 
 
 class Stream(Protocol):
-    """A connection. anyio's byte streams are such."""
+    """The subset of anyio's ByteStream that the client uses."""
 
     async def receive(self, max_bytes: int = ...) -> bytes:
-        """At least one byte. Raises anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError."""
+        """Read at least one byte. Raises anyio's EndOfStream, BrokenResourceError or ClosedResourceError."""
 
     async def send(self, item: bytes, /) -> None:
-        """All of it. Raises anyio.BrokenResourceError, anyio.ClosedResourceError."""
+        """Write all of `item`. Raises anyio's BrokenResourceError or ClosedResourceError."""
 
     async def aclose(self) -> None: ...
 
 
 async def connect_tcp(host: str, port: int) -> Stream:
-    """A TCP connection (anyio turns off Nagle's algorithm). Raises OSError."""
+    """Open a TCP connection (anyio disables Nagle's algorithm). Raises OSError."""
     return await anyio.connect_tcp(host, port)
 
 
 def wall_ms() -> int:
-    """Milliseconds since 1970 UTC."""
+    """Return the Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Outside:
-    """The network, chance, and the time on the wall. Waits and deadlines go by the event loop's own clock."""
+class ClientEnvironment:
+    """The client's network, random generator and wall clock. Timeouts use the event loop's clock instead."""
 
     connect: Callable[[str, int], Awaitable[Stream]] = connect_tcp
     random: Random = field(default_factory=random.Random)
     wall_ms: Callable[[], int] = wall_ms
+
+
+Outside = ClientEnvironment  # compatibility alias

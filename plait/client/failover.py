@@ -1,11 +1,11 @@
-"""Which broker to go to next. Pure: told what happened, says where to and after what wait.
+"""Failover policy: chooses the next broker and the delay before connecting. Does no I/O.
 
-    lost, or cannot be reached ──> the next of the addresses, in turn
-    NotLeader, leader known    ──> there, at once (the broker says where, or a broker of that id was met before)
-    NotLeader, leader unknown  ──> stay: an election may be on; after NO_LEADER_S, the next of the addresses
+- If the connection fails, try the next address.
+- On NotLeader with a known leader address, connect to the leader.
+- On NotLeader without a leader, allow NO_LEADER_S for an election, then try the next address.
 
-A broker that points elsewhere may be wrong. Moves that follow each other quickly wait longer and longer, so that
-two brokers that point at each other do not keep a client running.
+Leader hints can be stale, so rapid redirects back off. Otherwise two brokers that point at each other would keep
+the client in a busy loop.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from plait.client.backoff import Backoff
 from plait.wire.errors import BadRequest, NotLeader
 
 NO_LEADER_S = 1.0
-"""How long a broker may say that it knows no leader before another one is asked."""
+"""How long a broker may report no leader before the client tries another."""
 CALM_S = 2.0
-"""A connection that lasted for this long was worth making: the next move does not wait."""
+"""A connection that lasts this long resets the redirect backoff."""
 MOVE_WAIT_MAX_S = 0.25
-"""Longest wait before going where a broker points."""
+"""Maximum delay before following a redirect."""
 
 Address = tuple[str, int]
 
 
 class Route:
-    """The way of one client. Times are seconds of whatever clock the caller keeps to."""
+    """One client's failover state. Times are seconds on the caller's clock."""
 
     def __init__(self, addresses: Sequence[Address], random: Random) -> None:
         self.addresses = list(addresses)
@@ -44,11 +44,11 @@ class Route:
 
     @property
     def has_choice(self) -> bool:
-        """There is another broker to go to."""
+        """Whether more than one broker address is configured."""
         return len(self.addresses) > 1
 
     def next(self) -> tuple[Address, float]:
-        """Where to connect now, after how many seconds of waiting."""
+        """Return the next address and the seconds to wait before connecting."""
         wait_s, self._wait_s = self._wait_s, 0.0
         goal, self._goal = self._goal, None
         if goal is None:
@@ -61,13 +61,13 @@ class Route:
         return goal, wait_s
 
     def came_up(self, node_id: int, now_s: float) -> None:
-        """The connection is there, and the broker has said who it is."""
+        """Record a successful handshake with `node_id`."""
         self._of_node[node_id] = self._current
         self._up_since_s = now_s
         self._failures.reset()
 
     def ended(self, now_s: float) -> None:
-        """The connection is gone, or there never was one."""
+        """Record a disconnect or failed attempt, and compute the next delay."""
         calm = self._up_since_s is not None and now_s - self._up_since_s >= CALM_S
         if calm:
             self._moves.reset()
@@ -77,11 +77,11 @@ class Route:
             self._wait_s = self._failures.next_s()
 
     def refused(self, error: NotLeader, now_s: float) -> bool:
-        """A broker does not lead what it was asked for; whether to leave it now."""
+        """Handle NotLeader, and return whether to switch brokers now."""
         goal = self._leader_of(error)
         if goal == self._current:
-            return False  # it will lead in a moment
-        searched = bool(error.details.get("searched_ms"))  # the broker has looked for a leader long enough
+            return False  # this broker is about to become leader
+        searched = bool(error.details.get("searched_ms"))  # the broker has already waited for a leader
         if goal is None and not error.details.get("leader") and not searched:
             if self._leaderless_since_s is None:
                 self._leaderless_since_s = now_s
@@ -95,11 +95,11 @@ class Route:
         return True
 
     def led(self) -> None:
-        """The broker has carried something out."""
+        """Reset the no-leader timer after a successful response."""
         self._leaderless_since_s = None
 
     def _leader_of(self, error: NotLeader) -> Address | None:
-        """Where the leader is, as far as the error or earlier connections say."""
+        """Return the leader's address from the error or an earlier connection, if known."""
         text, node_id = error.details.get("address"), error.details.get("leader")
         if isinstance(text, str) and text:
             try:

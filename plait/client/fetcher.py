@@ -1,7 +1,6 @@
-"""Reading one partition ahead of its reader: always one FETCH under way, never more than a bound in memory.
+"""Prefetching for one partition, with one FETCH in flight and a bounded buffer.
 
-A fetcher has no task: it asks, and the answer's callback asks for more. It goes on at its position after a lost
-connection.
+A fetcher has no task: each response callback sends the next request. It resumes at its position after a reconnect.
 """
 
 from __future__ import annotations
@@ -24,31 +23,32 @@ from plait.wire.messages import FEATURE_NEAREST, Fetch, Fetched, Ok, Request, re
 from plait.wire.subscribing import FetchMatching
 
 FETCH_BYTES = 1024 * 1024
-"""Bytes asked for in one FETCH."""
+"""Bytes requested per FETCH."""
 FETCH_AHEAD_BYTES = 2 * 1024 * 1024
-"""Bytes of one partition that are held unread, beyond which nothing more is asked for."""
+"""Fetching pauses while a partition has this many unread bytes."""
 PORTION_BYTES = 128 * 1024
-"""Bytes of batches given out before other tasks have a turn."""
+"""Bytes decoded between yields to the event loop."""
 FETCH_WAIT_MS = 5_000
-"""How long the broker may wait for a first record before it answers with none."""
+"""Long-poll timeout of a FETCH."""
 
 
 @dataclass(slots=True)
 class Chunk:
-    """One answer to a FETCH: batches of which the records from `first` on are wanted."""
+    """The batches of one FETCH response. Records before offset `first` are skipped."""
 
     partition: int
     first: int
     next_offset: int
     batches: memoryview
     namespace: str = ""
-    """That of whoever reads."""
+    """The client's namespace."""
     given_out: bool = False
-    """All portions were taken, and asked for more."""
+    """Whether `slices` has been iterated to its end."""
 
     def portions(self, stop_at: int | None) -> Iterator[Iterator[Received]]:
-        """The records from `first` up to `stop_at` (not included), in portions small enough for one turn of the
-        loop. Raises BatchInvalid.
+        """Yield the records from `first` to `stop_at` (exclusive) in slices of about SLICE_BYTES.
+
+        Raises BatchInvalid.
         """
         last = (1 << 63) - 1 if stop_at is None else stop_at - 1
         start = at = 0
@@ -61,7 +61,7 @@ class Chunk:
 
     def _messages(self, batches: memoryview, last: int) -> Iterator[Received]:
         records = chain.from_iterable(self._records(batch, last) for batch in split(batches))
-        # no Python frame per record but the decoder's own
+        # `map` avoids an extra Python frame per record.
         return map(Received, records, repeat(self.partition), repeat(self.namespace))
 
     def _records(self, batch: memoryview, last: int) -> Iterable[Record]:
@@ -72,28 +72,28 @@ class Chunk:
 
 
 class ChunkReader(Protocol):
-    """Whom a fetcher reads for."""
+    """The interface through which a fetcher reports to its reader."""
 
     @property
     def nearest(self) -> bool:
-        """Any replica may answer."""
+        """Whether follower reads are allowed."""
 
     @property
     def filter(self) -> Filter | None:
-        """What it wants, if not everything."""
+        """The server-side filter, if any."""
 
     def chunk_came(self, fetcher: Fetcher) -> None:
-        """There is a chunk to take, or `error` or `done` has changed."""
+        """Handle a new chunk, or a change in the fetcher's `error` or `done`."""
 
     def partitions_seen(self, count: int) -> None:
-        """A response reported the topic's partition count (0: it did not)."""
+        """Handle the partition count in a response, which is 0 if not reported."""
 
     def trimmed(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
-        """The position is outside of what is kept: where to go on, or None to fail."""
+        """Return the offset to resume at after OffsetOutOfRange, or None to fail."""
 
 
 class Fetcher:
-    """One partition's read position, and what was fetched from it ahead of time."""
+    """One partition's fetch position and prefetch buffer."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class Fetcher:
         """Offset of the next record to fetch."""
         self.stop_at = stop_at
         self.end_offset = offset
-        """The end of the partition as of the last answer."""
+        """The partition's end offset in the latest response."""
         self.error: PlaitError | None = None
         self.closed = False
         self._connection = connection
@@ -123,11 +123,11 @@ class Fetcher:
 
     @property
     def done(self) -> bool:
-        """Everything up to `stop_at` was fetched."""
+        """Whether all records before `stop_at` have been fetched."""
         return self.stop_at is not None and self.position >= self.stop_at
 
     def pump(self) -> None:
-        """Ask for more if there is room for it."""
+        """Send a FETCH if none is in flight and the buffer has room."""
         if (
             not self._waiting
             and not self.closed
@@ -148,12 +148,12 @@ class Fetcher:
 
     @property
     def _nearest(self) -> bool:
-        """Whether any replica may answer: if that is wanted, and the broker knows what it means."""
+        """Whether follower reads are both requested and supported by the broker."""
         welcome = self._connection.welcome
         return self._reader.nearest and welcome is not None and welcome.has(FEATURE_NEAREST)
 
     def take(self) -> Chunk | None:
-        """The next chunk, in order, or None."""
+        """Remove and return the oldest buffered chunk, if any."""
         if not self._chunks:
             return None
         chunk = self._chunks.popleft()
@@ -162,8 +162,8 @@ class Fetcher:
         return chunk
 
     def seek(self, offset: int) -> None:
-        """Go on at another offset; what was fetched ahead is dropped."""
-        self._asked += 1  # the answer under way, if there is one, is to the old question
+        """Discard the buffer and fetch from `offset`."""
+        self._asked += 1  # invalidates any in-flight response
         self._waiting = False
         self._chunks.clear()
         self._ahead_bytes = 0
@@ -181,7 +181,7 @@ class Fetcher:
         elif isinstance(reply, OffsetOutOfRange):
             self._out_of_range(reply)
         elif reply.retriable:
-            if self._connection.up:  # otherwise the next connection's `pump` is what goes on
+            if self._connection.up:  # otherwise fetching resumes on reconnect
                 self._connection.timers.call_later(self._backoff.next_s(), self.pump)
         else:
             self.error = reply
@@ -191,7 +191,7 @@ class Fetcher:
         self.end_offset = fetched.end_offset
         self._reader.partitions_seen(fetched.partitions)
         if fetched.next_offset > self.position:
-            if self._chunks and not batches:  # nothing that is wanted: that alone must not pile up
+            if self._chunks and not batches:  # merge empty chunks so that they cannot pile up
                 self._chunks[-1].next_offset = fetched.next_offset
             else:
                 place = self.partition, self.position, fetched.next_offset

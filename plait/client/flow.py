@@ -10,7 +10,7 @@ from plait.wire.errors import SettingInvalid
 from plait.wire.messages import FEATURE_FLOW, Flow
 
 PREFETCH_BYTES = 32 << 20
-"""Default of the bytes buffered by one consumer at which the broker stops leasing to it."""
+"""Default size of a consumer's buffer at which the broker pauses delivery."""
 
 
 class FlowControl:
@@ -40,7 +40,7 @@ class FlowControl:
         self._throttle(True)
 
     def clear(self) -> None:
-        """The buffer is empty."""
+        """Record that the buffer is empty, and resume delivery."""
         self.remove(self._buffered_bytes)
 
     def _throttle(self, throttled: bool) -> None:
@@ -52,6 +52,6 @@ class FlowControl:
 
 
 def check_prefetch_bytes(prefetch_bytes: int) -> None:
-    """Raises SettingInvalid unless it is a positive integer."""
+    """Raise SettingInvalid unless `prefetch_bytes` is a positive integer."""
     if type(prefetch_bytes) is not int or prefetch_bytes < 1:
         raise SettingInvalid(f"prefetch_bytes must be an integer of at least 1, got {prefetch_bytes!r}.")

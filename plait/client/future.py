@@ -1,7 +1,4 @@
-"""An answer that comes later, given once: what a caller waits for and a callback fills in.
-
-One per request, per batch or per settlement; never one per record.
-"""
+"""A lightweight future for asyncio and trio, allocated per request, batch or settlement but never per record."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ T = TypeVar("T")
 
 
 class Answer(Generic[T]):
-    """Resolved with a value or rejected with an error, whichever comes first; later words are ignored."""
+    """A result that is set once. Later calls to `resolve` or `reject` are ignored."""
 
     __slots__ = ("_callbacks", "_event", "_value", "done", "error")
 
@@ -26,19 +23,17 @@ class Answer(Generic[T]):
         self._callbacks: list[Callable[[Answer[T]], None]] | None = None
 
     def resolve(self, value: T) -> None:
-        """Give the answer."""
         if not self.done:
             self._value = value
             self._finish()
 
     def reject(self, error: Exception) -> None:
-        """Give an error as the answer."""
         if not self.done:
             self.error = error
             self._finish()
 
     def then(self, callback: Callable[[Answer[T]], None]) -> None:
-        """Call back with this answer once it is given; at once if it is."""
+        """Call `callback` with this future on completion, or immediately if already done."""
         if self.done:
             callback(self)
         elif self._callbacks is None:
@@ -47,14 +42,14 @@ class Answer(Generic[T]):
             self._callbacks.append(callback)
 
     async def settled(self) -> None:
-        """Wait until the answer is given, whatever it is."""
+        """Wait for completion without raising the future's error."""
         if not self.done:
             if self._event is None:
                 self._event = anyio.Event()
             await self._event.wait()
 
     async def wait(self) -> T:
-        """The value, or raises the error."""
+        """Wait for completion, then return the value or raise the error."""
         await self.settled()
         if self.error is not None:
             raise self.error

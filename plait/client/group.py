@@ -1,9 +1,9 @@
-"""A subscription that shares its partitions with others of its name: `topic.subscribe(name, group=True)`.
+"""Consumer groups: `topic.subscribe(name, group=True)`.
 
-told more   ──> positions are looked up ──> fetching begins ──> on_assigned
-told less   ──> nothing more is given out ──the message in hand is processed──> on_revoked ──> commit ──>
-                acknowledged: only now somebody else may have it
-session over ─> everything stops at once, nothing is committed ──> on_revoked
+- Assignment: look up offsets, start fetching, call `on_assigned`.
+- Revocation: stop fetching, wait for the current message, call `on_revoked`, commit, then acknowledge to the
+  coordinator. Only then is the partition reassigned.
+- Session expiry: stop immediately without committing, then call `on_revoked`.
 """
 
 from __future__ import annotations
@@ -24,29 +24,27 @@ from plait.wire.filters import Filter
 from plait.wire.messages import Commit, MemberCommit
 
 SESSION_S = 10.0
-"""Default of the time after which a member that is not heard of is taken for dead."""
+"""Default session timeout, after which a member without heartbeats is considered dead."""
 HANDOVER_S = 30.0
-"""Default of the time that the message in hand has to be processed before its partition is handed over."""
+"""Default time that a rebalance waits for the current message to be processed."""
 
 PartitionsHook = Callable[[list[int]], Awaitable[None] | None]
-"""Called with partitions; may be a coroutine function."""
+"""A rebalance callback, sync or async, that receives partition numbers."""
 
 
 class GroupSubscription(Subscription):
-    """Messages of a topic, shared out among all readers of the subscription. Made by
-    `Topic.subscribe(group=True)`.
+    """A member of a consumer group, created by `Topic.subscribe(group=True)`.
 
         async with topic.subscribe("billing", group=True) as subscription:
             async for message in subscription:
                 ...
 
-    Each partition is read by one of them at a time. Start one more, and it takes over its share; end one, and the
-    others take over what it had: at once when it was closed, after `session_s` when it died. A partition moves
-    when
-    the message in hand is processed (or `handover_s` is over) and its position is committed, so nothing is
-    skipped, and nothing comes twice unless somebody died or was too slow.
+    Each partition is read by one member at a time. The group rebalances when a member joins or closes, and
+    `session_s` seconds after one dies. A partition moves once the current message is processed (or `handover_s`
+    expires) and its offset is committed. No message is skipped, and duplicates occur only if a member dies or is
+    too slow.
 
-    Everything else is as with `Subscription`: a message counts as processed when the loop asks for the next one.
+    As with `Subscription`, a message counts as processed when the loop requests the next one.
     """
 
     def __init__(
@@ -71,37 +69,37 @@ class GroupSubscription(Subscription):
         self._membership: Membership | None = None
         self._active: set[int] = set()
         self._losses = 0
-        """How often everything was lost."""
+        """The number of lost sessions, used to detect a loss across an await."""
         self._lost: set[int] = set()
-        """What was lost and not reported yet."""
+        """Lost partitions not yet reported to `on_revoked`."""
         self._handing_over: anyio.Event | None = None
-        """Somebody waits for the message in hand to be processed."""
+        """Present while a revocation waits for the current message to be processed."""
         self._ready_losses = 0
         self._missed = False
-        """Something was lost that was given out and not committed."""
+        """Whether a session was lost with uncommitted progress."""
 
     @property
     def assigned(self) -> list[int]:
-        """The partitions that this reader has now."""
+        """The partitions currently assigned to this member."""
         return sorted(self._active)
 
     @property
     def generation(self) -> int:
-        """The number of the last change that this reader was told of."""
+        """The latest group generation that this member has seen."""
         return self._membership.generation if self._membership is not None else 0
 
     @property
     def member(self) -> str:
-        """The id of this reader in its group; "" before it joins."""
+        """This member's id, or "" before it joins."""
         return self._membership.member if self._membership is not None else ""
 
     def holds(self, partition: int) -> bool:
-        """Whether this reader has a partition at this moment: its session is not over, and it has not let go."""
+        """Return whether this member owns `partition` and its session is still valid."""
         alive = self._membership is not None and anyio.current_time() < self._membership.deadline_s
         return alive and partition in self._active
 
     async def start(self) -> None:
-        """Join the group; iterating does it by itself. Raises PlaitError."""
+        """Join the group. Iteration calls this automatically. Raises PlaitError."""
         if self._fetching is None:
             if self._closed:
                 raise closed_error()
@@ -114,18 +112,17 @@ class GroupSubscription(Subscription):
             weakref.finalize(self, connection.orphaned, membership.abandon).atexit = False
             connection.spawn(membership.run)
             self._begin_auto_commit()
-        assert self._membership is not None, "made with the fetchers"
+        assert self._membership is not None, "the membership is created with the fetchers"
         await self._membership.joined()
 
     def take_ready(self, limit: int) -> list[Received]:
-        """See Reader."""
+        """Return up to `limit` prefetched messages without waiting. See `Reader.take_ready`."""
         self._ready_losses = self._losses
         return super().take_ready(limit)
 
     def gave(self, message: Received) -> bool:
-        """See Reader."""
         if self._ready_losses != self._losses:
-            return False  # others may have it
+            return False  # the partition may have been reassigned
         return super().gave(message)
 
     async def __anext__(self) -> Received:
@@ -139,8 +136,10 @@ class GroupSubscription(Subscription):
         return await super().__anext__()
 
     async def commit(self) -> None:
-        """As Subscription's. Raises StaleGeneration when its session ended meanwhile: what was not committed
-        before is given to others, even what was processed here.
+        """Commit offsets like `Subscription.commit`.
+
+        Raises StaleGeneration if the session expired. Uncommitted messages are then redelivered, even if this
+        member processed them.
         """
         missed, self._missed = self._missed, False
         await super().commit()
@@ -148,7 +147,7 @@ class GroupSubscription(Subscription):
             raise self._missed_out()
 
     def uncommitted(self) -> list[Commit | MemberCommit]:
-        """As Subscription's. Raises StaleGeneration as `commit` does."""
+        """Build the pending commit requests. Raises StaleGeneration like `commit`."""
         missed, self._missed = self._missed, False
         if missed:
             raise self._missed_out()
@@ -156,15 +155,15 @@ class GroupSubscription(Subscription):
 
     def _missed_out(self) -> StaleGeneration:
         return StaleGeneration(
-            f"This reader was taken for dead, and others have the partitions that it had of {self._name!r}: "
-            "what it did not commit before is read by them again. Let the event loop run, so that heartbeats "
-            "are sent, or allow a longer session (session_s)."
+            f"This member's session expired and its partitions of {self._name!r} were reassigned; "
+            "uncommitted messages will be redelivered. Avoid blocking the event loop, which sends "
+            "heartbeats, or increase session_s."
         )
 
-    # what its membership says
+    # Membership events
 
     async def reconcile(self) -> None:
-        """Read what the membership says, and say so. Raises PlaitError, and what a callback raises."""
+        """Apply and acknowledge the current assignment. Raises PlaitError or a callback's exception."""
         membership = self._membership
         assert membership is not None, "started"
         while not self._closed:
@@ -188,7 +187,7 @@ class GroupSubscription(Subscription):
                 return
 
     def lost(self) -> None:
-        """Others may have what this one had: it stops, and commits nothing."""
+        """Drop all partitions without committing, since other members may already own them."""
         self._losses += 1
         self._lost |= self._active
         for partition in self._active:
@@ -205,11 +204,11 @@ class GroupSubscription(Subscription):
             self._handing_over = None
 
     def failed(self, error: Exception) -> None:
-        """It cannot go on: whoever iterates is told."""
+        """Make iteration raise `error`."""
         if self._fetching is not None:
             self._fetching.fail(error)
 
-    # inside
+    # Rebalancing
 
     async def _take_up(self, new: Iterable[int]) -> None:
         losses = self._losses
@@ -223,8 +222,11 @@ class GroupSubscription(Subscription):
         await _call(self._on_assigned, positions)
 
     async def _begin_at(self, partitions: list[int]) -> dict[int, int]:
-        """Where to go on. A place that may be another one the next time (an end, a time) is committed at once, so
-        that whoever has the partition next does not skip what comes in between."""
+        """Return the starting offsets of newly assigned partitions.
+
+        Initial positions other than "beginning" are committed immediately. Otherwise the next owner could resolve
+        them to a later offset and skip messages.
+        """
         losses = self._losses
         known = await self._seeking.stored()
         found, movable = {}, {}
@@ -253,14 +255,14 @@ class GroupSubscription(Subscription):
                 waiting = self._handing_over = anyio.Event()
                 with anyio.move_on_after(self._handover_s):
                     await waiting.wait()
-                if not waiting.is_set():  # it takes too long: it comes again, with whoever has it next
+                if not waiting.is_set():  # timed out; the next owner reads the message again
                     self._chunk = self._given = self._handing_over = None
         await _call(self._on_revoked, gone)
         if losses != self._losses:
-            self._lost -= set(gone)  # reported
+            self._lost -= set(gone)  # already reported
             return
         if self._auto_commit_s is not None:
-            with suppress(PlaitError):  # what could not be committed comes again, with whoever has it next
+            with suppress(PlaitError):  # the next owner reads uncommitted messages again
                 await self._commit({each: self._next[each] for each in gone if each in self._next})
         for partition in gone:
             self._next.pop(partition, None)
@@ -269,7 +271,7 @@ class GroupSubscription(Subscription):
         self._partitions = self.assigned
 
     def _came_back(self) -> None:
-        """The loop asks for the next message: the one in hand is processed."""
+        """Mark the current message as processed, and let a waiting revocation proceed."""
         self._leave_chunk()
         if self._handing_over is not None:
             self._handing_over.set()
@@ -284,7 +286,7 @@ class GroupSubscription(Subscription):
             self._closed = True
             self._fetching_closed()
             for positions in (self._next, self._committed):
-                positions.clear()  # there is nothing that it could commit any more
+                positions.clear()  # a member cannot commit after leaving
             self._active.clear()
             self._chunk = self._given = None
             await self._membership.leave()
@@ -303,7 +305,7 @@ class GroupSubscription(Subscription):
         )
 
     def _noted(self, positions: list[tuple[int, int]]) -> None:
-        """Only of what it has: an answer may come when everything was lost."""
+        """Record commits for owned partitions only, since a response may arrive after the session is lost."""
         super()._noted([(partition, offset) for partition, offset in positions if partition in self._active])
 
 

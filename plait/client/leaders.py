@@ -1,12 +1,7 @@
-"""Further connections of one client: straight to the nodes that lead what it publishes to.
+"""Direct connections to partition leaders, which save a forwarding hop when publishing.
 
-    answer to a publish: "node 3 leads it, at host:port" ──> Leaders.to ──> not there yet: None, stay forwarded
-                                                               │  ^
-                                                               v  │ up: the connection to publish on from now on
-                                                        LeaderConnection ── cannot be reached, is somebody else,
-                                                                            lost: not again for LEADER_RETRY_S
-
-Everything works without them, by way of the client's own node: they save a hop, and nothing waits for them.
+The response to a forwarded publish names the leader. The client connects to it in the background, and uses the
+main connection whenever the direct one is unavailable.
 """
 
 from __future__ import annotations
@@ -22,15 +17,15 @@ from plait.wire.errors import BadRequest, Unavailable
 from plait.wire.messages import Welcome
 
 LEADER_CONNECTIONS_MAX = 64
-"""Nodes that one client publishes to straight; what further ones lead stays forwarded."""
+"""Maximum direct connections per client. Publishes to further leaders are forwarded."""
 LEADER_AFTER_ANSWERS = 8
-"""Publishes that are forwarded to a node before the client connects to it: a few are not worth a connection."""
+"""The number of publishes forwarded to a node before the client connects to it directly."""
 LEADER_RETRY_S = 10.0
-"""Wait before a leader that could not be reached, or was lost, is connected to again."""
+"""Delay before retrying a failed direct connection."""
 
 
 class LeaderConnection(Connection):
-    """One connection to one node. Once it is lost it does not come back: another one is made."""
+    """A direct connection to one node. It never reconnects; the pool replaces it."""
 
     def __init__(self, home: Connection, node_id: int, address: Address) -> None:
         super().__init__([address], home.name, home.namespace, math.inf, home.outside)
@@ -40,31 +35,31 @@ class LeaderConnection(Connection):
 
     @property
     def in_haste(self) -> bool:
-        """There is another way: by the client's own node."""
+        """Always true, because the main connection is a fallback."""
         return True
 
     async def run(self) -> None:
-        """Live once."""
+        """Connect once and serve the connection until it ends."""
         try:
             await self._attempt(self._address)
-        except UnicodeError as error:  # a name that cannot be looked up, which nobody here has chosen
+        except UnicodeError as error:  # the node advertised an invalid host name
             self._note(error)
         finally:
             self.closed = True
 
     def _check(self, welcome: Welcome) -> None:
-        """What a node calls its address may lead somewhere else from here. Raises Unavailable."""
+        """Raise Unavailable if the advertised address leads to a different node or cluster."""
         own = self._home.welcome
         if own is None or own.cluster_id != welcome.cluster_id or welcome.node_id != self.node_id:
             raise Unavailable("another broker answers at the leader's address; nothing was done")
 
     def _judge(self, reply: Reply) -> None:
-        """Whoever publishes sees for itself whether this node still leads."""
+        """Ignore redirects, because the accumulator handles NotLeader."""
         self._answered.set()
 
 
 class _Leader:
-    """What is known of one node."""
+    """The direct connection to one node, and its retry state."""
 
     __slots__ = ("answers", "connection", "not_before_s")
 
@@ -75,15 +70,14 @@ class _Leader:
 
 
 class Leaders:
-    """Of one client."""
+    """One client's pool of direct leader connections."""
 
     def __init__(self, home: Connection) -> None:
         self._home = home
         self._leaders: dict[int, _Leader] = {}
 
     def to(self, node_id: int, address: str) -> Connection | None:
-        """The connection to publish on what a node leads, after a publish that was forwarded to it; None: go on
-        by way of the own node."""
+        """Count a publish forwarded to `node_id`, and return a direct connection to it if one is ready."""
         own = self._home.welcome
         if own is not None and own.node_id == node_id:
             return self._home
@@ -101,7 +95,7 @@ class Leaders:
         return connection if connection is not None and connection.ready else None
 
     def refused(self, connection: Connection) -> None:
-        """A node has found no leader for what was published to it: nothing is for some time."""
+        """Avoid a direct connection for LEADER_RETRY_S after it returned NotLeader."""
         if isinstance(connection, LeaderConnection) and (leader := self._leaders.get(connection.node_id)):
             leader.not_before_s = anyio.current_time() + LEADER_RETRY_S
 

@@ -1,9 +1,6 @@
-"""What a consumer holds on lease and what it has settled: ranges in, frames out. Pure but for the answers' waits.
+"""Tracking of a consumer's leases and batching of its settlements (ack, nack, reject, extend). Does no I/O.
 
-    deliveries ──> Lease ... Lease     settle(offset) ──> Settling: [lease, first, last] ...  ──collect──> SETTLE
-
-Settlements of one turn of the loop share a frame, neighbouring offsets share a range, and nothing is made per
-message but an addition.
+Settlements made in one event loop iteration share a SETTLE frame, and adjacent offsets merge into ranges.
 """
 
 from __future__ import annotations
@@ -14,14 +11,14 @@ from plait.client.future import Answer
 from plait.wire.errors import LeaseLost, PlaitError
 
 SETTLE_FRAME_RANGES_MAX = 2_000
-"""Ranges in one SETTLE; a consumer that settled more since the last turn sends several."""
+"""Maximum ranges per SETTLE frame."""
 
 Range = tuple[int, int]
-"""(first, last) offset, both included."""
+"""(first, last) offsets, inclusive."""
 
 
 class Lease:
-    """One run of consecutive records on lease."""
+    """A lease on consecutive records."""
 
     __slots__ = (
         "ahead",
@@ -47,17 +44,17 @@ class Lease:
         self.last = first + count - 1
         self.deliveries = deliveries
         self.open_records = count
-        """Records not settled: those from `first` on, but for `ahead`."""
+        """The number of unsettled records: those from `first` to `last` that are not in `ahead`."""
         self.ahead: list[int] | None = None
-        """Those that were settled before the first one was."""
+        """Offsets that were settled out of order."""
         self.renewed_s = now_s
         self.life = book.life
         self.valid_until_s = 0.0
-        """Until then the lease cannot have timed out; later, it is verified before use."""
+        """The lease cannot expire before this time. Afterwards it is verified before use."""
 
 
 class Settling:
-    """Settlements of one kind that travel together, and the broker's answer to them."""
+    """A batch of settlements with the same partition and action, and the broker's response."""
 
     __slots__ = (
         "_frames_open",
@@ -76,16 +73,16 @@ class Settling:
         self.action = action
         self.span_ms = span_ms
         self.unwatched = False
-        """Somebody settled without waiting: what goes wrong is reported by the consumer's `flush`."""
+        """A caller did not await the result, so `Consumer.flush` reports any failure."""
         self.lost: list[Range] = []
         self.renews: list[tuple[Lease, float]] = []
-        """Leases that this extends, each with the time until which it is valid if none of it was lost."""
+        """The leases being extended, each with its new expiry time if the extension succeeds."""
         self.answer: Answer[None] = Answer()
         self._items: list[list[int]] = []
         self._frames_open = 0
 
     def add(self, lease_id: int, first: int, last: int) -> None:
-        """Take in a range."""
+        """Add a range, merging it with the previous one if adjacent."""
         items = self._items
         if items:
             item = items[-1]
@@ -95,7 +92,7 @@ class Settling:
         items.append([lease_id, first, last])
 
     def frames(self, most: int = SETTLE_FRAME_RANGES_MAX) -> list[list[list[int]]]:
-        """All ranges, sorted and joined where they touch, in portions of at most so many for a frame each."""
+        """Take all ranges, sorted and merged, in frames of at most `limit` ranges."""
         self._items.sort()
         joined: list[list[int]] = []
         for item in self._items:
@@ -109,7 +106,7 @@ class Settling:
         return portions
 
     def answered(self, lost: list[Range]) -> None:
-        """One frame's answer: all of it is settled but the ranges whose lease was lost."""
+        """Handle one frame's response, which lists the ranges whose lease was lost."""
         self.lost += lost
         self._frames_open -= 1
         if not self._frames_open:
@@ -119,11 +116,11 @@ class Settling:
             self.answer.resolve(None)
 
     async def confirmed(self, offset: int) -> None:
-        """Wait for the answer. Raises LeaseLost when it says so of this offset, or the error that came instead."""
+        """Wait for the response. Raises the request's error, or LeaseLost if the lease on `offset` was lost."""
         await self.confirmed_all([(offset, offset)])
 
     async def confirmed_all(self, ranges: Sequence[Range]) -> None:
-        """The same of any of several."""
+        """Wait for the response like `confirmed`, checking every offset in `ranges`."""
         await self.answer.wait()
         for first, last in self.lost:
             for low, high in ranges:
@@ -132,36 +129,36 @@ class Settling:
 
 
 class LeaseBook:
-    """All leases of one consumer. `dirty` is called when there is something to collect.
+    """All leases of one consumer. Calls `dirty` when there are settlements to collect.
 
-    `life` counts the connections: leases of an earlier one are lost, as the broker returned them.
+    `incarnation` increases on each detach. The broker has requeued the leases of earlier incarnations.
     """
 
     def __init__(self, dirty: Callable[[], None]) -> None:
         self.life = 0
         self.open_records = 0
-        """Records on lease and not settled."""
+        """The number of leased, unsettled records."""
         self.source = ""
         """The queue or topic that the records are from."""
         self.subscription = ""
-        """Of a topic: its shared subscription."""
+        """The shared subscription's name, if `source` is a topic."""
         self.namespace = ""
-        """The one that its consumer lives in."""
+        """The consumer's namespace."""
         self.lost_records = 0
-        """Settled without waiting, and too late."""
+        """The number of unawaited settlements that failed because the lease was lost."""
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
         self._settlings: dict[tuple[int, str, int], Settling] = {}
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
-        """Note a run that the broker has leased to this consumer."""
+        """Record a new lease from the broker."""
         lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)
         self._leases[lease] = None
         self.open_records += count
         return lease
 
     def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> Settling:
-        """Note that a record is acknowledged ("ack"), given back ("return", after that time) or up ("reject")."""
+        """Queue `action` for one record. For "return", `span_ms` is the redelivery delay."""
         if lease.life != self.life:
             return too_late(lease, offset, action)
         if offset == lease.first:
@@ -185,8 +182,7 @@ class LeaseBook:
     def settle_up_to(
         self, lease: Lease, offset: int, action: str, span_ms: int = 0
     ) -> tuple[Settling, list[Range]]:
-        """As `settle`, of all that was delivered up to that record in its partition and is not settled; which that
-        is."""
+        """Settle a record and all earlier deliveries from its partition. Also return the affected ranges."""
         if lease.life != self.life:
             return too_late(lease, offset, action), [(offset, offset)]
         if offset < lease.first:
@@ -202,7 +198,7 @@ class LeaseBook:
         return settling, settled
 
     def _take_up_to(self, lease: Lease, offset: int) -> list[Range]:
-        """What is open of a lease up to that record, which is settled by this."""
+        """Mark a lease's unsettled records through `offset` as settled, and return their ranges."""
         behind, taken = lease.first, []
         ahead = sorted(lease.ahead or ())
         for settled in [*(each for each in ahead if behind <= each <= offset), offset + 1]:
@@ -219,11 +215,11 @@ class LeaseBook:
         return taken
 
     def settle_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
-        """As `settle`, for somebody who does not wait: `lost_records` and `flush` tell what went wrong."""
+        """Settle a record without a waiter. `Consumer.flush` reports failures."""
         self._unwatched(self.settle(lease, offset, action, span_ms))
 
     def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
-        """As `settle_up_to`, likewise."""
+        """Settle cumulatively without a waiter. `Consumer.flush` reports failures."""
         self._unwatched(self.settle_up_to(lease, offset, action, span_ms)[0])
 
     def _unwatched(self, settling: Settling) -> None:
@@ -232,7 +228,7 @@ class LeaseBook:
             self.lost_records += 1
 
     def release(self, lease: Lease, count: int) -> None:
-        """Forget records that nobody was given."""
+        """Stop tracking `count` records of a lease without settling them."""
         if lease.life == self.life:
             lease.open_records -= count
             self.open_records -= count
@@ -240,16 +236,16 @@ class LeaseBook:
                 del self._leases[lease]
 
     def taken(self, lease: Lease, offset: int) -> None:
-        """A record is settled, and not by way of here."""
+        """Stop tracking a record that a transaction took over or whose lease was lost."""
         if lease.life == self.life:
             if lease.ahead is None:
                 lease.ahead = []
             lease.ahead.append(offset)
         self.release(lease, 1)
-        self._dirty()  # whoever waits for the last one looks again
+        self._dirty()  # an abandoned consumer may be waiting for its last record
 
     async def extend(self, lease: Lease, offset: int, span_ms: int) -> None:
-        """Keep one record longer. Raises LeaseLost."""
+        """Extend one record's lease. Raises LeaseLost."""
         if lease.life != self.life:
             raise lease_lost(lease.partition, offset, "extend")
         settling = self._open(lease.partition, "extend", span_ms)
@@ -257,7 +253,7 @@ class LeaseBook:
         await settling.confirmed(offset)
 
     def renew(self, now_s: float, older_s: float, span_ms: int) -> None:
-        """Extend every lease that was given or extended more than `older_s` seconds ago."""
+        """Extend every lease that was granted or renewed at least `older_s` seconds ago."""
         for lease in self._leases:
             if now_s - lease.renewed_s >= older_s:
                 lease.renewed_s = now_s
@@ -266,18 +262,18 @@ class LeaseBook:
                 settling.renews.append((lease, now_s + span_ms / 1000))
 
     def distrust(self) -> None:
-        """Some lease has timed out, and the broker does not say which."""
+        """Mark all leases for verification, since the broker does not report which one timed out."""
         for lease in self._leases:
             lease.valid_until_s = 0.0
 
     def collect(self) -> list[Settling]:
-        """What is to be sent now."""
+        """Take the settlements that are waiting to be sent."""
         settlings = list(self._settlings.values())
         self._settlings.clear()
         return settlings
 
     def forget(self) -> list[Settling]:
-        """The connection is gone, and all leases with it; what was not sent yet is returned to be failed."""
+        """Drop all leases after a detach, and return the unsent settlements for the caller to fail."""
         self.life += 1
         self._leases.clear()
         self.open_records = 0
@@ -293,24 +289,25 @@ class LeaseBook:
 
 
 def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
-    """The error of a settlement that came too late."""
+    """Build the error for settling a message after its lease ended."""
     return LeaseLost(
-        f"The lease of offset {offset} in partition {partition} had ended before this {action}: the message is or "
-        "was handed out again. Make its processing idempotent, or lease for longer (lease_s, auto_extend).",
+        f"The lease of offset {offset} in partition {partition} had ended before this {action}, so the "
+        "message is redelivered. Make processing idempotent, or use longer leases (lease_s, "
+        "auto_extend).",
         partition=partition,
         offset=offset,
     )
 
 
 def _covered(lease: Lease, action: str) -> Settling:
-    """It was settled with a later one: there is nothing to say."""
+    """Return a completed settlement for a record that a cumulative settlement already covered."""
     settling = Settling(lease.partition, action)
     settling.answer.resolve(None)
     return settling
 
 
 def too_late(lease: Lease, offset: int, action: str) -> Settling:
-    """Of a record that is not this consumer's any more."""
+    """Return a settlement that has failed with LeaseLost."""
     settling = Settling(lease.partition, action)
     error: PlaitError = lease_lost(lease.partition, offset, action)
     settling.answer.reject(error)

@@ -1,12 +1,10 @@
-"""A reader's membership of a consumer group: comes in, keeps its session, and knows what it may read.
+"""Consumer group membership: joining, heartbeats, session expiry and leaving.
 
-    JOIN ──> HEARTBEAT ──known already: answered when there is news──> HEARTBEAT ──> ...      LEAVE
-                 └──"stale_generation": it was taken for dead──> everything is lost, JOIN
+Heartbeats are long polls that return when the assignment changes. On StaleGeneration the member drops its
+partitions and rejoins.
 
-The broker gives nobody a partition that another member may still be reading. For that it must be sure when a
-member
-that it cannot reach has stopped: when the member's session is over, which the member measures from when it sent
-the last heartbeat that was answered, and the broker from when that arrived, which is later.
+A partition never has two readers, because a session expires on the member first. The member measures it from
+sending its last successful heartbeat, and the broker from receiving that heartbeat.
 """
 
 from __future__ import annotations
@@ -25,31 +23,31 @@ if TYPE_CHECKING:
     from plait.client.group import GroupSubscription
 
 HEARTBEAT_WAIT_S = 5.0
-"""Longest that a heartbeat waits at the broker for news."""
+"""Maximum long-poll time of a heartbeat."""
 LEAVE_S = 5.0
-"""Longest that a member which goes waits for the broker to know."""
+"""Timeout of the LEAVE request."""
 MEMBER_ID_BITS = 64
 """Random bits of a member's id."""
 DRIFT_SHARE = 0.05
-"""Of its session a member stops so much earlier than its brokers do: their clocks may run faster by as much."""
+"""Fraction by which a member shortens its session to allow for clock drift."""
 
 
 class Membership:
-    """One member. Holds its subscription weakly: one that is dropped without being closed leaves."""
+    """One member's session. References the subscription weakly, so dropping the subscription leaves the group."""
 
     def __init__(self, connection: Connection, topic: PinnedTopic, group: str, session_s: float) -> None:
         self.member = f"{connection.outside.random.getrandbits(MEMBER_ID_BITS):016x}"
         self.generation = 0
-        """The last one that was told."""
+        """The latest generation received from the coordinator."""
         self.partitions: frozenset[int] = frozenset()
-        """What it may read; nothing once its session is over."""
+        """The assigned partitions; empty after the session expires."""
         self.acknowledged = 0
         self.deadline_s = 0.0
-        """When its session is over (loop's clock), unless a heartbeat is answered before."""
+        """When the session expires without another heartbeat, on the event loop's clock."""
         self.alive = False
-        """Its session is not over."""
+        """Whether the session is valid."""
         self.error: Exception | None = None
-        """Why it is none any more."""
+        """The error that ended the membership."""
         self.subscription: weakref.ref[GroupSubscription] | None = None
         self._connection = connection
         self._topic = topic
@@ -62,19 +60,19 @@ class Membership:
         connection.memberships[self] = None
 
     async def run(self) -> None:
-        """Be a member until `leave`, or until something fails; to be spawned."""
+        """Maintain the membership as a background task until `leave` or a fatal error."""
         try:
             with self._scope:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._follow, name="plait group member")
                     await self._keep()
         finally:
-            self.abandon()  # if it is cancelled and nobody has done so
+            self.abandon()  # leave the group on cancellation too
             self._connection.memberships.pop(self, None)
             self._joined.set()
 
     async def joined(self) -> None:
-        """Wait until it was let in. Raises PlaitError."""
+        """Wait for the first join to complete. Raises PlaitError."""
         await self._joined.wait()
         if self.error is not None:
             raise self.error
@@ -82,12 +80,12 @@ class Membership:
             raise closed_error()
 
     async def acknowledge(self, generation: int) -> None:
-        """Tell the broker at once that nothing is read any more but what was told with that generation."""
+        """Confirm to the coordinator that partitions revoked in `generation` are no longer being read."""
         self.acknowledged = generation
         await self._beat(wait_s=0)
 
     async def leave(self) -> None:
-        """Be no member any more; what it had goes to others at once, or at the end of its session."""
+        """Leave the group. If the request fails, the partitions are reassigned when the session expires."""
         if self._closed:
             return
         self._closed = True
@@ -97,10 +95,10 @@ class Membership:
                 try:
                     await self._connection.request(lambda: Leave(0, self._group, self.member), Nothing)
                 except PlaitError:
-                    return  # its session will end
+                    return  # the session will expire
 
     def abandon(self) -> None:
-        """As `leave`, without waiting: for a subscription that was dropped."""
+        """Leave the group without waiting for the response."""
         if not self._closed:
             self._closed = True
             self._scope.cancel()
@@ -108,7 +106,7 @@ class Membership:
                 self._connection.post(Leave(0, self._group, self.member), lambda reply: None)
 
     def fail(self, error: Exception) -> None:
-        """It ends with this error, which the subscription raises."""
+        """Leave the group and make the subscription raise `error`."""
         if not self._closed:
             self.error = error
             if (subscription := self._subscription()) is not None:
@@ -116,17 +114,15 @@ class Membership:
             self.abandon()
 
     def look(self) -> None:
-        """See whether the session is over: then nothing may be read any more."""
+        """Drop all partitions if the session has expired."""
         if self.alive and anyio.current_time() >= self.deadline_s:
             self._lose()
-
-    # inside
 
     def _subscription(self) -> GroupSubscription | None:
         return self.subscription() if self.subscription is not None else None
 
     async def _keep(self) -> None:
-        """Join and keep the session, again and again."""
+        """Join and send heartbeats, rejoining whenever the coordinator evicts the member."""
         try:
             await self._topic.refresh()
             while True:
@@ -157,7 +153,7 @@ class Membership:
         return Join(0, self._group, self.member, self._connection.name, [self._topic.wire_name], self._session_ms)
 
     def _heartbeat(self, wait_ms: int) -> Heartbeat:
-        known = self.generation if self.alive else 0  # it is to be told again what it may read
+        known = self.generation if self.alive else 0  # 0 requests the assignment again
         return Heartbeat(0, self._group, self.member, self.acknowledged, known, wait_ms)
 
     @property
@@ -165,10 +161,10 @@ class Membership:
         return round(self._session_s * 1000)
 
     def _heard(self, sent_s: float, told: Assigned) -> None:
-        """The broker has answered to what was sent at that time."""
+        """Renew the session and update the assignment from the response to a request sent at `sent_s`."""
         deadline_s = sent_s + self._session_s * (1 - DRIFT_SHARE)
         if deadline_s <= anyio.current_time() or told.generation < self.generation:
-            return  # too late, or overtaken by a later answer
+            return  # expired, or superseded by a newer response
         self.deadline_s = max(self.deadline_s, deadline_s)
         self._connection.timers.call_at(self.deadline_s, self.look)
         self.alive = True
@@ -179,7 +175,7 @@ class Membership:
             self._news.set()
 
     def _lose(self) -> None:
-        """The session is over: others may have what it had."""
+        """End the session and drop all partitions."""
         self.alive = False
         self.partitions = frozenset()
         if (subscription := self._subscription()) is not None:
@@ -187,7 +183,7 @@ class Membership:
         self._news.set()
 
     async def _follow(self) -> None:
-        """Have the subscription read what it may."""
+        """Apply each assignment change to the subscription."""
         while True:
             await self._news.wait()
             self._news = anyio.Event()
@@ -198,8 +194,8 @@ class Membership:
             try:
                 await subscription.reconcile()
             except StaleGeneration:
-                self._lose()  # the heartbeats will be told, and join again
-            except Exception as error:  # of the program's own callbacks, or final: the program gets to see it
+                self._lose()  # the heartbeat loop will get the same error and rejoin
+            except Exception as error:  # a callback's or a fatal error; iteration raises it
                 self.fail(error)
                 return
             del subscription

@@ -1,4 +1,4 @@
-"""What programs publish and receive."""
+"""Message types for publishing and consuming."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from plait.wire.fields import I31_MAX
 from plait.wire.priority_batch import Asked
 
 Headers = Mapping[str, Buffer | None] | Iterable[tuple[str, Buffer | None]]
-"""Names with values. A mapping, or pairs where a name may come more than once; the order is kept.
-What other protocols have published may have a name without a value: None."""
+"""Message headers: a mapping, or (name, value) pairs if names repeat. Order is preserved, and a value may be None.
+"""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Message:
-    """A message to publish: for `publish_many`, where a value alone is not enough.
+    """A message with a key, headers or options, for `publish_many`.
 
-    `value` None, with a key: a tombstone. `key`: messages of one key go to one partition, in order. `headers`: see
-    `Headers`. `timestamp_ms`: milliseconds since 1970 UTC; left out, the time at which it was handed over.
-    `delivery`: see DeliveryOptions.
+    Messages with the same `key` go to one partition, in order. A key with `value=None` is a tombstone.
+    `timestamp_ms` is in Unix milliseconds and defaults to the publish time. For delay, TTL and priority, see
+    `DeliveryOptions`.
     """
 
     __slots__ = ("delivery", "headers", "key", "timestamp_ms", "value")
@@ -58,34 +58,33 @@ class Received:
     __slots__ = ("_namespace", "_record", "partition")
 
     def __init__(self, record: Record, partition: int, namespace: str = "") -> None:
-        """`namespace`: its receiver's."""
         self._record = record
         self.partition = partition
         self._namespace = namespace
 
     @property
     def value(self) -> bytes:
-        """The payload; b"" for a record that has none (`has_value`)."""
+        """The payload, or b"" for a tombstone (see `has_value`)."""
         return self._record.value or b""
 
     @property
     def has_value(self) -> bool:
-        """False for Kafka's tombstones: records with a key and no value at all."""
+        """False for a tombstone, which has a key and a null value."""
         return self._record.value is not None
 
     @property
     def key(self) -> bytes | None:
-        """The key, if it was published with one."""
+        """The message key, or None."""
         return self._record.key
 
     @property
     def offset(self) -> int:
-        """The message's place in its partition, counted in records from 0."""
+        """The message's zero-based position in its partition."""
         return self._record.offset
 
     @property
     def timestamp_ms(self) -> int:
-        """Milliseconds since 1970 UTC, as its producer gave them (or the broker, where the topic says so)."""
+        """The timestamp in Unix milliseconds, set by the producer or, if the topic is so configured, the broker."""
         return self._record.timestamp_ms
 
     @property
@@ -95,7 +94,7 @@ class Received:
 
     @property
     def headers(self) -> dict[str, bytes]:
-        """The headers by name; of a name that comes twice, the last. Values that are absent are b""."""
+        """The headers as a dict. The last value of a repeated name wins, and null values become b""."""
         return {name: value or b"" for name, value in self._record.headers}
 
     @property
@@ -105,22 +104,22 @@ class Received:
 
     @property
     def delivery(self) -> Delivery:
-        """What it was published with: times, priority, group, deduplication id."""
+        """The delivery options that the message was published with."""
         return read_delivery(self._record.headers) or Delivery()
 
     @property
     def deaths(self) -> Sequence[Death]:
-        """Of a dead letter: each time that it was given up, the last one first, with the reason."""
+        """The message's dead-letter events with their reasons, newest first."""
         return read_deaths(self._record.headers, self._namespace)
 
     @property
     def correlation_id(self) -> str:
-        """Which request it is, or is the answer to; "": it does not say."""
+        """The id that matches a reply to its request, or "" if unset."""
         return self.headers.get(CORRELATION_ID, b"").decode(errors="replace")
 
     @property
     def reply_to(self) -> str:
-        """The queue to which an answer goes; "": it does not say."""
+        """The queue to send a reply to, or "" if unset."""
         return self.headers.get(REPLY_TO, b"").decode(errors="replace")
 
     def __repr__(self) -> str:
@@ -128,11 +127,10 @@ class Received:
 
 
 class Leased(Received):
-    """A message on lease from a queue: yours until it is acknowledged, returned, or the lease ends.
+    """A message leased from a queue or shared subscription. Settle it with `ack`, `nack` or `reject`.
 
-    Settle every one. What is neither acknowledged nor returned comes again, to whichever consumer is free, when
-    its lease ends: the time of the queue (`lease_ms`) or of `consume(lease_s=...)`, which the client extends for
-    you while the consumer is open (`auto_extend`).
+    An unsettled message is redelivered when its lease expires. The lease lasts for the queue's `lease_ms` or for
+    `consume(lease_s=...)`, and `auto_extend` renews it while the consumer is open.
     """
 
     __slots__ = ("_settled", "lease")
@@ -142,75 +140,72 @@ class Leased(Received):
         self.partition = lease.partition
         self.lease = lease
         self._settled: bool | Settling = False
-        """And, if somebody has waited for that, what came of it."""
+        """Whether the message is settled, or the settlement itself if a caller awaited it."""
 
     @property
     def deaths(self) -> Sequence[Death]:
-        """Of a dead letter: each time that it was given up, the last one first, with the reason."""
+        """The message's dead-letter events with their reasons, newest first."""
         return read_deaths(self._record.headers, self.lease.book.namespace)
 
     @property
     def deliveries(self) -> int:
-        """How often the message was handed out, this time included: 1 the first time."""
+        """The delivery count, which is 1 on the first delivery."""
         return self.lease.deliveries
 
     async def ack(self, *, up_to: bool = False) -> None:
-        """Acknowledge: the message is done with. Returns once that is on disk; it never comes again.
+        """Acknowledge the message and wait until the ack is durable, after which it is never redelivered.
 
-        `up_to`: with it all that this consumer was given before it from the same partition, and has not settled.
+        With `up_to`, also acknowledge this consumer's earlier unsettled messages from the same partition. Each
+        call waits for a disk sync, so use `ack_soon` or several consumers for throughput.
 
-        Waits for the broker, so a loop that acknowledges one by one goes at the pace of the disk: run several
-        consumers, or use `ack_soon`. Raises LeaseLost when the lease had ended (others may have the message),
-        OutcomeUnknown when the connection broke before the answer came.
+        Raises LeaseLost if the lease has ended, or OutcomeUnknown if the connection fails before the response.
         """
         await self._settle("ack", up_to=up_to)
 
     def ack_soon(self, *, up_to: bool = False) -> None:
-        """Acknowledge without waiting: all acknowledgements of one turn of the loop travel together.
+        """Acknowledge without waiting. Acks from one event loop iteration are sent together.
 
-        The fast way. If the process dies before the broker has it, the message comes again. `Consumer.flush` waits
-        for all that is under way and raises what went wrong. `up_to`: see `ack`.
+        The message is redelivered if the process dies before the ack reaches the broker. `Consumer.flush` waits
+        for pending acks and raises their errors. See `ack` for `up_to`.
         """
         self._settle_soon("ack", up_to=up_to)
 
     async def nack(self, delay_s: float = 0, *, up_to: bool = False) -> None:
-        """Give the message back: it is handed out again, in its old place, at once or `delay_s` seconds from now
-        (up to 24 days).
+        """Requeue the message at its original position, after `delay_s` seconds (at most 24 days).
 
-        Raises as `ack` does, and BadRequest for a delay that cannot be: the message is still yours. `up_to`: see
-        `ack`.
+        See `ack` for `up_to` and errors. An invalid delay raises BadRequest and leaves the message leased.
         """
         await self._settle("return", delay_s, up_to=up_to)
 
     def nack_soon(self, delay_s: float = 0, *, up_to: bool = False) -> None:
-        """Give the message back without waiting; see `nack` and `ack_soon`."""
+        """Requeue the message without waiting. See `nack` and `ack_soon`."""
         self._settle_soon("return", delay_s, up_to=up_to)
 
     async def reject(self, *, up_to: bool = False) -> None:
-        """Give the message up: it goes to the queue's dead-letter queue, or is gone if there is none.
+        """Move the message to the dead-letter queue, or discard it if none is configured.
 
-        Raises as `ack` does. `up_to`: see `ack`.
+        See `ack` for `up_to` and errors.
         """
         await self._settle("reject", up_to=up_to)
 
     def reject_soon(self, *, up_to: bool = False) -> None:
-        """Give the message up without waiting; see `reject` and `ack_soon`."""
+        """Reject the message without waiting. See `reject` and `ack_soon`."""
         self._settle_soon("reject", up_to=up_to)
 
     async def extend(self, lease_s: float) -> None:
-        """Keep the message `lease_s` seconds from now. Raises as `ack` does."""
+        """Extend the lease to `lease_s` seconds from now. Raises the same errors as `ack`."""
         lease_ms = span_ms("lease_s", lease_s, I31_MAX) or 0
         await self.lease.book.extend(self.lease, self._record.offset, lease_ms)
 
     def settle_elsewhere(self) -> bool:
-        """Whether nobody has settled it yet; from now on it counts as settled, and its taker sees to that."""
+        """Make the caller responsible for settling the message. Return False if it is already settled."""
         if self._settled:
             return False
         self._settled = True
         return True
 
     def came_back(self) -> None:
-        """Its taker has given that up, and it is back in its queue: whoever settles it now is too late."""
+        """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = too_late(self.lease, self._record.offset, "ack")
 
     async def _settle(self, action: str, delay_s: float = 0, *, up_to: bool = False) -> None:
@@ -223,7 +218,7 @@ class Leased(Received):
             else:
                 self._settled = self.lease.book.settle(*place)
                 await self._settled.confirmed(self._record.offset)
-        elif before is not True:  # whoever settles it again is told the same
+        elif before is not True:  # a repeated call gets the first call's result
             await before.confirmed(self._record.offset)
 
     def _settle_soon(self, action: str, delay_s: float = 0, *, up_to: bool = False) -> None:
@@ -239,8 +234,10 @@ def _delay_ms(delay_s: float) -> int:
 
 
 def header_pairs(headers: Headers | None, delivery: DeliveryOptions) -> tuple[tuple[str, Buffer | None], ...]:
-    """Headers, and what is asked for, in the form in which batches take them. Raises TypeError for names that are
-    not text, and BadRequest for what no message can ask."""
+    """Combine headers and delivery options into (name, value) pairs.
+
+    Raises TypeError for a wrong type, and BadRequest for an invalid option value.
+    """
     if not headers:
         return asked(delivery) if delivery else ()
     if type(headers) is Asked and not delivery:
@@ -253,5 +250,5 @@ def _pairs(headers: Headers) -> tuple[tuple[str, Buffer | None], ...]:
     pairs = tuple(headers.items() if isinstance(headers, Mapping) else headers)
     for name, value in pairs:
         if not isinstance(name, str) or not isinstance(value, bytes | bytearray | memoryview | None):
-            raise TypeError(f"a header is a name (str) with a value (bytes), not {name!r}: {value!r}")
+            raise TypeError(f"a header must have a str name and a bytes value, got {name!r}: {value!r}")
     return pairs

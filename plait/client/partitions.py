@@ -1,4 +1,4 @@
-"""How many partitions a topic or queue has: it may be given more while programs use it."""
+"""Discovery of partitions added to a topic or queue."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 async def partitions_now(connection: Connection, name: str, known: int) -> int:
-    """So many are known; how many there are, never fewer. Raises PlaitError.
+    """Return the current partition count, which is at least `known`. Raises PlaitError.
 
-    It asks for the next one, which costs the broker nothing as long as there is none.
+    Probes for the next partition first, which is much cheaper for the broker than DESCRIBE.
     """
     try:
         await connection.request(lambda: Locate(0, name, known, "end"), Located)

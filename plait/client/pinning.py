@@ -1,4 +1,4 @@
-"""Binds a reader to the topic that had its name when the reader started."""
+"""Pins a reader to a topic id, so that it detects a topic that was deleted and recreated."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ class PinnedTopic:
         welcome, pinned = self._connection.welcome, self._pinned
         if pinned is None or welcome is None:
             return self.name
-        # an older broker finds no topic under a pinned name, which is correct if it is of another cluster
+        # An older broker finds no topic under a pinned name, which is correct if it belongs to another cluster.
         send_pinned = welcome.has(FEATURE_PINNED) or welcome.cluster_id != pinned.cluster_id
         return pinned.encode() if send_pinned else self.name
 
     async def refresh(self) -> int:
-        """Return the current partition count. Raises NotFound if the topic is not the one of the first call."""
+        """Return the partition count. Raises NotFound if the topic was deleted or replaced since the first call."""
         cluster_id = ""
 
         def describe() -> Describe:

@@ -1,4 +1,4 @@
-"""Publishing in a stream: records are buffered, batched and pipelined; answers are waited for together."""
+"""The buffered producer, which batches and pipelines records."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from plait.wire import Buffer
 from plait.wire.errors import PlaitError
 
 CLOSE_FLUSH_S = 30.0
-"""Longest that leaving a producer's block by an exception waits for what was sent before it."""
+"""Flush timeout when an exception leaves a producer's block."""
 
 
 class Producer:
-    """Sends records to a topic or queue, as fast as it takes them. Made by `Topic.producer`, `Queue.producer`.
+    """A high-throughput buffered producer, created by `Topic.producer` or `Queue.producer`.
 
         async with topic.producer() as producer:
             for line in lines:
                 await producer.send(line)
 
-    Leaving the block flushes. `send` only buffers; an error of a batch is raised by the next `send` or `flush`.
+    Leaving the block flushes. `send` only buffers, so a failed batch raises from the next `send` or `flush`.
     """
 
     def __init__(self, outbox: Outbox) -> None:
@@ -43,15 +43,13 @@ class Producer:
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> None:
-        """Buffer a record; returns at once unless the buffer is full, and then when there is room. `delivery`: see
-        DeliveryOptions.
+        """Buffer a record, waiting only if the buffer is full.
 
-        `value` None, with a key: a tombstone, which says that there is nothing of that key any more.
-        `key` chooses the partition (Kafka's rule: the murmur2 hash), `partition` does so by its number; records
-        with neither fill one batch of one partition, then one of the next. Without `timestamp_ms` a record has the
-        time at which its batch was opened.
+        `partition` or the murmur2 hash of `key` (as in Kafka) selects the partition. Records with neither rotate
+        through the partitions one batch at a time. A key with `value=None` is a tombstone. `timestamp_ms` is in
+        Unix milliseconds and defaults to the batch's creation time. See also `DeliveryOptions`.
 
-        Raises the error of an earlier record that could not be stored (once), RecordTooLarge, Closed.
+        Raises RecordTooLarge, Closed, or (once) the error of an earlier record that could not be stored.
         """
         batch = self._outbox.sticky
         if (
@@ -77,10 +75,10 @@ class Producer:
         if outbox.is_full:
             await outbox.space()
         elif outbox.buffered_bytes != before:
-            await checkpoint()  # once a batch, so that a tight loop of sends lets the others work
+            await checkpoint()  # yield once per batch so that other tasks can run
 
     async def flush(self) -> None:
-        """Wait until everything sent so far is stored and synced. Raises the first error there was."""
+        """Wait until all records sent so far are durable. Raises the first failed batch's error."""
         batches = self._outbox.unanswered()
         self._outbox.flush()
         for batch in batches:
@@ -89,7 +87,7 @@ class Producer:
         self._raise_error()
 
     async def aclose(self) -> None:
-        """Flush and close. Raises as `flush` does; the producer is closed then, too."""
+        """Flush and close the producer. It is closed even if `flush` raises."""
         try:
             await self.flush()
         finally:
@@ -105,16 +103,16 @@ class Producer:
             await self.aclose()
             return
         try:
-            if isinstance(error, Exception):  # not on cancellation: what is buffered then is dropped
+            if isinstance(error, Exception):  # cancellation drops the buffer instead
                 with anyio.move_on_after(CLOSE_FLUSH_S):
                     await self.flush()
         except PlaitError:
-            pass  # the block's own error is on its way and says more
+            pass  # do not mask the block's own exception
         finally:
             self._outbox.close()
 
     def _failed(self, error: PlaitError) -> None:
-        self._outbox.sticky = None  # the next send takes the slow way, and raises
+        self._outbox.sticky = None  # force the next send onto the slow path, which raises
         if self._error is None:
             self._error = error
 

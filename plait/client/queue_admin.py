@@ -1,4 +1,4 @@
-"""What programs and operators do with queues and their messages: requests, and what their answers come to."""
+"""Queue administration requests: delete, purge, redrive and claim."""
 
 from __future__ import annotations
 
@@ -19,72 +19,75 @@ if TYPE_CHECKING:
     from plait.client.consumer import Attachment
 
 CLAIM_RECORDS = 100
-"""Default of the messages that a consumer takes over from others at once."""
+"""Default limit of `Consumer.claim`."""
 
 
 REDRIVE_LOOK_S = 0.1
-"""Time between two looks at how far a redrive is."""
+"""Polling interval while waiting for a redrive."""
 
 
 @dataclass(frozen=True, slots=True)
-class Redriven:
-    """How far a redrive of a dead-letter queue is."""
+class RedriveStatus:
+    """The progress of a dead-letter queue's redrive."""
 
     state: Literal["running", "done", "stopped", "none"]
-    """"none": the queue has had none."""
+    """The state is "none" if the queue has never been redriven."""
     moved: int
-    """Messages that have arrived."""
+    """The number of messages stored in their target queues."""
     waiting: Mapping[str, int]
-    """By target, messages that were taken and have not arrived."""
+    """Counts of messages selected but not yet moved, by target queue."""
     stayed: Mapping[str, int]
-    """Messages that have nowhere to go, by why that is so."""
+    """Counts of messages left behind for lack of a target, by reason."""
     problem: str
-    """Why it does not go on now; "": it does."""
+    """Why the redrive is blocked, or "" if it is not."""
+
+
+Redriven = RedriveStatus  # compatibility alias
 
 
 async def delete(connection: Connection, name: str) -> None:
-    """See Client.delete. Sent again, it spares what was made under the same name in between: it says which one."""
-    if not _tells_apart(connection):  # an older broker: it has only the name, so it is asked once
+    """Delete a topic or queue by id, so that a retry cannot delete a newer one with the same name."""
+    if not _tells_apart(connection):  # an older broker deletes by name, so a retry is unsafe
         await connection.request(lambda: Delete(0, name), Nothing, again=False)
         return
     found = await connection.request(lambda: Describe(0, name, _tells_apart(connection)), Described)
-    with suppress(NotFound):  # gone since it was found: an earlier try, whose answer was lost, has done it
+    with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
         await connection.request(lambda: Delete(0, name, _only(connection, found.description)), Nothing)
 
 
 def _tells_apart(connection: Connection) -> bool:
-    """The broker knows what was made later under the same name by its id."""
+    """Return whether the broker accepts topic ids in requests."""
     return connection.welcome is not None and connection.welcome.has(FEATURE_ID)
 
 
 def _only(connection: Connection, found: Mapping[str, Any]) -> int:
-    """The id of what was found, for a request that is sent again. Raises Unavailable."""
+    """Return the topic id for a retriable request. Raises Unavailable if the broker does not support ids."""
     if not _tells_apart(connection):
         raise Unavailable(
-            f"Another broker answers now, of an older version, which might take a later {found['name']!r} for "
-            "this one; nothing was done. Try again."
+            "The client reconnected to a broker of an older version, which cannot detect whether "
+            f"{found['name']!r} was recreated; nothing was done. Try again."
         )
     return int(found["id"])
 
 
 async def begin_redrive(
     connection: Connection, queue: str, to: str | None, from_: str | None, limit: int | None
-) -> Redriven:
-    """See Queue.redrive."""
+) -> RedriveStatus:
+    """Start a redrive. A random token makes retries idempotent."""
     if limit is not None and limit < 1:
-        raise SettingInvalid(f"limit is at least 1, not {limit}.")
+        raise SettingInvalid(f"limit must be at least 1, got {limit}.")
     token = f"{connection.outside.random.getrandbits(128):032x}"
     asked = queue, token, to or "", from_ or "", limit or 0
     return _redriven((await connection.request(lambda: Redrive(0, *asked), Listed)).items)
 
 
-async def redrive_status(connection: Connection, queue: str, stop: bool) -> Redriven:
-    """See Queue.redriven."""
+async def redrive_status(connection: Connection, queue: str, stop: bool) -> RedriveStatus:
+    """Return the progress of the latest redrive, stopping it first if `stop` is true."""
     return _redriven((await connection.request(lambda: Redrives(0, queue, stop), Listed)).items)
 
 
-def _redriven(partitions: Sequence[Mapping[str, Any]]) -> Redriven:
-    """All partitions together."""
+def _redriven(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
+    """Combine the redrive statuses of all partitions."""
     waiting: Counter[str] = Counter()
     stayed: Counter[str] = Counter()
     for each in partitions:
@@ -94,12 +97,11 @@ def _redriven(partitions: Sequence[Mapping[str, Any]]) -> Redriven:
     state = next((word for word in ("running", "stopped", "done") if word in states), "none")
     problem = next((each["problem"] for each in partitions if each["problem"]), "")
     moved = sum(each["moved"] for each in partitions)
-    return Redriven(state, moved, dict(waiting), dict(stayed), problem)  # type: ignore[arg-type]  # one of the words
+    return RedriveStatus(state, moved, dict(waiting), dict(stayed), problem)  # type: ignore[arg-type]  # a valid literal
 
 
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
-    """See Queue.purge. Sent again, it removes nothing that was published in between: it says up to where, and of
-    which queue."""
+    """Purge a queue by id up to its described end offsets, so that a retry cannot remove newer messages."""
     before = [(each["partition"], each["end"]) for each in queue.details["partitions_detail"]]
     tells_apart = _tells_apart(connection)
 
@@ -118,7 +120,7 @@ async def claim(
     limit: int,
     counts: bool,
 ) -> list[tuple[int, int]]:
-    """See Consumer.claim: one partition after the other, until there are enough."""
+    """Claim messages from each partition in turn until `limit` is reached."""
     claimed: list[tuple[int, int]] = []
     for partition, ranges in _portions(partitions, places):
         while len(claimed) < limit:
@@ -143,7 +145,7 @@ async def claim(
 def _portions(
     partitions: int, places: Sequence[tuple[int, int]] | None
 ) -> list[tuple[int, list[tuple[int, int]]]]:
-    """By partition, the ranges to ask for, as many as fit into a request; none where anything will do."""
+    """Split offsets into one (partition, ranges) pair per request. An empty range list matches any message."""
     if places is None:
         return [(partition, []) for partition in range(partitions)]
     portions: list[tuple[int, list[tuple[int, int]]]] = []

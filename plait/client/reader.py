@@ -1,4 +1,4 @@
-"""Reading topics: replay without a subscription, and what subscriptions build on."""
+"""The topic reader, used for replay and as the base of subscriptions."""
 
 from __future__ import annotations
 
@@ -21,25 +21,26 @@ from plait.wire.filters import Filter
 from plait.wire.messages import Locate, Located
 
 Position = int | datetime | Literal["beginning", "end"]
-"""Where to begin: an offset, an aware datetime (the first record at or behind it), or an end of the partition."""
+"""A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""
 
 
 class Fetching:
-    """The fetchers behind a reader, and their place among the connection's listeners.
+    """A reader's fetchers, registered as a connection listener.
 
-    Apart from the reader itself, so that a reader that is dropped without being closed (a `break` out of
-    `async for`) stops its fetchers.
+    This is separate from `Reader` so that an unclosed reader can be garbage-collected, which stops its fetchers.
     """
 
     def __init__(
         self, connection: Connection, nearest: bool, wanted: Filter | None = None, *, endless: bool = False
     ) -> None:
-        """`nearest`: any replica may answer. `endless`: without fetchers, there may be some later."""
+        """`nearest` allows follower reads. An `endless` set is never done, because partitions may be assigned
+        later.
+        """
         self.connection = connection
         self.nearest = nearest
         self.filter = wanted
         self.error: Exception | None = None
-        """Why nothing more will come."""
+        """The error that ended reading."""
         self._endless = endless
         self.fetchers: dict[int, Fetcher] = {}
         self.skipped_records = 0
@@ -70,7 +71,7 @@ class Fetching:
             callback(count)
 
     def trimmed(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
-        """Retention has removed the records at the position: go on at the first that is kept, and count."""
+        """Skip and count the records that retention removed, resuming at the log start offset."""
         start = error.details.get("start")
         if type(start) is not int or start <= fetcher.position:
             return None
@@ -78,7 +79,7 @@ class Fetching:
         return start
 
     def take(self) -> Chunk | None:
-        """A chunk of whichever partition has waited longest. Raises the error of a fetcher that failed."""
+        """Return the next chunk, taking partitions in turn. Raises the error of a failed fetcher."""
         if self.error is not None:
             raise self.error
         while self._ready:
@@ -86,33 +87,33 @@ class Fetching:
             del self._ready[fetcher]
             chunk = fetcher.take()
             if chunk is not None:
-                self._ready[fetcher] = None  # behind the others, until it has no more
+                self._ready[fetcher] = None  # move to the back for fairness
                 return chunk
             if fetcher.error is not None:
-                if isinstance(fetcher.error, NotFound):  # final: the next call must not wait for ever
+                if isinstance(fetcher.error, NotFound):  # permanent, so later calls must raise too
                     self.error = fetcher.error
                 raise fetcher.error
         return None
 
     @property
     def done(self) -> bool:
-        """Whether there is nothing more to come."""
+        """Whether every fetcher has reached its stop offset."""
         return not self._endless and all(fetcher.done for fetcher in self.fetchers.values())
 
     def drop(self, partition: int) -> None:
-        """Stop fetching a partition, and forget what was fetched of it."""
+        """Stop fetching a partition and discard its buffer."""
         fetcher = self.fetchers.pop(partition, None)
         if fetcher is not None:
             fetcher.closed = True
             self._ready.pop(fetcher, None)
 
     def fail(self, error: Exception) -> None:
-        """Nothing more will come; `take` says why."""
+        """Make `take` raise `error` from now on."""
         self.error = error
         self._notify()
 
     async def wait(self) -> None:
-        """Wait until `take` may have something. Raises Unavailable, Closed."""
+        """Wait until `take` may return a chunk. Raises Unavailable or Closed."""
         error = self.connection.down_too_long
         if error is not None:
             raise error
@@ -131,16 +132,14 @@ class Fetching:
 
 
 class Reader:
-    """Messages of a topic, from a place on: `async for message in topic.read(...)`. Nothing is remembered.
+    """An iterator over a topic that commits no offsets: `async for message in topic.read(...)`.
 
-    Messages of one partition come in their order; between partitions there is none. With `to_end` it stops at what
-    was the end when reading began. Records that retention removed while reading was slower than writing are
-    skipped and counted in `skipped_records`. Close it early with `async with` or by just dropping it.
+    Messages are ordered within each partition only. With `to_end`, iteration stops at the end offsets seen when
+    reading began. Records that retention removes before they are read are counted in `skipped_records`. To stop
+    early, use `async with` or drop the reader.
 
-    With `nearest` the node that the client is connected to gives what its own replica has, if it has one: that may
-    come a little later than from the leader, and is never anything that the leader does not have.
-
-    With a filter the broker sends only what matches.
+    With `nearest`, the connected node serves reads from its own replica if it has one. Such follower reads may
+    lag, but never return records that the leader lacks. With a filter, the broker sends only matching messages.
 
     A reader of all partitions also reads those added later, from their beginning (except with `to_end`). It raises
     NotFound if the topic is deleted, even if another topic has taken its name.
@@ -173,11 +172,11 @@ class Reader:
 
     @property
     def skipped_records(self) -> int:
-        """Records that retention removed before they were read."""
+        """The number of records that retention removed before they were read."""
         return self._fetching.skipped_records if self._fetching is not None else 0
 
     async def start(self) -> None:
-        """Find the positions and begin to fetch; iterating does it by itself."""
+        """Resolve the start offsets and begin fetching. Iteration calls this automatically. Raises PlaitError."""
         if self._fetching is not None:
             return
         if self._closed:
@@ -200,11 +199,11 @@ class Reader:
             self._fetching.close()
 
     def take_ready(self, limit: int) -> list[Received]:
-        """Messages that are here already, at most so many, not yet counted as given out: see `gave`."""
+        """Return up to `limit` prefetched messages without waiting or advancing the offset to commit."""
         return list(islice(self._current, limit))
 
     def gave(self, message: Received) -> bool:
-        """A message of `take_ready` is to be given out; whether it still may be."""
+        """Mark a message from `take_ready` as delivered. Return False if it is stale and must be skipped."""
         return True
 
     def __aiter__(self) -> Reader:
@@ -228,7 +227,7 @@ class Reader:
         await self.aclose()
 
     async def _next_portion(self) -> None:
-        """Make the next portion current. Raises StopAsyncIteration at the end."""
+        """Advance to the next slice of messages. Raises StopAsyncIteration at the end."""
         if self._fetching is None:
             await self.start()
             assert self._fetching is not None, "started"
@@ -260,13 +259,13 @@ class Reader:
         self._fetching.add(self._topic, partition, offset)
 
     def _chunk_taken(self, chunk: Chunk) -> None:
-        """For subscriptions."""
+        """Let subclasses track the chunk that is about to be read."""
 
     def _chunk_done(self) -> None:
-        """Likewise: nothing more is to be given out of the chunk in hand."""
+        """Let subclasses handle the end of the current chunk."""
 
     async def _positions(self) -> dict[int, int]:
-        """The offset of each partition to begin at; with `to_end`, also those to stop at."""
+        """Return each partition's start offset and, with `to_end`, record its stop offset."""
         found = {}
         for partition in self._partitions:
             wanted = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
@@ -278,18 +277,20 @@ class Reader:
 
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, wanted: Position) -> Located:
-    """The offset that a position stands for, with the partition's start and end. Raises PlaitError."""
+    """Resolve a position to an offset, along with the partition's start and end. Raises PlaitError."""
     at: str | int
     if wanted == "beginning":
         at = "start"
     elif isinstance(wanted, datetime):
         if wanted.tzinfo is None:
-            raise BadRequest("A position in time is an aware datetime: say datetime.now(UTC), not datetime.now().")
+            raise BadRequest(
+                "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
+            )
         at = max(0, int(wanted.timestamp() * 1000))
     elif wanted == "end" or (type(wanted) is int and wanted >= 0):
         at = "end"
     else:
-        raise BadRequest(f'A position is an offset, a datetime, "beginning" or "end", not {wanted!r}.')
+        raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {wanted!r}.')
     topic = PinnedTopic(connection, name) if isinstance(name, str) else name
     located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
     if type(wanted) is int:

@@ -1,8 +1,6 @@
-"""Hearing that a stream subscription was set to another place, while it is read.
+"""Detects seeks on a stream subscription while it is being read, by long-polling POSITION.
 
-    POSITION(known) ──answered when there was another seek──> the reader goes there ──> POSITION(known) ...
-
-What a reader commits says which seek it has heard of; so a commit that was on its way counts for nothing.
+Each commit carries the reader's seek epoch, so a commit in flight during a seek cannot undo the seek.
 """
 
 from __future__ import annotations
@@ -20,19 +18,19 @@ if TYPE_CHECKING:
     from plait.client.subscription import Subscription
 
 SEEK_WAIT_MS = 60_000
-"""How long the broker may wait for a seek before it answers that there was none."""
+"""Long-poll timeout of a POSITION request."""
 UNKNOWN = -1
-"""No seek was heard of: brokers of earlier versions know none."""
+"""The seek epoch before the first response, and with brokers that do not support seeks."""
 
 
 class Seeking:
-    """Of one reader. Has no task: it asks, and the answer's callback asks again."""
+    """Watches for seeks on behalf of one reader. Each response callback sends the next poll."""
 
     def __init__(self, connection: Connection, topic: PinnedTopic, subscription: Subscription) -> None:
         self.sought = UNKNOWN
-        """The last seek that the reader knows of."""
+        """The latest seek epoch that the reader has seen."""
         self._moved: dict[int, int] = {}
-        """Where partitions were set that are not read yet, since `stored` was asked last."""
+        """Seek targets received since `fetch_committed` for partitions that are not being read yet."""
         self._connection = connection
         self._topic = topic
         self._name = subscription.name
@@ -42,7 +40,7 @@ class Seeking:
         self._backoff = Backoff(connection.outside.random)
 
     async def stored(self) -> dict[int, int]:
-        """Where the subscription is, by partition. What is done with it later is to be `corrected`."""
+        """Return committed offsets by partition and start watching. Pass them through `corrected` before use."""
         connection = self._connection
         self._moved.clear()
         if connection.welcome is None or not connection.welcome.has(FEATURE_SEEK):
@@ -58,22 +56,20 @@ class Seeking:
         return dict(found.positions)
 
     def moved(self, partition: int, offset: int) -> None:
-        """A partition that is about to be read was set to another place."""
+        """Record a seek on a partition that is not being read yet."""
         self._moved[partition] = offset
 
     def corrected(self, positions: dict[int, int]) -> dict[int, int]:
-        """Positions to begin at, with what was heard since `stored`."""
+        """Return `positions` updated with the seeks received since `fetch_committed`."""
         return {partition: self._moved.get(partition, offset) for partition, offset in positions.items()}
 
     def came_up(self) -> None:
-        """Listener of the connection."""
         self._ask()
 
     def went_down(self) -> None:
-        """Likewise: what was asked is answered with an error."""
+        """Do nothing, since the pending poll fails through its callback."""
 
     def close(self) -> None:
-        """Nobody reads any more."""
         self._closed = True
         self._connection.listeners.pop(self, None)
 
@@ -94,7 +90,7 @@ class Seeking:
             self._backoff.reset()
             self._heard(read_result(Positioned, reply))
             self._ask()
-        elif reply.retriable and self._connection.up:  # otherwise the next connection asks
+        elif reply.retriable and self._connection.up:  # otherwise polling resumes on reconnect
             self._connection.timers.call_later(self._backoff.next_s(), self._ask)
 
     def _heard(self, found: Positioned) -> None:

@@ -1,15 +1,12 @@
-"""What one partition's batches go through between producer and broker. Pure: no clock, loop or socket.
+"""Ordering, retries and idempotence for one partition's batches. Does no I/O.
 
-                 take (at most 5 under way)               answered
-    waiting ───────────────────────────────> under way ─────────────> stored
-       ^  ^                                    │   │
-       │  └── lost connection: same sequence ──┘   └── refused for good, or too late ──> failed
-       └───── refused for now: all of them, in order, once nothing is under way any more
+Up to five batches are in flight. After a transient error or a disconnect, failed batches are resent in order once
+nothing else is in flight.
 
-An idempotent sequencer gives each batch the producer id, epoch and sequence that it keeps through all tries
-(Kafka protocol guide, "Record Batch"; KIP-98). The broker remembers a producer's last five batches of a
-partition, so a batch that is sent again is stored once, in its place. A batch that failed leaves a gap; the
-broker refuses what follows a gap (SequenceOutOfOrder, hence not stored), and that follows under a new id.
+An idempotent batch keeps its producer id, epoch and sequence across retries (Kafka protocol guide, "Record Batch";
+KIP-98). The broker remembers a producer's last five batches per partition, and so deduplicates retries. A
+permanently failed batch leaves a sequence gap. The broker rejects later batches with SequenceOutOfOrder, and they
+are resent under a new producer id.
 """
 
 from __future__ import annotations
@@ -24,14 +21,14 @@ from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, Ti
 from plait.wire.messages import Published
 
 BATCHES_UNDER_WAY_MAX = 5
-"""Batches of one partition sent and not answered; as many as the broker remembers per producer."""
+"""Maximum in-flight batches per partition. Matches the broker's deduplication window."""
 IDENTITIES_PER_BATCH_MAX = 3
-"""Producer ids that one batch is tried under before its SequenceOutOfOrder is passed on."""
+"""The number of producer ids to try for a batch before raising SequenceOutOfOrder."""
 RETRY_AFTER_LEAST_S = 0.02
-"""Wait before a refused batch is sent again, where the broker names no longer one."""
+"""Minimum delay before retrying a rejected batch."""
 LAST_TRY_S = 1.0
-"""A refused batch is not sent again with less time left: the answer might come too late, and a refusal is better
-than not to know."""
+"""A rejected batch is not retried with less time left, because a definite error is better than an unknown outcome.
+"""
 
 _IDENTITY = struct.Struct(">qhi")
 _IDENTITY_AT = 43
@@ -41,7 +38,7 @@ _CRC_FROM = 21
 
 
 class Batch:
-    """One encoded RecordBatch on its way."""
+    """An encoded RecordBatch and its retry state."""
 
     __slots__ = (
         "count",
@@ -65,16 +62,16 @@ class Batch:
         self.sequence: int | None = None
         self.identities = 0
         self.doubtful = False
-        """It was sent on a connection that was lost before the answer: it may be stored."""
+        """Whether an attempt had an unknown outcome, so the batch may be stored."""
         self.failed = False
-        """Its producer has been told that it failed; a late answer changes nothing."""
+        """Whether failure was already reported to the producer, so a late response is ignored."""
         self.refusal: PlaitError | None = None
-        """Why it was not taken at the last try."""
+        """The error of the latest attempt."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The end of one batch: stored, or failed with an error."""
+    """The final result of a batch: either `stored` or `error`."""
 
     batch: Batch
     stored: Published | None
@@ -82,7 +79,7 @@ class Outcome:
 
 
 def stamp(data: bytes | bytearray, producer_id: int, epoch: int, sequence: int) -> bytearray:
-    """The batch under a producer's name, its checksum made anew (RecordBatch v2, bytes 43 to 56; CRC at 17)."""
+    """Copy a RecordBatch v2, setting its producer fields (bytes 43 to 56) and recomputing its CRC (at 17)."""
     stamped = bytearray(data)
     _IDENTITY.pack_into(stamped, _IDENTITY_AT, producer_id, epoch, sequence)
     _CRC.pack_into(stamped, _CRC_AT, crc32.iscsi(memoryview(stamped)[_CRC_FROM:]))
@@ -90,7 +87,7 @@ def stamp(data: bytes | bytearray, producer_id: int, epoch: int, sequence: int) 
 
 
 class Sequencer:
-    """The batches of one partition of one producer. Times are seconds of whatever clock the caller keeps to."""
+    """One producer's send queue for one partition. Times are seconds on the caller's clock."""
 
     def __init__(self, idempotent: bool) -> None:
         self._idempotent = idempotent
@@ -103,22 +100,23 @@ class Sequencer:
         self._next_sequence = 0
         self._gap = False
         self._known = False
-        """The broker has stored a batch under this identity, and refuses what does not follow from then on.
-        Before, it would take any batch for the first one, also one behind a batch that it has just refused."""
+        """Whether the broker has stored a batch under this producer id. Until then it accepts any sequence, so
+        only one batch may be in flight.
+        """
 
     @property
     def has_room(self) -> bool:
-        """Whether a batch added now could go out at once, as far as the window is concerned."""
+        """Whether the in-flight window has room and no batch is queued."""
         return not self._waiting and not self._refused and len(self._under_way) < BATCHES_UNDER_WAY_MAX
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is under way: what comes next may go another way."""
+        """Whether no batch is in flight, so the connection can be switched safely."""
         return not self._under_way
 
     @property
     def needs_identity(self) -> bool:
-        """Whether nothing goes on before `identify` is called."""
+        """Whether sending is blocked until `identify` supplies a producer id."""
         return (
             self._idempotent
             and self._identity is None
@@ -128,7 +126,7 @@ class Sequencer:
         )
 
     def identify(self, producer_id: int, epoch: int) -> None:
-        """Use a producer id that nobody has used on this partition before."""
+        """Switch to a producer id that has never been used on this partition."""
         self._identity = (producer_id, epoch)
         self._next_sequence = 0
         self._known = False
@@ -140,13 +138,13 @@ class Sequencer:
             batch.sequence = None
 
     def add(self, batch: Batch) -> None:
-        """Put a batch behind all the others."""
+        """Append a batch to the send queue."""
         self._count += 1
         batch.number = self._count
         self._waiting.append(batch)
 
     def take(self, now_s: float) -> list[Batch]:
-        """The batches to send now, in order."""
+        """Return the batches to send now, in order, and mark them as in flight."""
         taken: list[Batch] = []
         if self._refused or now_s < self._not_before_s:
             return taken
@@ -161,7 +159,7 @@ class Sequencer:
         return taken
 
     def answered(self, batch: Batch, stored: Published, now_s: float) -> list[Outcome]:
-        """The broker has stored the batch (now, or at an earlier try)."""
+        """Handle the broker's confirmation that a batch is stored."""
         self._under_way.remove(batch)
         self._known = True
         if stored.throttle_ms:
@@ -170,7 +168,7 @@ class Sequencer:
         return [] if batch.failed else [Outcome(batch, stored, None)]
 
     def refused(self, batch: Batch, error: PlaitError, now_s: float) -> list[Outcome]:
-        """The broker has answered with an error."""
+        """Handle an error response by scheduling a retry or failing the batch."""
         self._under_way.remove(batch)
         final = self._judge(batch, error, now_s)
         if final is not None or batch.failed:
@@ -182,7 +180,7 @@ class Sequencer:
         return [] if final is None or batch.failed else [Outcome(batch, None, final)]
 
     def lost(self) -> list[Outcome]:
-        """The connection is gone: what was under way is sent again, or its outcome is unknown for ever."""
+        """Handle a disconnect: retry in-flight batches if idempotent, or else fail them with OutcomeUnknown."""
         under_way, self._under_way = self._under_way, []
         outcomes = []
         for batch in under_way:
@@ -198,11 +196,11 @@ class Sequencer:
         return outcomes
 
     def expire(self, now_s: float) -> list[Outcome]:
-        """Give up the batches whose deadline has passed."""
+        """Fail the batches whose deadline has passed."""
         outcomes = []
         for batch in self._under_way:
             if batch.deadline_s <= now_s and not batch.failed:
-                batch.failed = batch.doubtful = True  # its place stays taken until the broker answers
+                batch.failed = batch.doubtful = True  # occupies the window until the broker responds
                 outcomes.append(Outcome(batch, None, _unknown(batch)))
         for source in (self._refused, self._waiting):
             late = [batch for batch in source if batch.deadline_s <= now_s]
@@ -214,7 +212,7 @@ class Sequencer:
         return outcomes
 
     def next_time_s(self, now_s: float) -> float | None:
-        """When `take` or `expire` may have something to say without anything else happening."""
+        """Return the next deadline or retry time, if any."""
         times = [batch.deadline_s for batch in self._under_way if not batch.failed]
         times += [batch.deadline_s for batch in self._refused]
         if self._waiting:
@@ -227,7 +225,7 @@ class Sequencer:
         if not self._idempotent or batch.sequence is not None:
             return True
         if self._gap:
-            if not self._under_way:  # nothing more comes under the old id
+            if not self._under_way:  # no batch with the old id is left
                 self._identity = None
                 self._gap = False
             return False
@@ -240,22 +238,22 @@ class Sequencer:
         return True
 
     def _judge(self, batch: Batch, error: PlaitError, now_s: float) -> PlaitError | None:
-        """The error that ends the batch, or None: it is to be sent again."""
+        """Return the error that fails the batch, or None to retry it."""
         if isinstance(error, SequenceOutOfOrder) and self._idempotent:
             return self._judge_sequence(batch, error)
         if error.unknown:
             batch.doubtful = True
             return None if self._idempotent else error
-        if not error.retriable:  # which says nothing of an earlier try that nobody answered
+        if not error.retriable:  # an earlier attempt may still have succeeded
             return _unknown(batch) if batch.doubtful else error
         self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_LEAST_S))
         return None
 
     def _judge_sequence(self, batch: Batch, error: PlaitError) -> PlaitError | None:
         if self._refused and not self._gap:
-            return None  # an earlier batch waits for its next try, this one follows it
+            return None  # retry after the earlier rejected batch
         if batch.doubtful:
-            return _unknown(batch)  # if the broker has forgotten this producer, it may have stored it before
+            return _unknown(batch)  # the broker may have stored it and then expired this producer
         if batch.identities >= IDENTITIES_PER_BATCH_MAX:
             return error
         batch.sequence = None
@@ -263,7 +261,7 @@ class Sequencer:
         return None
 
     def _turn_back(self) -> None:
-        """Once nothing is under way, line up again what was refused."""
+        """Requeue rejected batches in their original order once nothing is in flight."""
         if self._refused and not self._under_way:
             self._refused.sort(key=_number)
             self._waiting.extendleft(reversed(self._refused))
@@ -281,8 +279,8 @@ def _number(batch: Batch) -> int:
 
 def _unknown(batch: Batch) -> OutcomeUnknown:
     return OutcomeUnknown(
-        f"A batch of {batch.count} records was sent and no answer came: it may or may not be stored. "
-        "Publish it again only if a duplicate does no harm, or use an idempotent producer with a longer deadline.",
+        f"A batch of {batch.count} records got no response: it may or may not be stored. Publish it "
+        "again only if duplicates are acceptable, or use an idempotent producer with a longer deadline.",
         records=batch.count,
     )
 

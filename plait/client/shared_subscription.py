@@ -1,7 +1,4 @@
-"""Subscriptions of a topic as things of their own: made, listed, set to another place, deleted.
-
-And the consumer of a shared one, which is that of a queue.
-"""
+"""Shared subscriptions, and subscription administration: create, list, seek and delete."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from plait.client.browse import Looking
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
-from plait.client.dead_letter import warn_if_missing
+from plait.client.dead_letter import check_dead_letter, warn_if_missing
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.reader import Position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
@@ -26,23 +23,23 @@ SubscriptionKind = Literal["stream", "shared"]
 
 
 class SharedOptions(TypedDict, total=False):
-    """What a shared subscription is to be like. Given when it is made; who names them later must say the same."""
+    """Settings for creating a shared subscription. If it already exists, any given settings must match."""
 
     durable: bool
-    """It stays until it is deleted (the default); False: it goes with its last consumer."""
+    """If false, the subscription is auto-deleted with its last consumer. Defaults to true."""
     max_deliveries: int
-    """Deliveries after which a message is given up; by itself it never is."""
+    """The number of deliveries after which a message is dead-lettered. Unlimited by default."""
     dead_letter: str
-    """The queue that takes what is given up; by itself that is gone."""
+    """The name of the dead-letter queue. Without one, dead letters are discarded."""
     filter: Filter
-    """Only what matches is delivered, all else counts as done; by itself everything is delivered."""
+    """Deliver only matching messages, and treat the rest as acknowledged."""
 
 
 class SharedConsumer(Consumer):
-    """Messages of a topic's shared subscription, on lease. Made by `Topic.subscribe(name, shared=True)`.
+    """A consumer of a shared subscription, created by `Topic.subscribe(name, shared=True)`.
 
-    As the consumer of a queue: many share the messages of all partitions, and each message is acknowledged,
-    returned or rejected on its own. The subscription is made when the first one begins.
+    As with a queue, consumers compete for the messages of all partitions and settle each one individually. The
+    first consumer creates the subscription.
     """
 
     def __init__(
@@ -68,14 +65,17 @@ class SharedConsumer(Consumer):
         self._made = made
 
     async def start(self) -> None:
-        """See to it that there is such a subscription, and attach; iterating does it by itself."""
+        """Create the subscription if needed and start consuming. Iteration calls this automatically.
+
+        Raises AlreadyExists if the subscription has different settings.
+        """
         if self._attachment is None and not self._closed:
             await _subscribe(self._connection, self._made)
         await super().start()
 
 
 class SharedSubscription(Looking):
-    """A topic's shared subscription, to be looked into as a queue is. Made by `Topic.shared_subscription`."""
+    """A handle for inspecting a shared subscription, returned by `Topic.shared_subscription`."""
 
     def __init__(self, connection: Connection, topic: str, partitions: int, name: str) -> None:
         self.name = topic
@@ -85,7 +85,7 @@ class SharedSubscription(Looking):
 
 
 class HasSubscriptions:
-    """What a topic's object can do about subscriptions."""
+    """The subscription management methods of `Topic`."""
 
     name: str
     partitions: int
@@ -114,32 +114,32 @@ class HasSubscriptions:
     async def create_subscription(
         self, name: str, *, from_: Position = "beginning", **options: Unpack[SharedOptions]
     ) -> dict[str, Any]:
-        """Have a shared subscription without consuming it yet; everything that is published from now on is in it.
+        """Create a shared subscription that starts at `from_`, without consuming it. Return its description.
 
-        No error if there is one of that name, unless something is given that is otherwise there: AlreadyExists.
+        Raises AlreadyExists only if the subscription exists with settings that differ from those given.
         """
         made = Subscribe(0, self.name, name, _settings(from_, options))
         return await _subscribe(self._connection, made)
 
     def shared_subscription(self, name: str) -> SharedSubscription:
-        """To look into a shared subscription: `await topic.shared_subscription("billing").pending()`.
+        """Return a handle for inspection: `await topic.shared_subscription("billing").pending()`.
 
-        Looking raises NotFound if there is none of that name.
+        Raises NameInvalid for an empty name. The handle's methods raise NotFound if the subscription is missing.
         """
         if not name:
-            raise NameInvalid("A subscription has a name; nothing was looked at.")
+            raise NameInvalid("The subscription name must not be empty.")
         return SharedSubscription(self._connection, self.name, self.partitions, name)
 
     async def subscriptions(self) -> Sequence[dict[str, Any]]:
-        """The subscriptions of the topic, with their lag or backlog, as the broker describes them."""
+        """List the topic's subscriptions with their lag or backlog."""
         found = await self._connection.request(lambda: Subscriptions(0, self.name), Listed)
         return found.items
 
     async def delete_subscription(self, name: str, *, kind: SubscriptionKind | None = None) -> None:
-        """Delete a subscription: its position, and of a shared one the dead letters that are still on their way;
-        whoever consumes it is told. Raises NotFound.
+        """Delete a subscription, its offsets and any dead letters not yet moved. Its consumers are notified.
 
-        `kind`: which one, where a stream and a shared subscription have the same name.
+        `kind` is required if a stream and a shared subscription have the same name. Raises NotFound, or
+        AlreadyExists if the name is ambiguous.
         """
         shared = await self._kind_of(name, kind) == "shared"
         await self._connection.request(lambda: Unsubscribe(0, self.name, name, shared), Nothing)
@@ -152,11 +152,10 @@ class HasSubscriptions:
         partition: int | None = None,
         kind: SubscriptionKind | None = None,
     ) -> dict[int, int]:
-        """Set a subscription to another place, back or forward, while it is read or consumed; the offset by
-        partition.
+        """Move a subscription backward or forward, even while in use. Return the new offsets by partition.
 
-        Of a shared one, nobody holds a message any more (acknowledging raises LeaseLost), and all from there on
-        come again, to whoever consumes. Raises NotFound. `kind`: as for `delete_subscription`.
+        On a shared subscription this ends all leases (acks raise LeaseLost) and redelivers from the new position.
+        See `delete_subscription` for `kind`. Raises NotFound.
         """
         shared = await self._kind_of(name, kind) == "shared"
         at, at_ms = _place(to)
@@ -166,7 +165,7 @@ class HasSubscriptions:
 
     async def _kind_of(self, name: str, kind: SubscriptionKind | None) -> str:
         if kind not in (None, "stream", "shared"):
-            raise BadRequest(f"The kind of a subscription is stream or shared, not {kind!r}; nothing was done.")
+            raise BadRequest(f"kind must be stream or shared, got {kind!r}.")
         there = [str(each["kind"]) for each in await self.subscriptions() if each["subscription"] == name]
         found = [each for each in there if kind in (None, each)]
         if not found:
@@ -174,8 +173,8 @@ class HasSubscriptions:
             raise NotFound(f"Topic {self.name!r} has no {which} {name!r}; nothing was done.")
         if len(found) > 1:
             raise AlreadyExists(
-                f"Topic {self.name!r} has a stream and a shared subscription {name!r}; nothing was done: say with "
-                "`kind` which one is meant."
+                f"Topic {self.name!r} has a stream and a shared subscription {name!r}; nothing was done. "
+                "Choose one with `kind`."
             )
         return found[0]
 
@@ -187,6 +186,7 @@ async def _subscribe(connection: Connection, request: Subscribe) -> dict[str, An
 
 
 def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
+    check_dead_letter(options)
     settings: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
     wanted = settings.get("filter")
     if wanted is not None:
@@ -196,11 +196,13 @@ def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
 
 
 def _place(position: Position) -> tuple[str | int, int]:
-    """A position as the protocol has it: a word or an offset, and a time, or -1. Raises BadRequest."""
+    """Encode a position as (keyword or offset, Unix milliseconds or -1). Raises BadRequest."""
     if isinstance(position, datetime):
         if position.tzinfo is None:
-            raise BadRequest("A position in time is an aware datetime: say datetime.now(UTC), not datetime.now().")
+            raise BadRequest(
+                "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
+            )
         return "beginning", max(0, int(position.timestamp() * 1000))
     if position in ("beginning", "end") or (type(position) is int and position >= 0):
         return position, -1
-    raise BadRequest(f'A position is an offset, a datetime, "beginning" or "end", not {position!r}.')
+    raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')

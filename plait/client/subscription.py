@@ -1,4 +1,4 @@
-"""A named, durable position over a topic: reading goes on where it was committed."""
+"""Stream subscriptions: topic readers that commit offsets and resume from them."""
 
 from __future__ import annotations
 
@@ -25,21 +25,20 @@ from plait.wire.transactions import CommitInTransaction
 
 C = TypeVar("C", bound=Commit | MemberCommit | CommitInTransaction)
 AUTO_COMMIT_S = 1.0
-"""Default of the time between two commits that the subscription makes by itself."""
+"""Default auto-commit interval."""
 
 
 class Subscription(Reader):
-    """Messages of a topic, each subscription's name with its own position. Made by `Topic.subscribe`.
+    """A topic reader with durable, named offsets, created by `Topic.subscribe`.
 
         async with topic.subscribe("billing") as subscription:
             async for message in subscription:
                 ...
 
-    A message counts as processed when the loop asks for the next one. Processed positions are committed every
-    `auto_commit_s` seconds and when the block is left, so that after a crash at most that much comes again: at
-    least once, never skipped. With `auto_commit_s=None` only `commit` commits. Where nothing was committed yet,
-    reading begins at `from_`; partitions added later are read from their beginning. Two readers of one name at a
-    time each get all messages.
+    Delivery is at least once. A message counts as processed when the loop requests the next one. Offsets are
+    committed every `auto_commit_s` seconds and on leaving the block, or only by `commit` if `auto_commit_s` is
+    None. Without a committed offset, reading starts at `from_`; partitions added later are read from their
+    beginning. Concurrent readers with the same name each receive all messages, unless they use `group=True`.
     """
 
     def __init__(
@@ -58,30 +57,32 @@ class Subscription(Reader):
         self._manual_partitions = bool(partitions)
         self._auto_commit_s = auto_commit_s
         self._next: dict[int, int] = {}
-        """Offset behind the last chunk that was wholly given out, by partition."""
+        """The offset after the last message known to be processed, by partition."""
         self._given: Received | None = None
-        """The last message given out."""
+        """The message most recently returned to the application."""
         self._chunk: Chunk | None = None
         self._committed: dict[int, int] = {}
         self._timed: Answer[None] | None = None
-        """The timer's commit that is not answered: what was sent behind it could be carried out before it."""
+        """The in-flight auto-commit. Explicit commits wait for it, since the broker could reorder the two."""
         self._seeking = Seeking(connection, self._topic, self)
         self._ready_partition = -1
-        """Whose messages `take_ready` gave last; -1: they are not to be given out any more."""
+        """The partition of the last `take_ready` result, or -1 if a seek invalidated those messages."""
 
     async def commit(self) -> None:
-        """Commit everything given out so far, the message in hand included. Returns once that is on disk; or, if
-        the subscription was set to another place meanwhile, without having changed that."""
-        self._leave_chunk()  # it counts as processed: the timer must not commit less meanwhile
+        """Commit all messages received so far, including the current one, and wait until the commit is durable.
+
+        A concurrent `Topic.seek_subscription` takes precedence over the commit. Raises PlaitError.
+        """
+        self._leave_chunk()  # so that an auto-commit cannot commit a lower offset meanwhile
         await self._commit(self._positions_now(with_current=True))
 
     @property
     def commits_by_itself(self) -> bool:
-        """Whether positions are committed without being asked."""
+        """Whether auto-commit is enabled."""
         return self._auto_commit_s is not None
 
     def uncommitted(self) -> list[Commit | MemberCommit]:
-        """What `commit` would ask for now, for somebody else to ask."""
+        """Build the requests that `commit` would send, for use in a transaction."""
         self._leave_chunk()
         changed = self._changed(self._positions_now(with_current=True))
         return [
@@ -89,12 +90,12 @@ class Subscription(Reader):
         ]
 
     def committed(self, request: Commit | MemberCommit) -> None:
-        """Somebody has asked for it, and it was done, unless the subscription was set to another place since."""
+        """Record that a transaction committed `request`, unless a seek has superseded it."""
         if request.sought == self._seeking.sought:
             self._noted(list(request.positions))
 
     async def lag(self) -> dict[int, int]:
-        """Records in each partition that this reader has not given out yet."""
+        """Return the number of records that this reader has not yet yielded, by partition."""
         await self.start()
         self._follow_partitions(await self._topic.refresh())
         positions = self._positions_now(with_current=True)
@@ -105,7 +106,10 @@ class Subscription(Reader):
         return lag
 
     async def seek(self, to: Position, partition: int | None = None) -> None:
-        """Go on at another place, in one partition or all; committed by the next commit."""
+        """Move this reader to `to` in one or all partitions. The next commit stores the new position.
+
+        Raises BadRequest for an invalid position or a partition that this reader does not read.
+        """
         await self.start()
         assert self._fetching is not None, "started"
         self._follow_partitions(await self._topic.refresh())
@@ -127,13 +131,13 @@ class Subscription(Reader):
         self._fetching.fetchers[partition].seek(offset)
 
     async def start(self) -> None:
-        """Find the committed positions and begin to fetch; iterating does it by itself."""
+        """Load committed offsets and begin fetching. Iteration calls this automatically. Raises PlaitError."""
         if self._fetching is None:
             await super().start()
             self._begin_auto_commit()
 
     async def aclose(self) -> None:
-        """Commit what was processed (unless `auto_commit_s` is None) and stop fetching."""
+        """Commit the processed messages (unless `auto_commit_s` is None) and stop fetching."""
         try:
             if self._auto_commit_s is not None and not self._closed:
                 await self._commit_on_close(with_current=False)
@@ -141,19 +145,19 @@ class Subscription(Reader):
             await self._end()
 
     def take_ready(self, limit: int) -> list[Received]:
-        """See Reader."""
+        """Return up to `limit` prefetched messages without waiting. See `Reader.take_ready`."""
         self._ready_partition = self._chunk.partition if self._chunk is not None else -1
         return super().take_ready(limit)
 
     def gave(self, message: Received) -> bool:
-        """A message of `take_ready` is given out: it is the one in hand, unless it was sought away from."""
+        """Make a message from `take_ready` the current one. Return False if a seek invalidated it."""
         if self._ready_partition != message.partition:
             return False
         self._given = message
         return True
 
     def was_sought(self, positions: dict[int, int]) -> None:
-        """Somebody has set the subscription to another place: go on there."""
+        """Resume at the offsets set by `Topic.seek_subscription`."""
         for partition, offset in positions.items():
             if self._fetching is not None and partition in self._fetching.fetchers:
                 self._committed[partition] = offset
@@ -182,7 +186,7 @@ class Subscription(Reader):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if error is None:
-            # The block was left in peace: the loop is done with the message in hand, too.
+            # On a normal exit, the current message counts as processed too.
             try:
                 if self._auto_commit_s is not None:
                     self._leave_chunk()
@@ -190,7 +194,7 @@ class Subscription(Reader):
             finally:
                 await self._end()
         elif isinstance(error, Exception):
-            with contextlib.suppress(PlaitError):  # the block's own error is on its way and says more
+            with contextlib.suppress(PlaitError):  # do not mask the block's own exception
                 await self.aclose()
         else:
             await self._end()
@@ -211,24 +215,24 @@ class Subscription(Reader):
             _commit_again(weakref.ref(self), self._connection, self._auto_commit_s)
 
     async def _next_portion(self) -> None:
-        self._leave_chunk()  # the loop asks for the next message: all before it are processed
+        self._leave_chunk()  # requesting the next message marks earlier ones as processed
         await super()._next_portion()
 
     def _chunk_taken(self, chunk: Chunk) -> None:
         self._leave_chunk()
         self._chunk = chunk
-        if not chunk.batches:  # it was all given up by whoever published it
+        if not chunk.batches:  # all records were aborted or filtered out
             self._next[chunk.partition] = chunk.next_offset
 
     def _chunk_done(self) -> None:
-        """What follows its last message is not wanted, or not there any more: it counts as processed, too."""
+        """Advance past any filtered or removed records at the end of the current chunk."""
         chunk = self._chunk
         if chunk is not None and chunk.given_out and chunk.partition in self._next:
             self._next[chunk.partition] = max(self._next[chunk.partition], chunk.next_offset)
             self._chunk = None
 
     def _leave_chunk(self) -> None:
-        """Note how far the chunk in hand was given out."""
+        """Mark the most recently returned message as processed."""
         if self._chunk is not None:
             partition = self._chunk.partition
             if self._given is not None:
@@ -260,7 +264,7 @@ class Subscription(Reader):
         super()._start_partition(partition, self._next[partition])
 
     def _offset_at(self, located: Located) -> int:
-        """The nearest offset that there is: another one would be committed, and nobody could go on there."""
+        """Clamp an offset to the partition's range, so that an unreadable offset is never committed."""
         return min(max(located.offset, located.start), located.end)
 
     def _positions_now(self, *, with_current: bool) -> dict[int, int]:
@@ -282,14 +286,14 @@ class Subscription(Reader):
             except StaleGeneration as error:
                 if not error.details.get("sought"):
                     raise
-                return  # it was set to another place, which counts
+                return  # a seek takes precedence
             self._noted(part)
 
     def _changed(self, positions: dict[int, int]) -> list[tuple[int, int]]:
         return [(each, offset) for each, offset in positions.items() if self._committed.get(each) != offset]
 
     def _commit_processed(self) -> None:
-        """The timer's commit: no waiting, and whatever goes wrong is mended by the next one."""
+        """Send an auto-commit without waiting. The next one makes up for any failure."""
         positions = self._positions_now(with_current=False)
         changed = self._changed(positions)[:POSITIONS_MAX]
         if changed and self._connection.up and self._timed is None:
@@ -311,12 +315,12 @@ class Subscription(Reader):
         return replace(request, name=self._topic.wire_name)
 
     def _noted(self, positions: list[tuple[int, int]]) -> None:
-        """These are committed."""
+        """Record offsets as committed."""
         self._committed.update(positions)
 
 
 def _commit_again(to: weakref.ref[Subscription], connection: Connection, every_s: float) -> None:
-    """Commit every so often, for as long as the subscription is open and anybody has it."""
+    """Auto-commit periodically until the subscription is closed or garbage-collected."""
 
     def ring() -> None:
         subscription = to()

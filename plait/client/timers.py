@@ -1,4 +1,4 @@
-"""The client's alarm clock: one task for lingers, retries, deadlines, lease extensions and position commits."""
+"""One timer task for the client's linger times, retries, deadlines, lease renewals and auto-commits."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import anyio
 
 
 class Timers:
-    """Calls functions at their time. What is no longer wanted is not taken back: the function ignores it."""
+    """A heap of scheduled callbacks. Timers cannot be cancelled, so callbacks must tolerate stale calls."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
@@ -18,7 +18,7 @@ class Timers:
 
     def call_at(self, when_s: float, call: Callable[[], None]) -> None:
         """Call `call()` when the loop's clock (`anyio.current_time`) reaches `when_s`; past times count as now."""
-        self._count += 1  # calls of the same time come in the order of asking
+        self._count += 1  # keeps timers with equal times in FIFO order
         heapq.heappush(self._heap, (when_s, self._count, call))
         if self._wake is not None and self._heap[0][1] == self._count:
             self._wake.set()
@@ -28,7 +28,7 @@ class Timers:
         self.call_at(anyio.current_time() + delay_s, call)
 
     async def run(self) -> None:
-        """Ring until cancelled."""
+        """Run due callbacks until cancelled."""
         while True:
             now_s = anyio.current_time()
             while self._heap and self._heap[0][0] <= now_s:

@@ -1,10 +1,7 @@
-"""Transactions: publish to many places and acknowledge what was consumed, all or nothing.
+"""Transactions: atomic publishes, acks and offset commits across topics and queues.
 
-    begin ──> publish, ack, commit_position: kept here ──commit──> bring it there ──> decide ──> everything counts
-                                                        └─abort, error, time limit ─────────────> nothing does
-
-What is published goes out in batches as soon as they are full, and is seen by nobody before the commit. What is
-acknowledged is told right before it: until then the messages are on lease as all others are.
+Full batches are sent early but stay invisible until the commit. Acks and offsets are sent just before the commit,
+so acknowledged messages keep their ordinary leases until then.
 """
 
 from __future__ import annotations
@@ -49,56 +46,56 @@ if TYPE_CHECKING:
     from plait.client.client import Queue, Topic
 
 TRANSACTION_S = 20.0
-"""Default of the time after which the broker gives up a transaction that was not committed."""
+"""Default timeout after which the broker aborts an uncommitted transaction."""
 ABORT_S = 2.0
-"""Longest that leaving a transaction's block by an exception waits for the broker to give it up."""
+"""Maximum wait for the broker to confirm an abort."""
 
 Place = tuple[str, int]
-"""A topic's or queue's name, and the number of a partition."""
+"""(topic or queue name, partition)."""
 Source = tuple[str, int, str]
-"""The same, and of a topic the shared subscription."""
+"""(topic or queue name, partition, shared subscription name or "")."""
 
 
 class TransactionOutbox(Outbox):
-    """What a transaction publishes to one topic or queue: nothing goes out before it was brought there."""
+    """An accumulator that holds back batches until their partition has been added to the transaction."""
 
     def __init__(
         self, connection: Connection, leaders: Leaders, name: str, partitions: int, options: OutboxOptions
     ) -> None:
         super().__init__(connection, leaders, name, partitions, options)
         self.joined: set[int] = set()
-        """The partitions that the transaction was brought to."""
+        """The partitions added to the transaction."""
         self.chosen = connection.outside.random.randrange(partitions)
-        """Where messages without a key go, all of them: the fewer partitions, the faster the commit."""
+        """The partition for all keyless messages, since fewer partitions make the commit faster."""
 
     def _change_over(self, lane: Lane) -> bool:
         return lane.partition in self.joined and super()._change_over(lane)
 
 
 class Transaction:
-    """All or nothing: `async with client.transaction("worker-7") as transaction:`. Made by `Client.transaction`.
+    """An atomic set of publishes and acks: `async with client.transaction("worker-7") as transaction:`.
 
-    The block's end commits, and an exception gives everything up. Until the commit nobody sees what was published;
-    messages that were acknowledged stay with their consumer, which must be open until then.
+    Leaving the block commits, and an exception aborts. Published messages are invisible until the commit.
+    Acknowledged messages stay leased to their consumer, which must remain open until then.
     """
 
     def __init__(self, connection: Connection, leaders: Leaders, name: str, timeout_s: float) -> None:
         self.name = name
-        """Its id: of all that have the same one, only the newest can commit."""
+        """The transactional id. Only the newest transaction with this id can commit."""
         self._connection = connection
         self._leaders = leaders
         self._timeout_s = timeout_s
         self._key: tuple[str, int, int] | None = None
         self._over = False
         self._ending = False
-        """Its commit was asked for: nothing more comes to it."""
+        """Whether the commit has started, after which no operation may be added."""
         self._failure: PlaitError | None = None
         self._outboxes: dict[str, TransactionOutbox] = {}
         self._wanted: dict[Place, None] = {}
         self._acks: list[Leased] = []
-        """Those that the broker does not hold yet."""
+        """Acks not yet sent to the broker."""
         self._acked: list[Leased] = []
-        """All of them."""
+        """All messages acknowledged in this transaction."""
         self._positions: list[tuple[Subscription, Commit | MemberCommit]] = []
 
     async def publish(
@@ -112,11 +109,10 @@ class Transaction:
         partition: int | None = None,
         **delivery: Unpack[DeliveryOptions],
     ) -> None:
-        """Publish a message with the commit. Returns at once unless much is waiting to be stored.
+        """Publish a message that becomes visible on commit. Waits only when a batch or the buffer is full.
 
-        `value` None, with a key: a tombstone.
-
-        `delivery`: see DeliveryOptions. Raises RecordTooLarge, NotFound, and what an earlier publish met.
+        The other arguments are those of `Queue.publish`. Raises RecordTooLarge, NotFound, or the error of an
+        earlier publish in this transaction.
         """
         self._check_open()
         outbox = self._outbox(to)
@@ -127,16 +123,16 @@ class Transaction:
         outbox.add(value, key, pairs, timestamp_ms, partition)
         if partition not in outbox.joined:
             self._wanted[to.name, partition] = None
-            if outbox.buffered_bytes:  # a batch is full: it need not wait for the commit
+            if outbox.buffered_bytes:  # a full batch can be sent before the commit
                 await self._join()
         if outbox.is_full:
             await outbox.space()
 
     async def ack(self, message: Leased) -> None:
-        """Acknowledge a message with the commit; if that does not come, the message comes again.
+        """Acknowledge a message on commit. If the transaction aborts, the message is redelivered.
 
-        Raises LeaseLost if its lease is known to have ended, as after a transaction that was given up; if that
-        shows later, `commit` does.
+        Raises LeaseLost if the lease is known to have ended, for example after an earlier abort. A loss that is
+        detected later raises from `commit`.
         """
         self._check_open()
         if message.settle_elsewhere():
@@ -146,42 +142,41 @@ class Transaction:
             self._acks.append(message)
             self._acked.append(message)
             self._wanted[message.lease.book.source, message.partition] = None
-        elif not any(each is message for each in self._acks):  # else it comes again though its results are there
+        elif not any(each is message for each in self._acks):  # committing could process it twice
             self._failure = LeaseLost(
-                f"The message at offset {message.offset} of partition {message.partition} was settled before, or "
-                "is back in its queue since a transaction with it was given up; nothing of this one counts. Wait "
-                "until it comes again.",
+                f"The message at offset {message.offset} of partition {message.partition} was already "
+                "settled, or was requeued by an aborted transaction, so this transaction cannot commit. "
+                "Wait for its redelivery.",
                 partition=message.partition,
                 offset=message.offset,
             )
             raise self._failure
 
     async def commit_position(self, subscription: Subscription) -> None:
-        """Commit with the commit everything that a subscription has given out, the message in hand included.
+        """Commit a subscription's offsets, including its current message, as part of this transaction.
 
-        It must not commit by itself: `topic.subscribe(..., auto_commit_s=None)`. When the transaction fails, leave
-        the subscription's block too and subscribe again: it goes on behind the last commit.
-
-        Raises StaleGeneration if others have its partitions by now.
+        If the transaction fails, close the subscription and subscribe again to resume from the last commit. Raises
+        BadRequest unless the subscription has `auto_commit_s=None`, and StaleGeneration if its partitions were
+        reassigned.
         """
         self._check_open()
         if subscription.commits_by_itself:
             raise BadRequest(
-                "This subscription commits its positions by itself, in no transaction; nothing was done. "
-                "Subscribe with auto_commit_s=None."
+                "A subscription with auto-commit cannot be used in a transaction. Subscribe with "
+                "auto_commit_s=None."
             )
         self._positions += [(subscription, request) for request in subscription.uncommitted()]
 
     async def commit(self) -> None:
-        """Have everything count, at once. The end of the block does it by itself.
+        """Commit the transaction. Leaving the block calls this automatically.
 
-        Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or what a publish met: nothing counts
-        then. OutcomeUnknown: no broker has said until the deadline what has become of it.
+        Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
+        was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
         if self._over or self._failure is None:
             self._check_open()
         try:
-            self._check_open()  # what failed meanwhile gives up all the rest
+            self._check_open()  # an earlier failure aborts the transaction
             self._ending = True
             await self._bring()
         except PlaitError as error:
@@ -198,13 +193,13 @@ class Transaction:
             subscription.committed(request)
 
     async def abort(self) -> None:
-        """Give everything up: nothing of it was ever there. Does nothing if it is over."""
+        """Discard the publishes and requeue the acknowledged messages. Does nothing if the transaction has ended."""
         if not self._over and self._key is not None:
             await self._give_up()
 
     async def __aenter__(self) -> Transaction:
         if self._key is not None:
-            raise Closed("This transaction was begun before; nothing was done. Make a new one for each.")
+            raise Closed("This transaction was already started. Create a new one with `client.transaction`.")
         timeout_ms = max(0, round(self._timeout_s * 1_000))
         begin = BeginTransaction(0, self.name, timeout_ms)
         made = await self._connection.request(lambda: begin, ProducerMade)
@@ -223,28 +218,26 @@ class Transaction:
         else:
             self._drop()
 
-    # inside
-
     async def _give_up(self) -> dict[str, Any]:
-        """What the broker says to that; {}: nothing in time."""
+        """Abort, and return the broker's description of the transaction, or {} if the request fails."""
         assert self._key is not None, "begun"
         key = self._key
         self._close()
         self._return()
-        with anyio.move_on_after(ABORT_S), suppress(PlaitError):  # the broker gives it up when its time is over
+        with anyio.move_on_after(ABORT_S), suppress(PlaitError):  # otherwise the broker aborts on timeout
             found = await self._connection.request(lambda: EndTransaction(0, *key, False), Described)
             return found.description
         return {}
 
     def _drop(self) -> None:
-        """Its program is cancelled: say so, and wait for nothing."""
+        """Abort without waiting for the response, for use on cancellation."""
         self._close()
         self._return()
         if self._key is not None and self._connection.up:
             self._connection.post(EndTransaction(0, *self._key, False), _ignore)
 
     async def _bring(self) -> None:
-        """Have everything where it is to count. Raises PlaitError."""
+        """Send all publishes, acks and offsets, and wait until they are stored. Raises PlaitError."""
         await self._join()
         for outbox in self._outboxes.values():
             outbox.flush()
@@ -258,20 +251,23 @@ class Transaction:
     def _check_open(self) -> None:
         self._check_whole()
         if self._ending:
-            raise Closed("This transaction is being committed; nothing was done. Wait for all before the commit.")
+            raise Closed(
+                "This transaction is being committed; nothing was done. Await all its operations before "
+                "committing."
+            )
 
     def _check_whole(self) -> None:
         if self._failure is not None:
             raise self._failure
         if self._over or self._key is None:
-            raise Closed("This transaction is over, or was not begun; nothing was done. Use it inside its block.")
+            raise Closed("This transaction has ended or has not started. Use it inside its `with` block.")
 
     def _outbox(self, to: Queue | Topic) -> TransactionOutbox:
         outbox = self._outboxes.get(to.name)
         if outbox is None:
             assert self._key is not None, "checked"
             _, producer_id, epoch = self._key
-            # a message may have been here for the whole transaction when its batch goes out
+            # A message may be buffered for the whole transaction before its batch is sent.
             deadline_s = self._timeout_s + self._connection.deadline_s
             options = OutboxOptions(deadline_s=deadline_s, transaction=(producer_id, epoch), arranged=to.arranged)
             outbox = TransactionOutbox(self._connection, self._leaders, to.name, to.partitions, options)
@@ -280,12 +276,12 @@ class Transaction:
         return outbox
 
     def _failed(self, error: PlaitError) -> None:
-        """A batch could not be stored: the rest is worth nothing."""
+        """Record a failed batch, which prevents the commit."""
         if self._failure is None:
             self._failure = error
 
     async def _join(self) -> None:
-        """Bring the transaction to all partitions that it needs."""
+        """Add the newly used partitions to the transaction."""
         wanted, self._wanted = self._wanted, {}
         partitions: dict[str, list[int]] = {}
         for name, partition in wanted:
@@ -301,7 +297,7 @@ class Transaction:
                 outbox.pump()
 
     async def _take(self) -> None:
-        """Have the broker hold what is acknowledged. Raises LeaseLost."""
+        """Lock the acknowledged messages for the transaction on the broker. Raises LeaseLost."""
         sources: dict[Source, list[Leased]] = {}
         for message in self._acks:
             book = message.lease.book
@@ -327,7 +323,7 @@ class Transaction:
             raise lease_lost(source[1], settled.lost[0][0], "ack")
 
     async def _stage(self) -> None:
-        """Have the broker hold the positions."""
+        """Stage the offset commits on the broker."""
         assert self._key is not None, "checked"
         for subscription, request in self._positions:
             member, generation = "", 0
@@ -346,7 +342,7 @@ class Transaction:
             await self._connection.request(partial(subscription._pinned, commit), Nothing)
 
     async def _decide(self) -> None:
-        """Ask for the commit until it is known what came of it."""
+        """Request the commit, retrying until the outcome is known or the deadline passes."""
         assert self._key is not None, "checked"
         end = EndTransaction(0, *self._key, True)
         try:
@@ -354,10 +350,11 @@ class Transaction:
         except (TransactionAborted, ProducerFenced):
             self._return()
             raise
-        except PlaitError as error:  # also that the client was closed: it may have been asked before
+        except PlaitError as error:  # includes Closed, since the request may already have been sent
             raise OutcomeUnknown(
-                f"No broker has said what became of the transaction {self.name} ({error.message}): everything of "
-                "it counts, or nothing does. Look, or do it again if that does no harm."
+                f"The outcome of transaction {self.name} is unknown ({error.message}): it either "
+                "committed or aborted as a whole. Check with `describe_transaction`, or retry if "
+                "duplicates are acceptable."
             ) from error
 
     def _close(self) -> None:
@@ -368,25 +365,24 @@ class Transaction:
             outbox.close()
 
     def _return(self) -> None:
-        """It was given up: its messages come again, and nobody is to think that they are done."""
+        """Mark the acknowledged messages as requeued after an abort."""
         for message in self._acked:
             message.came_back()
 
 
 def _explained(error: PlaitError, found: dict[str, Any]) -> PlaitError:
-    """Why a transaction could not be brought to its commit; a partition knows only that it is over."""
-    if error.unknown:  # the commit was never asked for
+    """Build the error for a failed commit from the coordinator's abort reason, which partitions do not know."""
+    if error.unknown:  # the commit was never requested
         return TransactionAborted(
-            f"The transaction was given up, as nobody has said whether all of it is stored ({error.message}); "
-            "nothing of it was done.",
+            f"The transaction was aborted because a write was not confirmed ({error.message}); it had no effect.",
             why=error.message,
         )
     why = found.get("why")
     if not isinstance(error, TransactionAborted | ProducerFenced) or not why:
         return error
     kind = ProducerFenced if found.get("fenced") else TransactionAborted
-    return kind(f"The transaction was given up before its commit ({why}); nothing of it was done.", why=why)
+    return kind(f"The transaction was aborted before its commit ({why}); it had no effect.", why=why)
 
 
 def _ignore(reply: Reply) -> None:
-    """Nobody waits for it."""
+    """Discard a response."""
