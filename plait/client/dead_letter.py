@@ -12,15 +12,15 @@ from plait.wire.errors import SettingInvalid
 logger = logging.getLogger("plait.client.dead_letter")
 
 
-class _NotAQueueName(SettingInvalid, TypeError):
-    """Callers may catch either base: the broker and the frame encoder each raise one for a mistyped setting."""
+class SettingTypeError(SettingInvalid, TypeError):
+    """A setting has the wrong type. Existing programs catch this as either SettingInvalid or TypeError."""
 
 
 def check_dead_letter(settings: Mapping[str, Any]) -> None:
     """Raise SettingInvalid if `dead_letter` is not a name, for example a `Queue` object."""
     value = settings.get("dead_letter")
     if value is not None and not isinstance(value, str):
-        raise _NotAQueueName(f"dead_letter must be a queue name, got {type(value).__name__}.")
+        raise SettingTypeError(f"dead_letter must be a queue name, got {type(value).__name__}.")
 
 
 def warn_if_missing(response: Mapping[str, Any], source: str, settings: Mapping[str, Any]) -> None:

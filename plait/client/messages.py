@@ -84,7 +84,7 @@ class Received:
 
     @property
     def timestamp_ms(self) -> int:
-        """The timestamp in Unix milliseconds, set by the producer or, if the topic is so configured, the broker."""
+        """The timestamp in Unix milliseconds, set by the producer or, if so configured, the broker."""
         return self._record.timestamp_ms
 
     @property

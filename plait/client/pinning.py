@@ -26,7 +26,7 @@ class PinnedTopic:
         return pinned.encode() if send_pinned else self.name
 
     async def refresh(self) -> int:
-        """Return the partition count. Raises NotFound if the topic was deleted or replaced since the first call."""
+        """Return the partition count. Raises NotFound if the pinned topic was deleted or replaced."""
         cluster_id = ""
 
         def describe() -> Describe:

@@ -193,7 +193,7 @@ class Transaction:
             subscription.committed(request)
 
     async def abort(self) -> None:
-        """Discard the publishes and requeue the acknowledged messages. Does nothing if the transaction has ended."""
+        """Discard the publishes and requeue the acknowledged messages. Does nothing if already ended."""
         if not self._over and self._key is not None:
             await self._give_up()
 
