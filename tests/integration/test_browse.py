@@ -83,7 +83,7 @@ async def test_pages_go_through_all_partitions(plait_broker: PlaitBroker) -> Non
         assert [value for value, _ in await seen(queue, partition=1)] == [b"1", b"4", b"7"]
         with pytest.raises(plait.BadRequest):
             await queue.peek(after="somewhere")
-        with pytest.raises(plait.BadRequest, match="only what is ready"):
+        with pytest.raises(plait.BadRequest, match="only ready messages"):
             await queue.peek(order="delivery", state="leased")
         with pytest.raises(plait.NotFound, match="partition"):
             await queue.peek(partition=3)

@@ -11,7 +11,22 @@ from plait.client.address import parse_addresses
 from plait.client.delivery import DeliveryOptions
 from plait.client.messages import Received, header_pairs
 from plait.wire.batch import BatchBuilder, iterate
-from plait.wire.errors import BadRequest
+from plait.wire.errors import BadRequest, SettingInvalid
+
+
+def test_dead_letter_must_be_a_name(plait_broker: Any) -> None:
+    with plait_broker.connect_blocking() as client:
+        dead, jobs, events = client.queue("dead"), client.queue("jobs"), client.topic("events")
+        for call in (
+            lambda: client.queue("other", dead_letter=dead),
+            lambda: jobs.change(dead_letter=dead),
+            lambda: events.create_subscription("billing", dead_letter=dead),
+            lambda: events.subscribe("billing", shared=True, dead_letter=dead),
+        ):
+            with pytest.raises(SettingInvalid, match="dead_letter must be a queue name, got Queue") as raised:
+                call()
+            assert isinstance(raised.value, TypeError)
+        assert jobs.change(dead_letter=dead.name).settings["dead_letter"] == "dead"
 
 
 @pytest.mark.parametrize(
@@ -32,9 +47,9 @@ def test_addresses(address: Any, found: list[tuple[str, int]]) -> None:
         ("", "names no broker"),
         ("here:x", "not HOST:PORT"),
         ("here:70000", "not HOST:PORT"),
-        ("http://here:4150", "leave out what stands before //"),
-        (4150, "is no text"),
-        ([4150], "is no text"),
+        ("http://here:4150", "remove the URL scheme and path"),
+        (4150, "is not a string"),
+        ([4150], "is not a string"),
     ],
 )
 def test_what_is_no_address(address: Any, told: str) -> None:
@@ -44,18 +59,18 @@ def test_what_is_no_address(address: Any, told: str) -> None:
 
 @pytest.mark.parametrize("headers", [{"a": "text"}, {"a": 7}, {7: b"value"}, [("a", "text")]])
 def test_headers_are_names_with_bytes(headers: Any) -> None:
-    with pytest.raises(TypeError, match="a header is a name"):
+    with pytest.raises(TypeError, match="a header must have a str name"):
         header_pairs(headers, DeliveryOptions())
 
 
 @pytest.mark.parametrize(
     ("name", "value", "told"),
     [
-        ("delay_s", "5", "delay_s is a number of seconds, not '5'"),
-        ("ttl_s", timedelta(seconds=5), "ttl_s is a number of seconds"),
-        ("deliver_at", 1_800_000_000, "deliver_at is a datetime"),
-        ("priority", 9.0, "priority is a whole number"),
-        ("priority", True, "priority is a whole number"),
+        ("delay_s", "5", "delay_s must be a number of seconds, got '5'"),
+        ("ttl_s", timedelta(seconds=5), "ttl_s must be a number of seconds"),
+        ("deliver_at", 1_800_000_000, "deliver_at must be a datetime"),
+        ("priority", 9.0, "priority must be an integer"),
+        ("priority", True, "priority must be an integer"),
         ("group", b"account-7", "group is text"),
         ("dedup_id", 4711, "dedup_id is text"),
     ],
@@ -68,7 +83,7 @@ def test_what_a_message_asks_has_a_type(name: str, value: Any, told: str) -> Non
 
 @pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf"), 1e15])
 def test_nobody_waits_for_no_time_or_for_ever(seconds: float) -> None:
-    with pytest.raises(BadRequest, match="delay_s is a number of seconds from 0 to"):
+    with pytest.raises(BadRequest, match="delay_s must be a number of seconds from 0 to"):
         header_pairs(None, DeliveryOptions(delay_s=seconds))
 
 
