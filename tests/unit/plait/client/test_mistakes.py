@@ -71,8 +71,8 @@ def test_headers_are_names_with_bytes(headers: Any) -> None:
         ("deliver_at", 1_800_000_000, "deliver_at must be a datetime"),
         ("priority", 9.0, "priority must be an integer"),
         ("priority", True, "priority must be an integer"),
-        ("group", b"account-7", "group is text"),
-        ("dedup_id", 4711, "dedup_id is text"),
+        ("group", b"account-7", "group must be text"),
+        ("dedup_id", 4711, "dedup_id must be text"),
     ],
 )
 def test_what_a_message_asks_has_a_type(name: str, value: Any, told: str) -> None:
