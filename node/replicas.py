@@ -1,9 +1,7 @@
-"""The replicas that this node holds: opened as the catalogue says, closed when it no longer does.
+"""Open and close this node's partition replicas to match the catalogue.
 
-catalogue ──assigns a replica to this node──> log, state machine, group ──ready──> served
-          ──deleted it, or moved it away──> closed, answered, and then the data goes
-
-Changes of the catalogue arrive as news, in order; after a snapshot of it everything is compared.
+Catalogue changes are processed in order, and a catalogue snapshot triggers a full reconciliation. A replica that
+is deleted or moved away fails its pending requests before its data is removed.
 """
 
 from __future__ import annotations
@@ -46,11 +44,11 @@ from replication.group.driver import Group
 from replication.runtime.actor import Promise
 
 OPEN_SLICE = 16
-"""Topics, or partitions of one, that are opened in a row before the loop has a turn for everything else."""
+"""Number of topics or partitions processed before yielding to the event loop."""
 SERVED_WAIT_MS = 5_000
-"""How long the creation of a topic waits until it is led by somebody."""
+"""How long topic creation waits for the partitions to elect leaders."""
 NEWS_MAX = 10_000
-"""Changes of the catalogue that wait to be acted upon; with more, everything is compared instead."""
+"""Maximum queued catalogue changes. Beyond this, one full reconciliation replaces the queue."""
 
 
 @dataclass(slots=True)
@@ -59,19 +57,19 @@ class _Held:
 
     topic: Topic
     partitions: dict[int, Partition]
-    """By number; those that are elsewhere are missing."""
+    """The local partitions, by partition number."""
     replicas: dict[int, int]
-    """By number, which replica of it this is."""
+    """The local replica ids, by partition number."""
     ready: trio.Event
 
 
 class Replicas:
-    """Everything that serves a partition on this node."""
+    """Owns the partition and coordinator replicas on this node."""
 
     def __init__(
         self, groups: Groups, context: PartitionContext, catalogue: Catalogue, spread: Callable[[], None]
     ) -> None:
-        """`spread`: have the other nodes hear of the catalogue's change at once, if this one leads."""
+        """`broadcast_commit` pushes catalogue changes to the followers if this node leads the catalogue."""
         self._groups = groups
         self._spread = spread
         self._context = context
@@ -79,7 +77,7 @@ class Replicas:
         self._held: dict[int, _Held] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
         self.placed: Callable[[int], None] = lambda group: None
-        """Called with a group whose assignment is another one now."""
+        """Called with the id of a group whose assignment has changed."""
         self.coordinators = Coordinators(
             context.host,
             context.clock,
@@ -96,15 +94,17 @@ class Replicas:
         """Set, and replaced, when a topic was opened or closed."""
         self._logger = structlog.get_logger("plait.node")
 
-    # what the catalogue says
+    # Catalogue changes
 
     async def open_all(self) -> None:
-        """Open what the catalogue has and drop what it has deleted. A node that is alone serves all of it, or has
-        fenced it, when this returns."""
+        """Open all assigned replicas and drop deleted ones.
+
+        In a single-node cluster, also wait until each replica is serving or fenced.
+        """
         await self._compare()
         for group_id, _ in self._groups.known():
             if group_id and not self._is_in_catalogue(group_id):
-                # never delete for want of metadata: it may be the metadata that is too old
+                # Never delete data because metadata is missing: the catalogue may be stale.
                 self._logger.warning("group is in no catalogue, its data is kept", group=group_id)
         if self._context.alone():
             for held in list(self._held.values()):
@@ -112,7 +112,7 @@ class Replicas:
             await self.coordinators.settled()
 
     def changed(self, result: Result | None) -> None:
-        """A command has changed the catalogue, or (None) a snapshot has replaced it: to be acted upon soon."""
+        """Queue a catalogue change. None means that a snapshot has replaced the catalogue."""
         if result is None or len(self._news) >= NEWS_MAX:
             self._news.clear()
             result = None
@@ -120,7 +120,7 @@ class Replicas:
         self._has_news.set()
 
     async def follow(self) -> None:
-        """Act on the news, for ever."""
+        """Process queued catalogue changes until cancelled."""
         while True:
             await self._has_news.wait()
             self._has_news = trio.Event()
@@ -156,9 +156,9 @@ class Replicas:
                 await self._nodes_changed()
 
     async def _compare(self) -> None:
-        """Open what is missing and close what is too much."""
+        """Reconcile all local replicas with the catalogue."""
         for number, topic in enumerate(list(self._catalogue.topics())):
-            if self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have gone meanwhile
+            if self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have been deleted since
                 await self._open(topic)
             if number % OPEN_SLICE == 0:
                 await trio.lowlevel.checkpoint()
@@ -171,41 +171,41 @@ class Replicas:
         await self._nodes_changed()
         self._subscriptions_changed(dict(enumerate(self.all_partitions())))
         for group_id in list(self._catalogue.assignments.unsettled):
-            self.placed(group_id)  # who leads it takes it there: what a snapshot has brought was no news
+            self.placed(group_id)  # resume reassignments that arrived in a snapshot
 
     def _is_in_catalogue(self, group_id: int) -> bool:
         return self._catalogue.partition_of(group_id) is not None
 
-    # topics
+    # Topics
 
     def partitions(self, topic_id: int) -> Mapping[int, Partition] | None:
-        """The partitions of a topic that are here, by number; None while it is opened, and when it is gone."""
+        """Return a topic's local partitions by number, or None if the topic is still opening or deleted."""
         held = self._held.get(topic_id)
         return held.partitions if held is not None and held.ready.is_set() else None
 
     def all_partitions(self) -> Iterator[Partition]:
-        """Every partition that is here."""
+        """Iterate over all local partitions."""
         return iter(list(self._by_group.values()))
 
     def by_topic(self) -> Iterator[list[Partition]]:
-        """The same, those of one topic together."""
+        """Iterate over the local partitions, grouped by topic."""
         return iter([list(held.partitions.values()) for held in self._held.values() if held.partitions])
 
     def partition_of(self, group_id: int) -> Partition | None:
-        """This node's replica of a partition; None where it has none, or has not opened it yet."""
+        """Return this node's replica of a partition, or None if none is open."""
         return self._by_group.get(group_id)
 
     def coordinator(self, group_id: int) -> Coordinator | None:
-        """This node's replica of a coordinator partition."""
+        """Return this node's replica of a coordinator partition, if any."""
         return self.coordinators.get(group_id)
 
     @property
     def past(self) -> Traffic:
-        """What went through partitions that are closed by now."""
+        """The accumulated traffic counters of closed partitions."""
         return self._context.past
 
     def group(self, group_id: int) -> Group | None:
-        """A group that this node has a replica of, and that is known by its id here."""
+        """Return the Raft group of a local partition or coordinator replica, if any."""
         partition = self._by_group.get(group_id)
         if partition is not None:
             return partition.group
@@ -213,7 +213,7 @@ class Replicas:
         return coordinator.group if coordinator is not None else None
 
     def leads(self, group_id: int) -> bool:
-        """This node leads the group, and serves."""
+        """Return whether this node leads the group and is ready to serve."""
         partition = self._by_group.get(group_id)
         if partition is not None:
             return partition.failure is None
@@ -221,7 +221,7 @@ class Replicas:
         return coordinator is not None and coordinator.replica.ready
 
     def store(self, group_id: int, publish: Publish) -> None:
-        """Offer a batch to this node's replica of a partition, behind what the same client has offered before."""
+        """Validate a batch and post it to the local partition, preserving each client's publish order."""
         partition = self._by_group.get(group_id)
         question = partition.publishing.question(publish) if self.leads(group_id) and partition else None
         if partition is None or question is None:
@@ -231,24 +231,26 @@ class Replicas:
         looked.then(partial(self._looked_at, group_id, partition.group.term, publish))
 
     def _looked_at(self, group_id: int, term: int, publish: Publish, looked: Promise[list[Wish]]) -> None:
-        """That may have taken long: what was sent in another term must not overtake what was lost with that.
+        """Post a validated publish, unless the term has changed: it could then overtake lost publishes.
 
-        What is wrong with it the partition says in its turn: it may be stored since it was sent before, and
-        whoever sends many must not be called back by each while it sends the next.
+        Validation errors are left for the partition to report. The batch may be a retry that is already stored,
+        and rejecting it here would re-enter the sender's send loop.
         """
         group = self.group(group_id)
         if group is not None and group.term != term:
             publish.promise.reject(
-                NotLeader("another term has begun meanwhile; nothing was done; send it again", leader=0)
+                NotLeader(
+                    "the leader's term changed during validation; nothing was done; resend the batch", leader=0
+                )
             )
         else:
             publish.asked, publish.refusal = looked.value, looked.error
             post(self, group_id, publish, publish.promise)
 
     async def opened(self, topic: Topic) -> Mapping[int, Partition]:
-        """The partitions of a topic that was created and that are here, when somebody leads them, or nobody can.
+        """Wait until a new topic's local partitions have a leader or have failed, and return them.
 
-        Raises NotFound when it is deleted meanwhile, Unavailable when nobody leads them for too long.
+        Raises NotFound if the topic is deleted meanwhile, and Unavailable after LEADER_WAIT_MS.
         """
         while (held := self._held.get(topic.topic_id)) is None or not held.ready.is_set():
             if self._catalogue.topic_is_deleted(topic.topic_id):
@@ -260,16 +262,16 @@ class Replicas:
         if self._held.get(topic.topic_id) is not held:
             raise _deleted(topic)
         if limit.cancelled_caught:
-            raise Unavailable(f"{topic.name} is created, but nobody leads all of it yet; try again")
+            raise Unavailable(f"{topic.name} was created, but some partitions have no leader yet; try again")
         return held.partitions
 
     async def closed(self, topic: Topic) -> None:
-        """Return when a topic that was deleted is not served here any more."""
+        """Wait until this node has closed a deleted topic."""
         while topic.topic_id in self._held:
             await self._changed.wait()
 
     async def _open(self, topic: Topic) -> None:
-        """Rebuild the partitions of a topic and let them stand for election."""
+        """Open or close a topic's local replicas to match their assignments, and apply its settings."""
         if topic.name == COORDINATOR_TOPIC:
             await self.coordinators.fit(topic, self._drop_gone)
             return
@@ -283,7 +285,7 @@ class Replicas:
                 await trio.lowlevel.checkpoint()
         self.go_by_settings(topic.topic_id)
         if not held.ready.is_set():
-            if self._context.alone():  # they are served in a moment: nobody need be told to wait
+            if self._context.alone():  # election is immediate, so let requests wait instead of failing
                 self._context.tasks.spawn(f"{topic.name}/settle", self._settle, held)
             else:
                 held.ready.set()
@@ -291,11 +293,11 @@ class Replicas:
 
     @property
     def catalogue_version(self) -> int:
-        """Of the catalogue that the replicas go by."""
+        """The catalogue version that this node has applied."""
         return self._catalogue.version
 
     def go_by_settings(self, topic_id: int | None = None) -> None:
-        """Settings of a topic (None: of any) may be others: its partitions go by what the catalogue says now."""
+        """Apply the catalogue's current settings to one topic's partitions, or to all if `topic_id` is None."""
         for each in (topic_id,) if topic_id is not None else tuple(self._held):
             held, topic = self._held.get(each), self._catalogue.topic_by_id(each)
             if held is not None and topic is not None:
@@ -304,7 +306,7 @@ class Replicas:
                         partition.change(topic)
 
     async def _fit(self, held: _Held, number: int, group_id: int) -> None:
-        """Have the replica of a partition that this node is to have, and no other."""
+        """Open, replace or close the local replica of one partition to match its assignment."""
         assignment = self._catalogue.assignment(group_id)
         replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
         former = held.replicas.get(number)
@@ -313,8 +315,8 @@ class Replicas:
         if assignment is None or replica is None or number in held.replicas:
             return
         log = self._groups.log_of(group_id, replica.replica)
-        topic = self._catalogue.topic_by_id(held.topic.topic_id)  # it may be changed since the opening began
-        assert topic is not None, "its group has an assignment"
+        topic = self._catalogue.topic_by_id(held.topic.topic_id)  # may have changed while opening
+        assert topic is not None, "a group with an assignment must have a topic"
         partition = held.partitions[number] = Partition(self._context, topic, number, log)
         held.replicas[number] = replica.replica
         self._by_group[group_id] = partition
@@ -323,7 +325,7 @@ class Replicas:
         await self._groups.open(group_id, replica.replica, partition, members, eager=eager)
 
     def _is_gone(self, group_id: int, replica: int) -> bool:
-        """The replica that has a log here is neither wanted nor on its way out, for certain."""
+        """Return whether the catalogue proves that a replica was removed, so its log can be deleted."""
         assignment = self._catalogue.assignment(group_id)
         if replica == FOUNDER and assignment is not None:
             replica = assignment.founder_on(self._groups.node_id)
@@ -331,19 +333,19 @@ class Replicas:
         return self._catalogue.replica_is_gone(group_id, replica)
 
     def _drop_gone(self, group_id: int) -> None:
-        """The data of replicas goes that are neither wanted nor on their way out."""
+        """Delete the local data of a group's removed replicas."""
         for replica in self._groups.replicas_of(group_id):
             if self._is_gone(group_id, replica):
                 self._groups.drop(group_id, replica)
 
     def _take_away(self, held: _Held, number: int, group_id: int) -> None:
-        """The partition was moved to other nodes, or this one has another replica of it now."""
+        """Close a local replica that was moved to another node or replaced."""
         del held.replicas[number]
         del self._by_group[group_id]
         self.past.add(held.partitions[number].traffic)
         held.partitions.pop(number).close(
             NotLeader(
-                f"{held.topic.name}/{number} was moved to another node; nothing was done; ask again", leader=0
+                f"{held.topic.name}/{number} was moved to another node; nothing was done; try again", leader=0
             )
         )
         self._groups.leave(group_id)
@@ -355,7 +357,7 @@ class Replicas:
         held.ready.set()
 
     def _close(self, topic: Topic) -> None:
-        """Everyone who waits is answered, then the data goes."""
+        """Close a deleted topic: fail its pending requests, then delete its data."""
         held = self._held.pop(topic.topic_id, None)
         for partition in list(held.partitions.values()) if held is not None else ():
             state = partition.state
@@ -370,7 +372,7 @@ class Replicas:
             for told in self.on_closed:
                 told(group_id)
         if held is not None:
-            held.ready.set()  # whoever waits for it looks again
+            held.ready.set()  # wake the waiters, so they see the deletion
         self.coordinators.forget_topic(topic.topic_id)
         self._tell_change()
 
@@ -378,7 +380,7 @@ class Replicas:
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
-    # consumers of other nodes, and of other lives of this one
+    # Notifying partitions
 
     async def _nodes_changed(self) -> None:
         for number, partition in enumerate(self.all_partitions()):
@@ -388,7 +390,7 @@ class Replicas:
                 await trio.lowlevel.checkpoint()
 
     def _subscriptions_changed(self, partitions: Mapping[int, Partition]) -> None:
-        """Those that are led here follow the catalogue."""
+        """Notify topic partitions that their subscriptions in the catalogue may have changed."""
         for partition in partitions.values():
             if partition.topic.kind == "topic" and not partition.stopped:
                 partition.post(SubscriptionsChanged(), always=True)

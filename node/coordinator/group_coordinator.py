@@ -1,13 +1,8 @@
-"""One coordinator partition: the positions of the subscriptions that it has, and their consumer groups.
+"""The group coordinator: consumer group membership, sessions and committed offsets.
 
-    commands ──log──> CoordinatorState: positions and groups, which fence each other
-    heartbeats ─────> the leader's memory: who was heard of when, who waits for news
-                      silent for too long ──command──> gone
-
-Heartbeats write nothing. A new leader has heard of nobody, and gives everybody a full session. A heartbeat is
-taken
-for one only after a majority has confirmed that whoever was asked leads: a former leader that does not know it
-yet must keep no session alive.
+Offsets and membership share one replicated state machine, so commits from stale members can be fenced. Session
+deadlines exist only in the leader's memory, and a new leader gives every member a full session timeout. A
+heartbeat succeeds only after ReadIndex confirms leadership, so a deposed leader cannot keep a session alive.
 """
 
 from __future__ import annotations
@@ -50,31 +45,30 @@ from replication.machine.interface import Become, NewerVersion, Steps, settled
 from replication.runtime.actor import Actor, Host, Promise
 
 MemberKey = tuple[str, str]
-"""(group, member)."""
+"""(consumer group name, member id)."""
 
 SNAPSHOT_FORMAT = 3
-"""First element of a snapshot. 1 is one of positions alone and 2 one without transactions, which are still written
-while there never was more."""
+"""Newest snapshot format. Formats 1 (offsets only) and 2 (no transactions) are written while they suffice."""
 HEARTBEAT_WAIT_MS_MAX = 30_000
-"""Longest that a heartbeat is kept for news."""
+"""Maximum long-poll time of a heartbeat."""
 EXPIRE_AGAIN_MS = 200
-"""When a member whose end could not be written down is looked at again."""
+"""Delay before retrying to remove a member whose session has expired."""
 
 
 class CoordinatorState:
-    """What is replicated (node.groups.command_replica.Commanded)."""
+    """A coordinator partition's replicated state: offsets, consumer groups and transactions."""
 
     def __init__(self, told: Callable[[Woken], None]) -> None:
-        """`told`: called with the members to whom something else is to be said now."""
+        """`wake_members` is called with the members whose assignment or membership has changed."""
         self.positions = StreamPositions()
         self.groups = GroupMembership()
         self.transactions = CoordinatedTransactions(self.positions, lambda: self.groups)
         self._told = told
         self.sought: Callable[[tuple[str, int]], None] = lambda place: None
-        """Called with (subscription, topic id) when one was set to another place."""
+        """Called with (subscription, topic id) after a seek."""
 
     def apply_command(self, index: int, command: bytes) -> Assigned | Begun | Decision | None:
-        """See Commanded."""
+        """Apply a committed transaction, group or offset command."""
         if command[0] == TRANSACTION_COMMAND:
             return self.transactions.apply_command(command)
         if command[0] == GROUP_COMMAND:
@@ -93,7 +87,7 @@ class CoordinatorState:
         decoded = decode_group_command(command)
         if isinstance(decoded, CommitAsMember):
             commit = decode_command(decoded.commit)
-            assert isinstance(commit, CommitPositions), "whoever proposed it saw to that"
+            assert isinstance(commit, CommitPositions), "a member commit must wrap an offset commit"
             self.groups.check_commit(decoded, commit.topic_id, [partition for partition, _ in commit.positions])
             self.positions.apply_command(index, decoded.commit)
         elif isinstance(decoded, JoinGroup):
@@ -109,7 +103,7 @@ class CoordinatorState:
         return None
 
     def snapshot(self) -> Steps[bytes]:
-        """See Commanded."""
+        """Serialize the state in the oldest format that can hold it."""
         parts: list[Any] = [self.positions.snapshot(), self.groups.snapshot()]
         if self.transactions:
             parts.append(self.transactions.snapshot())
@@ -118,11 +112,11 @@ class CoordinatorState:
         return _snapshot(parts)
 
     def restore(self, state: bytes) -> Steps[Become]:
-        """See Commanded."""
+        """Decode a snapshot in steps and return a function that installs it."""
         form, *rest = cbor2.loads(state)
         if form > SNAPSHOT_FORMAT:
             raise NewerVersion(
-                f"a coordinator's state of format {form}; this version reads up to {SNAPSHOT_FORMAT}"
+                f"the coordinator snapshot has format {form}; this version reads up to {SNAPSHOT_FORMAT}"
             )
         positions, groups, transactions = [*rest, b""][:3] if form > 1 else (state, b"", b"")
         found = yield from StreamPositions.restored(positions)
@@ -140,13 +134,13 @@ class CoordinatorState:
 
 
 def _snapshot(parts: list[Any]) -> Steps[bytes]:
-    """Of positions alone it is what they say."""
+    """Combine the snapshot parts. An offsets-only snapshot has no wrapper."""
     found = yield from settled(parts)
     return found[0] if len(found) == 1 else cbor2.dumps([len(found), *found])
 
 
 class Coordinator(Actor):
-    """Its replica, and what only its leader does: keep sessions, and have news waited for."""
+    """One coordinator partition: its replica and, on the leader, session timeouts and long polls."""
 
     def __init__(
         self,
@@ -158,7 +152,7 @@ class Coordinator(Actor):
         size_of: Callable[[int], int | None],
         tell: Tell,
     ) -> None:
-        """`size_of`: how many partitions a topic has; 0: it is gone; None: this node has not heard of it yet."""
+        """`size_of` returns a topic's partition count: 0 if it is deleted, None if it is not known here yet."""
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._told)
         self.replica = CommandedReplica(host, name, self.state, refusal, self._stands)
@@ -171,9 +165,9 @@ class Coordinator(Actor):
         self._size_of = size_of
         self._sessions: Deadlines[MemberKey] = Deadlines()
         self._ending: dict[MemberKey, Promise[None]] = {}
-        """Ends of sessions that are being written down."""
+        """In-flight removals of members whose session has expired."""
         self._waiting: dict[MemberKey, Promise[Assigned]] = {}
-        """Heartbeats that wait for news, the newest of each member."""
+        """The latest long-polling heartbeat of each member."""
         self._wait_ends: Deadlines[MemberKey] = Deadlines()
         self._acknowledging: set[tuple[MemberKey, int]] = set()
         self._topics_changing: set[int] = set()
@@ -186,7 +180,7 @@ class Coordinator(Actor):
         return self.replica.group
 
     def close(self) -> None:
-        """This node is to have it no more."""
+        """Stop the replica and fail all waiting requests."""
         replica = self.replica
         replica.stop()
         replica.ready = False
@@ -197,24 +191,24 @@ class Coordinator(Actor):
         self.deciding.stop()
         self.stop()
 
-    # what is asked
+    # Requests
 
     def join(self, command: JoinGroup) -> Promise[Assigned]:
-        """A member comes in, or comes again; what it is told."""
+        """Add a new or returning member to a group and return its assignment."""
         promise: Promise[Assigned] = self.replica.submit(encode_group_command(command))
         promise.then(lambda done: self._hear((command.group, command.member)))
         return promise
 
     def leave(self, group: str, member: str) -> Promise[None]:
-        """A member goes by itself."""
+        """Remove a member from a group at its own request."""
         return self.replica.submit(encode_group_command(LeaveGroup(group, member, False, self.wall_ms())))
 
     def heartbeat(self, group: str, member: str, acknowledged: int, known: int, wait_ms: int) -> Promise[Assigned]:
-        """What a member is told; if it has `known` that generation, as soon as it changes or `wait_ms` is
-        over.
+        """Renew a member's session and return its assignment.
 
-        `acknowledged`: the generation whose partitions it has confined itself to. A later heartbeat has an earlier
-        one answered. Rejects with StaleGeneration for whoever is no member (any more).
+        Waits up to `wait_ms` while the generation equals `known_generation`; a newer heartbeat ends the wait.
+        `acknowledged` is the generation whose assignment the member has adopted. Fails with StaleGeneration if the
+        member is not in the group.
         """
         promise: Promise[Assigned] = Promise()
         key = (group, member)
@@ -232,10 +226,9 @@ class Coordinator(Actor):
         return promise
 
     def position(self, subscription: str, topic_id: int, known: int, wait_ms: int) -> Promise[Position]:
-        """Where a stream subscription is; if its last seek is `known`, as soon as there is another one, or
-        `wait_ms` is over.
+        """Return a subscription's offsets, waiting up to `wait_ms` while its seek epoch equals `known_epoch`.
 
-        Whoever knows of none is about to begin there: rejects with Overloaded while a transaction has positions.
+        A starting reader passes ANY_SEEK, and gets Overloaded while an open transaction has staged offsets.
         """
         promise: Promise[Position] = Promise()
 
@@ -262,7 +255,7 @@ class Coordinator(Actor):
         return Position(positions.sought(subscription, topic_id), positions.positions(subscription, topic_id))
 
     def described(self, name: str) -> list[dict[str, Any]]:
-        """A group, or ("") all of them in short; topics and members as they are known by id."""
+        """Describe one consumer group, or summarize all if `name` is empty. Topics and members appear by id."""
         groups = self.state.groups
         if not name:
             names = groups.names()
@@ -305,7 +298,7 @@ class Coordinator(Actor):
             )
         return {"name": name, "members": members, "topics": topics}
 
-    # inside: heartbeats
+    # Heartbeats
 
     def _answer(
         self, promise: Promise[Assigned], key: MemberKey, acknowledged: int, known: int, wait_ms: int
@@ -334,7 +327,7 @@ class Coordinator(Actor):
         self._set_alarm()
 
     def _answer_waiting(self, key: MemberKey) -> None:
-        """The heartbeat of a member that waits, if there is one, is answered with what is so now."""
+        """Complete a member's long-polling heartbeat, if any, with its current assignment."""
         promise = self._waiting.pop(key, None)
         self._wait_ends.drop(key)
         if promise is None:
@@ -358,7 +351,7 @@ class Coordinator(Actor):
             if key in self._waiting:
                 self._answer_waiting(key)
 
-    # inside: sessions
+    # Sessions
 
     def _session_ms(self, key: MemberKey) -> int:
         group = self.state.groups.group(key[0])
@@ -381,7 +374,7 @@ class Coordinator(Actor):
             self.host.alarm(min(times), self, None)
 
     def handle(self, messages: list[Any]) -> None:
-        """The alarm: waits that are over are answered, sessions that are over end."""
+        """Complete long polls that have timed out and remove members whose session has expired."""
         now_ns = self.host.clock.monotonic_ns()
         for key in self._wait_ends.due(now_ns):
             self._answer_waiting(key)
@@ -405,7 +398,7 @@ class Coordinator(Actor):
         promise.then(ended)
 
     def _stands(self) -> None:
-        """This node leads the coordinator, or does not any more."""
+        """Restart all session timers on gaining leadership, or fail all long polls on losing it."""
         replica = self.replica
         if replica.group is not None:
             self._standing(replica.group, replica.ready)
@@ -423,26 +416,26 @@ class Coordinator(Actor):
         self._seek_waits.fail(self._refusal(replica.name, replica.group))
 
     def topics_grew(self) -> None:
-        """Members that wait for news hear at once of partitions that were added."""
+        """Rebalance the groups with long-polling members after partitions were added."""
         for name in dict.fromkeys(group for group, _ in self._waiting):
             self._compare_topics(name)
 
-    # inside: topics
+    # Topics
 
     def forget_topic(self, topic_id: int) -> None:
-        """Whoever leads forgets a topic that is gone; what is not done now is done by the next leader."""
+        """Remove a deleted topic's state if this node leads. On failure, the next leader removes it."""
         if self.replica.ready:
             self.replica.submit(encode_command(ForgetTopic(topic_id))).then(_ignore)
             self._seek_waits.topic_deleted(topic_id)
 
     def forget_deleted(self) -> None:
-        """Forget all topics that are gone."""
+        """Remove the offsets and assignments of all deleted topics."""
         for topic_id in {*self.state.positions.topics(), *self.state.groups.topics()}:
             if self._size_of(topic_id) == 0:
                 self.forget_topic(topic_id)
 
     def _compare_topics(self, name: str) -> None:
-        """A group reads as many partitions as its topics have now."""
+        """Propose updates for the group's topics that have gained partitions or been deleted."""
         group = self.state.groups.group(name)
         for topic_id, known in group.partitions.items() if group is not None else ():
             size = self._size_of(topic_id)
@@ -458,4 +451,4 @@ class Coordinator(Actor):
 
 
 def _ignore(_: Promise[Any]) -> None:
-    """What was not done now is done by the next leader."""
+    """Ignore the result of a cleanup command, which the next leader repeats if needed."""

@@ -1,20 +1,17 @@
-"""Positions of stream subscriptions: which offset each has committed, per partition. A pure state machine.
+"""Committed offsets of stream subscriptions: a pure state machine inside a coordinator partition.
 
-    commit ──> {subscription: {topic id: {partition: (offset, stamp)}}}
+As in Kafka, a committed offset (or position) is the offset of the next record to read. It may move backwards.
 
-A position is the offset of the next record that the subscription wants (as in Kafka: the last processed one + 1).
-It may go back: that is a replay. Lives in the coordinator partition's group.
+Log commands, big-endian:
 
-Commands in the log, big-endian:
-
-    commit               1 | topic id u64 | stamp_ms i64 | length u16 | count u32 | name | count x (u32, i64)
+    commit               1 | topic id u64 | time_ms i64 | length u16 | count u32 | name | count x (u32, i64)
     forget topic         2 | topic id u64
-    forget subscription  3 | topic id u64 (0: of every topic) | length u16 | name
-    seek                 4 | as commit
-    commit since a seek  5 | sought u64 | commit
+    forget subscription  3 | topic id u64 (0 for all topics) | length u16 | name
+    seek                 4 | same fields as commit
+    fenced commit        5 | seek epoch u64 | commit
 
-A seek is a commit that counts against those of readers who have not heard of it: theirs say since which seek they
-read (its index in the log; 0: there was none), and are refused if there was another one.
+The seek epoch is the log index of the subscription's latest seek, or 0 if there was none. A commit with another
+epoch is rejected, so a reader that missed a seek cannot undo it.
 """
 
 from __future__ import annotations
@@ -34,27 +31,28 @@ from replication.machine.interface import NewerVersion, Steps
 from replication.machine.snapshot_rows import Moment, Moments, in_order, pack_rows, unpack_rows
 
 POSITIONS_MAX = 500_000
-"""Positions (subscription x partition) that one coordinator partition keeps; a commit beyond it is refused."""
+"""Maximum offsets (subscriptions x partitions) per coordinator partition. Commits that add more are rejected."""
 COMMIT_POSITIONS_MAX = 100_000
-"""Positions in one commit."""
+"""Maximum offsets per commit."""
 SUBSCRIPTION_NAME_BYTES_MAX = 255
-"""Length of a subscription's name in UTF-8."""
+"""Maximum length of a subscription name in UTF-8."""
 PARTITION_MAX = (1 << 32) - 1
-"""Highest number of a partition that the encoding has room for."""
+"""Highest partition number that the encoding can hold."""
 EVERY_TOPIC = 0
-"""No topic has this id."""
+"""Wildcard topic id, which no real topic has."""
 
 SNAPSHOT_FORMAT = 3
-"""First element of a snapshot; 2 where there are few positions, and 1 until a subscription was set to another
-place."""
+"""Newest snapshot format. Up to LEGACY_OFFSETS_MAX offsets use format 2, or format 1 if there was no seek."""
 FEW_POSITIONS = 1_000
-"""So many can be written as older nodes read them."""
+"""Maximum offsets written in the snapshot formats that older nodes can read."""
 ANY_SEEK = -1
-"""`sought` of a commit that counts whatever happened."""
+"""Seek epoch of a commit that is accepted regardless of seeks."""
 
 NEVER_SOUGHT = 1 << 62
-"""Plus a topic's id: what readers of a subscription are told that was never set to another place. They say it with
-their commits, which so belong to that topic, and not to one that was made anew under its name."""
+"""Readers of a subscription without a seek get this value plus the topic id as their seek epoch.
+
+Their commits carry the epoch, and so cannot apply to a recreated topic with the same name.
+"""
 
 _COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _COMMIT_SINCE = 1, 2, 3, 4, 5
 _HEAD = Struct(">BQ")
@@ -65,28 +63,28 @@ _POSITION = Struct(">Iq")
 
 @dataclass(frozen=True, slots=True)
 class CommitPositions:
-    """A subscription is at these places of a topic."""
+    """Command that sets a subscription's offsets in one topic."""
 
     subscription: str
     topic_id: int
     positions: tuple[tuple[int, int], ...]
-    """(partition, offset of the next record wanted)."""
+    """Pairs of (partition, next offset to read)."""
     stamp_ms: int
     sought: int = ANY_SEEK
-    """The last seek that the reader has heard of."""
+    """The latest seek epoch that the reader knows."""
     is_seek: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetTopic:
-    """A topic is gone, and every position in it."""
+    """Command that removes all offsets of a deleted topic."""
 
     topic_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetSubscription:
-    """A subscription's positions in a topic, or in all of them, are gone."""
+    """Command that removes a subscription's offsets in one topic or in all topics."""
 
     subscription: str
     topic_id: int = EVERY_TOPIC
@@ -96,7 +94,7 @@ PositionCommand = CommitPositions | ForgetTopic | ForgetSubscription
 
 
 def encode_command(command: PositionCommand) -> bytes:
-    """A command as it goes into the log. Raises NameInvalid, LimitReached or BadRequest."""
+    """Encode an offset command for the log. Raises NameInvalid, LimitReached or BadRequest."""
     if isinstance(command, CommitPositions):
         return _encode_commit(command)
     if isinstance(command, ForgetTopic):
@@ -106,11 +104,11 @@ def encode_command(command: PositionCommand) -> bytes:
 
 
 def decode_command(command: bytes) -> PositionCommand:
-    """A command from the log. Raises CommandUnknown for a kind that only a newer version knows."""
+    """Decode an offset command. Raises CommandUnknown for a kind from a newer version."""
     kind, topic_id = _HEAD.unpack_from(command)
     if kind == _COMMIT_SINCE:
         commit = decode_command(command[_HEAD.size :])
-        assert isinstance(commit, CommitPositions), "nothing else is written so"
+        assert isinstance(commit, CommitPositions), "a fenced commit must wrap an offset commit"
         return replace(commit, sought=topic_id)
     if kind in (_COMMIT, _SEEK):
         _, _, stamp_ms, length, count = _COMMIT_HEAD.unpack_from(command)
@@ -124,7 +122,7 @@ def decode_command(command: bytes) -> PositionCommand:
     if kind == _FORGET_SUBSCRIPTION:
         length = _NAMED_HEAD.unpack_from(command)[2]
         return ForgetSubscription(command[_NAMED_HEAD.size : _NAMED_HEAD.size + length].decode(), topic_id)
-    raise CommandUnknown(f"a command of kind {kind} to the stream positions")
+    raise CommandUnknown(f"an offset command of kind {kind}")
 
 
 def _encode_commit(command: CommitPositions) -> bytes:
@@ -137,7 +135,7 @@ def _encode_commit(command: CommitPositions) -> bytes:
         )
     for partition, offset in positions:
         if not (0 <= partition <= PARTITION_MAX and 0 <= offset <= HIGHEST_OFFSET):
-            raise BadRequest(f"partition {partition}, offset {offset} is no position; nothing was committed")
+            raise BadRequest(f"partition {partition}, offset {offset} is out of range; nothing was committed")
     name = _encode_name(command.subscription)
     kind = _SEEK if command.is_seek else _COMMIT
     head = _COMMIT_HEAD.pack(kind, command.topic_id, command.stamp_ms, len(name), len(positions))
@@ -149,34 +147,34 @@ def _encode_name(subscription: str) -> bytes:
     try:
         name = subscription.encode()
     except UnicodeEncodeError:
-        raise NameInvalid("a subscription's name is not Unicode text; nothing was done: use another") from None
+        raise NameInvalid("the subscription name is not valid Unicode; use another name") from None
     if not 0 < len(name) <= SUBSCRIPTION_NAME_BYTES_MAX:
         raise NameInvalid(
-            f"a subscription's name has 1 to {SUBSCRIPTION_NAME_BYTES_MAX} bytes, this one {len(name)}; "
-            "nothing was done: use another"
+            f"a subscription name must have 1 to {SUBSCRIPTION_NAME_BYTES_MAX} bytes, got {len(name)}; "
+            "use another name"
         )
     return name
 
 
 class StreamPositions:
-    """All positions of one coordinator partition."""
+    """One coordinator partition's offsets, as {subscription: {topic id: {partition: (offset, log time)}}}."""
 
     def __init__(self) -> None:
-        self._topics: dict[str, dict[int, dict[int, tuple[int, int]]]] = {}  # no empty dict inside
+        self._topics: dict[str, dict[int, dict[int, tuple[int, int]]]] = {}  # empty dicts are removed
         self._count = 0
-        self._sought: dict[str, dict[int, int]] = {}  # as _topics: the index of the last seek, where there was one
+        self._sought: dict[str, dict[int, int]] = {}  # by subscription and topic id
         self.last_stamp_ms = 0
-        """The largest stamp so far; never falls."""
+        """The latest commit timestamp. Never decreases."""
         self._moments: Moments[str] = Moments()
 
     def __len__(self) -> int:
-        """How many positions there are."""
+        """Return the number of stored offsets."""
         return self._count
 
     # Commands
 
     def apply_command(self, index: int, command: bytes) -> None:
-        """Apply one committed command. Raises LimitReached, having changed nothing; CommandUnknown."""
+        """Apply a command. Raises LimitReached, StaleGeneration or CommandUnknown without changing the state."""
         decoded = decode_command(command)
         if isinstance(decoded, CommitPositions):
             self._commit(decoded)
@@ -192,28 +190,28 @@ class StreamPositions:
             self._forget(decoded.subscription, decoded.topic_id)
 
     def check_room(self, command: CommitPositions) -> None:
-        """Raises LimitReached if there is no room for what a commit would add."""
+        """Raise LimitReached if the commit would exceed POSITIONS_MAX."""
         kept = self._topics.get(command.subscription, {}).get(command.topic_id, {})
         new = len({partition for partition, _ in command.positions if partition not in kept})
         if self._count + new > POSITIONS_MAX:
             raise LimitReached(
-                f"{self._count} positions are kept of at most {POSITIONS_MAX}; nothing was committed: "
-                "delete subscriptions that are no longer used",
+                f"the coordinator stores {self._count} positions and the limit is {POSITIONS_MAX}; "
+                "nothing was committed: delete subscriptions that are no longer used",
                 limit=POSITIONS_MAX,
             )
 
     def _commit(self, command: CommitPositions) -> None:
         if command.sought not in (ANY_SEEK, self.sought(command.subscription, command.topic_id)):
             raise StaleGeneration(
-                f"subscription {command.subscription} was set to another place since; nothing was committed: go "
-                "on from there",
+                f"subscription {command.subscription} was moved by a seek; nothing was committed: resume "
+                "from its new position",
                 sought=True,
             )
         self.check_room(command)
         self.keep(command)
 
     def keep(self, command: CommitPositions) -> None:
-        """Commit what there was room for when it was promised."""
+        """Store a commit's offsets. The caller has already checked the capacity and the seek epoch."""
         self.last_stamp_ms = max(self.last_stamp_ms, command.stamp_ms)
         if command.positions:
             self._moments.before(command.subscription)
@@ -235,57 +233,54 @@ class StreamPositions:
             if not topics:
                 del self._topics[subscription]
 
-    # Questions
+    # Queries
 
     def positions(self, subscription: str, topic_id: int) -> list[tuple[int, int]]:
-        """(partition, offset) of a subscription in a topic, by partition; where it never committed is absent."""
+        """Return a subscription's (partition, offset) pairs in order, omitting partitions without a commit."""
         kept = self._topics.get(subscription, {}).get(topic_id, {})
         return [(partition, kept[partition][0]) for partition in sorted(kept)]
 
     def sought(self, subscription: str, topic_id: int) -> int:
-        """Which seek of a subscription in a topic was the last, by its index in the log; 0: there was none."""
+        """Return the log index of the subscription's latest seek in a topic, or 0 if there was none."""
         return self._sought.get(subscription, {}).get(topic_id, 0)
 
     def of_topic(self, topic_id: int) -> dict[str, dict[int, int]]:
-        """Every subscription's positions in a topic: {subscription: {partition: offset}}, both sorted."""
+        """Return a topic's committed offsets as {subscription: {partition: offset}}, with sorted keys."""
         return {name: dict(self.positions(name, topic_id)) for name in self.subscriptions(topic_id)}
 
-    def committed_ms(self, subscription: str, topic_id: int) -> int | None:
-        """Stamp of a subscription's last commit to a topic; None: there was none."""
-        kept = self._topics.get(subscription, {}).get(topic_id)
-        return max(stamp_ms for _, stamp_ms in kept.values()) if kept else None
-
     def topics(self) -> list[int]:
-        """The ids of all topics that some subscription has a position in, sorted."""
+        """Return the sorted ids of all topics that have committed offsets."""
         return sorted({topic_id for topics in self._topics.values() for topic_id in topics})
 
     def subscriptions(self, topic_id: int) -> list[str]:
-        """Names of the subscriptions that have a position in a topic, sorted."""
+        """Return the sorted names of the subscriptions that have committed offsets in a topic."""
         return sorted(name for name, topics in self._topics.items() if topic_id in topics)
 
     # Snapshots
 
     @property
     def is_plain(self) -> bool:
-        """Its snapshot is one that all nodes read."""
+        """Whether the state fits snapshot format 1, which every version can read."""
         return not self._sought and self._count <= FEW_POSITIONS
 
     def snapshot(self) -> Steps[bytes]:
-        """The state, as of now; equal states give equal bytes."""
+        """Serialize the state as of this call, in steps. Equal states give equal bytes."""
         sought = [[name, [list(each) for each in sorted(of.items())]] for name, of in sorted(self._sought.items())]
         moment = self._moments.begin(partial(_row, self._topics))
         return _snapshot(self.last_stamp_ms, list(self._topics), moment, sought, self._count <= FEW_POSITIONS)
 
     def become(self, other: StreamPositions) -> None:
-        """Have the state of one that is not used any more."""
+        """Take over the state of `other`, which must not be used afterwards."""
         vars(self).update(vars(other))
 
     @classmethod
     def restored(cls, state: bytes) -> Steps[StreamPositions]:
-        """What `snapshot` described. Raises ValueError for a format of a newer version."""
+        """Decode a snapshot in steps. Raises NewerVersion for an unknown format."""
         form, *rest = cbor2.loads(state)
         if form > SNAPSHOT_FORMAT:
-            raise NewerVersion(f"stream positions of format {form}; this version reads {SNAPSHOT_FORMAT}")
+            raise NewerVersion(
+                f"the offsets snapshot has format {form}; this version reads up to {SNAPSHOT_FORMAT}"
+            )
         found = cls()
         found.last_stamp_ms, subscriptions, *sought = rest
         found._sought = {name: dict(map(tuple, of)) for name, of in sought[0]} if sought else {}
@@ -297,22 +292,24 @@ class StreamPositions:
 
 
 def known_seek(told: int, topic_id: int, features: int) -> int:
-    """Which seek a reader knows, by what it was told; any, as long as there are nodes that do not know of seeks.
-    Raises StaleGeneration if it was told that of another topic."""
+    """Convert a client's seek epoch to the stored form, or to ANY_SEEK if the feature level has no seeks.
+
+    Raises StaleGeneration if the epoch was issued for another topic.
+    """
     if features < DEPTH_FEATURE:
         return ANY_SEEK
     if told < NEVER_SOUGHT:
         return told
     if told != NEVER_SOUGHT + topic_id:
         raise StaleGeneration(
-            "the topic was deleted and made anew since; nothing was committed: go on where the subscription is",
+            "the topic was deleted and recreated; nothing was committed: resume from the subscription's position",
             sought=True,
         )
     return 0
 
 
 def _row(topics: dict[str, dict[int, dict[int, tuple[int, int]]]], name: str) -> list[Any]:
-    """[name, [[topic id, [partition, offset, stamp, partition, ...]], ...]]."""
+    """Build a subscription's snapshot row: [name, [[topic id, [partition, offset, log time, ...]], ...]]."""
     return [
         name,
         [

@@ -1,10 +1,8 @@
-"""What a coordinator partition replicates of transactions: those under its ids, and positions that they commit.
+"""Transactional offset commits, and the replicated transaction state of a coordinator partition.
 
-    table    transactions whose id belongs here                 cluster/transactions/table.py
-    staged   positions of subscriptions that belong here, from transactions of any id
-
-A staged position counts when its transaction is committed. Until that is decided nobody is told the subscription's
-positions: whoever reads on from an old one would do again what may be done already (KIP-447).
+Offsets are staged on the subscription's coordinator, which may differ from the transaction's, and take effect when
+the transaction commits. Until it ends, reads of the subscription's offsets are rejected, because a reader that
+resumed from the old offsets could process records twice (KIP-447).
 """
 
 from __future__ import annotations
@@ -25,22 +23,22 @@ from plait.wire.errors import LimitReached, Overloaded, TransactionAborted
 from replication.machine.interface import Become, Steps, settled
 
 STAGED_MAX = 100_000
-"""Positions that wait in one coordinator partition for the ends of their transactions."""
+"""Maximum staged offsets per coordinator partition."""
 STAGED_RETRY_MS = 50
-"""What whoever asks for positions is told to wait while some are undecided."""
+"""Retry delay suggested to a reader while its subscription has staged offsets."""
 
 
 @dataclass(slots=True)
 class _Staged:
-    """Of one transaction."""
+    """The offset commits staged by one transaction."""
 
     epoch: int
     commits: dict[bytes, CommitPositions]
-    """As they were written, and what they say."""
+    """Commits keyed by their encoded form, which deduplicates retries."""
 
 
 class StagedPositions:
-    """Of all transactions."""
+    """Offset commits that are waiting for their transactions to end."""
 
     def __init__(self, positions: StreamPositions) -> None:
         self.positions = positions
@@ -50,7 +48,7 @@ class StagedPositions:
         self.log_time_ms = 0
 
     def stage(self, command: StagePositions, commit: CommitPositions) -> None:
-        """Have positions count if the transaction is committed. Raises TransactionAborted, LimitReached."""
+        """Stage offsets until their transaction ends. Raises TransactionAborted or LimitReached."""
         self.log_time_ms = max(self.log_time_ms, command.stamp_ms)
         producer_id, epoch = command.producer_id, command.epoch
         known = self._open.get(producer_id)
@@ -59,13 +57,14 @@ class StagedPositions:
             raise refused
         if known is not None and known.epoch != epoch:
             raise TransactionAborted(
-                f"another transaction of producer {producer_id} than epoch {epoch} has positions here; none was "
-                "committed: begin a new one"
+                f"producer {producer_id} has staged offsets in another transaction (epoch {known.epoch}, "
+                f"not {epoch}); nothing was committed: begin a new transaction"
             )
         self.positions.check_room(commit)
         if self._count + len(commit.positions) > STAGED_MAX:
             raise LimitReached(
-                f"{self._count:,} positions wait for their transactions; none was committed: try again",
+                f"too many offsets ({self._count:,}) are staged by open transactions; nothing was "
+                "committed: try again",
                 limit=STAGED_MAX,
             )
         if known is None:
@@ -75,7 +74,7 @@ class StagedPositions:
             self._count += len(commit.positions)
 
     def settle(self, command: SettlePositions) -> None:
-        """A transaction has ended; said twice, it changes nothing."""
+        """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
         self.log_time_ms = max(self.log_time_ms, command.stamp_ms)
         known = self._open.get(command.producer_id)
         if known is not None and known.epoch <= command.epoch:
@@ -87,33 +86,32 @@ class StagedPositions:
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
 
     def _counts(self, commit: CommitPositions) -> bool:
-        """Whether the subscription was set to no other place since its reader went by the last one."""
+        """Return whether no later seek has invalidated the commit."""
         return commit.sought in (ANY_SEEK, self.positions.sought(commit.subscription, commit.topic_id))
 
     def check_decided(self, subscription: str, topic_id: int) -> None:
-        """Raises Overloaded while it is open what a subscription's positions in a topic are."""
+        """Raise Overloaded if an open transaction has staged offsets for this subscription and topic."""
         for staged in self._open.values():
             for commit in staged.commits.values():
                 if (commit.subscription, commit.topic_id) == (subscription, topic_id):
                     raise Overloaded(
-                        f"a transaction that has not ended commits positions of {subscription}; nothing was read; "
-                        "try again",
+                        f"an open transaction has staged offsets for {subscription}; nothing was read; try again",
                         reason="transaction",
                         retry_after_ms=STAGED_RETRY_MS,
                     )
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Canonical plain values, as of now."""
+        """Return the current state as canonical, serializable values."""
         rows = [[producer_id, each.epoch, list(each.commits)] for producer_id, each in sorted(self._open.items())]
         return settled([self.log_time_ms, rows, self._fences.snapshot()])
 
     def become(self, other: StagedPositions) -> None:
-        """Have the state of one that is not used any more."""
+        """Take over the state of `other`, which must not be used afterwards."""
         vars(self).update(vars(other))
 
     @classmethod
     def restored(cls, snapshot: list[Any], positions: StreamPositions) -> Steps[StagedPositions]:
-        """What `snapshot` described."""
+        """Decode a snapshot in steps."""
         found = cls(positions)
         found.log_time_ms, rows, fences = snapshot
         for producer_id, epoch, commits in rows:
@@ -125,21 +123,21 @@ class StagedPositions:
 
 
 class CoordinatedTransactions:
-    """All of it."""
+    """A coordinator partition's transaction table and staged offsets."""
 
     def __init__(self, positions: StreamPositions, groups: Callable[[], GroupMembership]) -> None:
         self.table = TransactionTable()
         self.staged = StagedPositions(positions)
         self.told: Callable[[str], None] = lambda name: None
-        """Called with an id whose transaction may have changed."""
+        """Called with the transactional id after each command to the table."""
         self._groups = groups
 
     def __bool__(self) -> bool:
-        """Whether there is anything to tell: the time of the last command is part of the state, too."""
+        """Return whether there is state to snapshot. The log time alone counts as state."""
         return bool(self.table.log_time_ms or self.staged.log_time_ms)
 
     def apply_command(self, command: bytes) -> Begun | Decision | None:
-        """See Commanded."""
+        """Apply a committed command to the staged offsets or the transaction table."""
         decoded = decode_transaction_command(command)
         if isinstance(decoded, SettlePositions):
             self.staged.settle(decoded)
@@ -162,11 +160,11 @@ class CoordinatedTransactions:
         self.staged.stage(command, commit)
 
     def snapshot(self) -> Steps[bytes]:
-        """Canonical bytes, as of now."""
+        """Serialize the current state in steps. Equal states give equal bytes."""
         return _snapshot(self.table.snapshot(), self.staged.snapshot())
 
     def restore(self, state: bytes) -> Steps[Become]:
-        """Read what `snapshot` gave; what comes of it makes that the state. b"": there was nothing to tell."""
+        """Decode a snapshot and return a function that installs it. Empty bytes give an empty state."""
         table, staged = TransactionTable(), StagedPositions(self.staged.positions)
         if state:
             parts = cbor2.loads(state)
@@ -186,5 +184,5 @@ def _snapshot(table: Steps[bytes], staged: Steps[list[Any]]) -> Steps[bytes]:
 
 def _read(commit: bytes) -> CommitPositions:
     command = decode_command(commit)
-    assert isinstance(command, CommitPositions), "whoever proposed it saw to that"
+    assert isinstance(command, CommitPositions), "a staged command must be an offset commit"
     return command

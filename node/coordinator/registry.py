@@ -1,8 +1,7 @@
-"""The coordinator partitions of this node, and which of them all a subscription belongs to.
+"""This node's coordinator replicas, and the mapping from subscriptions to coordinators.
 
-    subscription ──hash──> a group of the internal topic ──placed here──> Coordinator
-
-Whoever asks one goes through node/routing/rpc_client.py with the questions of node/rpc/groups.py, wherever it is led.
+A subscription's name hashes to one partition of the internal coordinator topic. Requests reach that partition's
+leader through the RPCs in node/rpc/groups.py.
 """
 
 from __future__ import annotations
@@ -25,14 +24,14 @@ from replication.runtime.environment import Clock
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """One that is open here."""
+    """An open coordinator and its replica id."""
 
     replica: int
     coordinator: Coordinator
 
 
 class Coordinators:
-    """Of one node, by group."""
+    """Opens and closes this node's coordinator replicas, keyed by Raft group id."""
 
     def __init__(
         self,
@@ -50,12 +49,14 @@ class Coordinators:
         self._groups = groups
         self._standing = standing
         self._held: dict[int, _Held] = {}
-        self.tell: Tell = lambda *_: rejected(Unavailable("this node is starting; nobody was told"))
-        """How a group hears what has become of a transaction."""
+        self.tell: Tell = lambda *_: rejected(Unavailable("this node is still starting; try again"))
+        """Sends a transaction's commit or abort marker to a participant. Set during node startup."""
 
     async def fit(self, topic: Topic, drop_gone: Callable[[int], None]) -> None:
-        """Have those that this node is to have, and no others. `drop_gone`: the data of a group's replicas goes
-        that are not wanted any more."""
+        """Open and close coordinator replicas to match the catalogue.
+
+        `drop_gone(group)` deletes the data of the group's unassigned replicas.
+        """
         for number, group_id in enumerate(topic.groups):
             assignment = self._catalogue.assignment(group_id)
             replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
@@ -74,22 +75,22 @@ class Coordinators:
             await self._groups.open(group_id, replica.replica, coordinator.replica, members, eager=eager)
 
     async def settled(self) -> None:
-        """Return when each is served, or cannot be."""
+        """Wait until every local coordinator is serving or has failed."""
         for held in list(self._held.values()):
             await held.coordinator.replica.settled.wait()
 
     def get(self, group_id: int) -> Coordinator | None:
-        """This node's replica of a coordinator partition."""
+        """Return this node's replica of a coordinator partition, if any."""
         held = self._held.get(group_id)
         return held.coordinator if held is not None else None
 
     def forget_topic(self, topic_id: int) -> None:
-        """A topic is gone: whoever leads forgets it."""
+        """Remove a deleted topic's state from the coordinators that this node leads."""
         for held in self._held.values():
             held.coordinator.forget_topic(topic_id)
 
     def topics_grew(self) -> None:
-        """There are partitions that were not there before."""
+        """Notify the coordinators that partitions were added to a topic."""
         for held in self._held.values():
             held.coordinator.topics_grew()
 
@@ -112,7 +113,7 @@ class Coordinators:
 
 
 def coordinator_groups(catalogue: Catalogue) -> tuple[int, ...]:
-    """The groups of all coordinator partitions. Raises Unavailable before this node knows them."""
+    """Return the Raft group ids of all coordinator partitions. Raises Unavailable if they are not known yet."""
     topic = catalogue.topic(COORDINATOR_TOPIC)
     if topic is None:
         raise Unavailable("this node does not know the cluster's catalogue yet; nothing was done; try again")
@@ -120,6 +121,6 @@ def coordinator_groups(catalogue: Catalogue) -> tuple[int, ...]:
 
 
 def coordinator_of(catalogue: Catalogue, subscription: str) -> int:
-    """The group that a subscription's positions and consumer group are in. Raises Unavailable."""
+    """Return the Raft group that stores a subscription's offsets and consumer group. Raises Unavailable."""
     groups = coordinator_groups(catalogue)
     return groups[partition_for_key(subscription.encode("utf-8", "replace"), len(groups))]

@@ -1,7 +1,4 @@
-"""Readers of stream subscriptions that wait to hear that theirs was set to another place. Soft state of a leader.
-
-wait(known) ──a SEEK is applied, or the time is over──> answered with what is so now
-"""
+"""Long polls that notify stream readers of a seek. They exist only in the coordinator leader's memory."""
 
 from __future__ import annotations
 
@@ -14,46 +11,45 @@ from plait.wire.errors import LimitReached, PlaitError
 from replication.runtime.actor import Promise
 
 SEEK_WAITS_MAX = 50_000
-"""Readers that wait at one coordinator partition."""
+"""Maximum waiting readers per coordinator partition."""
 SEEK_WAIT_MS_MAX = 60_000
-"""Longest that one waits."""
+"""Maximum duration of one long poll."""
 
 Place = tuple[str, int]
 """(subscription, topic id)."""
 
 
 class Position(NamedTuple):
-    """Where a stream subscription is."""
+    """A stream subscription's seek epoch and committed offsets."""
 
     sought: int
-    """When it was last set to another place, as a number that rises; 0: never. Readers are told another
-    number then, see NEVER_SOUGHT in node/coordinator/offsets.py."""
+    """Increases with each seek; 0 if there was none. For the value sent to clients then, see NO_SEEK_BASE."""
     offsets: list[tuple[int, int]]
-    """(partition, offset of the next record wanted); where it never committed is absent."""
+    """Pairs of (partition, next offset to read), omitting partitions without a commit."""
 
 
 class SeekWaits:
-    """Of one coordinator partition."""
+    """The readers that wait for a seek on one coordinator partition."""
 
     def __init__(self, position: Callable[[str, int], Position]) -> None:
         self._position = position
         self._waiting: dict[int, tuple[Place, Promise[Position]]] = {}
-        self._by_place: dict[Place, dict[int, None]] = {}  # no empty dict inside
+        self._by_place: dict[Place, dict[int, None]] = {}  # empty dicts are removed
         self._ends: Deadlines[int] = Deadlines()
         self._number = 0
 
     @property
     def next_ns(self) -> int | None:
-        """When `due` may have something to do."""
+        """The earliest long-poll deadline, if any."""
         return self._ends.next_ns
 
     def ask(self, place: Place, known: int, until_ns: int, now_ns: int, promise: Promise[Position]) -> None:
-        """Answer with the position: at once if it was sought since `known`, or the time is over."""
+        """Resolve `promise` with the position once the seek epoch differs from `known_epoch`, or at `until_ns`."""
         found = self._position(*place)
         if found.sought != known or until_ns <= now_ns:
             promise.resolve(found)
         elif len(self._waiting) >= SEEK_WAITS_MAX:
-            promise.reject(LimitReached(f"{SEEK_WAITS_MAX:,} readers wait here; nothing was done: ask later"))
+            promise.reject(LimitReached(f"{SEEK_WAITS_MAX:,} readers are already waiting; try again later"))
         else:
             self._number += 1
             self._waiting[self._number] = place, promise
@@ -62,7 +58,7 @@ class SeekWaits:
             promise.when_abandoned(partial(self._forget, self._number))
 
     def sought(self, place: Place) -> None:
-        """A subscription is somewhere else now."""
+        """Send the current position to all watchers of a subscription."""
         for number in list(self._by_place.get(place, ())):
             self._answer(number)
 
@@ -72,12 +68,12 @@ class SeekWaits:
             self.sought(place)
 
     def due(self, now_ns: int) -> None:
-        """Answer those whose time is over."""
+        """Complete the long polls that have timed out."""
         for number in self._ends.due(now_ns):
             self._answer(number)
 
     def fail(self, error: PlaitError) -> None:
-        """This node does not lead any more: everybody asks the next one."""
+        """Fail all long polls after leadership is lost, so readers retry on the new leader."""
         waiting, self._waiting = self._waiting, {}
         self._by_place.clear()
         self._ends.clear()
@@ -90,7 +86,6 @@ class SeekWaits:
         promise.resolve(self._position(*place))
 
     def _forget(self, number: int) -> None:
-        """It does not wait any more."""
         place, _ = self._waiting.pop(number, (None, None))
         if place is not None:
             self._ends.drop(number)

@@ -1,10 +1,8 @@
-"""What the leader of a coordinator partition does for the transactions that belong there.
+"""The transaction coordinator: two-phase commit and transaction timeouts.
 
-    begin, join, end ──log──> the table ──decided──> every partition is told, until each has answered ──> finished
-                              the table ──ongoing──> time limit ──> given up
-
-Nothing of this is remembered: a new leader finds in the table what is ongoing and what is decided, and goes on.
-Whoever is told twice does nothing the second time.
+Once a commit or abort is in the log, the leader sends a marker to every participant until all have confirmed, and
+then records the transaction as finished. A new leader resumes from the replicated transaction table. Markers are
+idempotent.
 """
 
 from __future__ import annotations
@@ -28,21 +26,21 @@ from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host, Promise
 
 FORMER_RETRY_MS = 20
-"""What is told to whoever begins a transaction while the one before it is being carried out."""
+"""Retry delay suggested while the previous transaction with the same id is finishing."""
 FINISH_WAIT_MS = 3_000
-"""How long the answer to a decided transaction waits for the partitions to carry it out."""
+"""How long the response to a commit or abort waits for the participants to apply it."""
 TELL_AGAIN_MS = 200
-"""When a partition that did not answer is told again."""
+"""Delay before a failed marker or abort is retried."""
 NS_PER_MS = 1_000_000
 
 Told = tuple[str, int, int]
 """(transactional id, producer id, epoch)."""
 Tell = Callable[[int, int, int, bool, int], Promise[None]]
-"""Tells a group, wherever it is led: producer id, epoch, committed, until when it could come there (ms)."""
+"""Sends a marker to a participant's leader: (group, producer id, epoch, committed, write deadline in ms)."""
 
 
 class Deciding(Actor):
-    """Of one coordinator partition."""
+    """Drives the transactions of one coordinator partition while this node leads it."""
 
     def __init__(
         self,
@@ -58,13 +56,13 @@ class Deciding(Actor):
         self._tell_group = tell
         self._wall_ms = wall_ms
         self._limits: Deadlines[str] = Deadlines()
-        """Of what is ongoing."""
+        """Timeouts of undecided transactions."""
         self._untold: dict[Told, set[int]] = {}
-        """Groups that have not answered yet."""
+        """The participants that have not confirmed each transaction's marker."""
         self._again: list[tuple[Told, int]] = []
-        """Those that are to be told again; group 0: that all have answered."""
+        """Markers to resend, as (transaction, group). Group 0 stands for the FinishTransaction command."""
         self._waiting: dict[Told, list[Promise[Decision]]] = {}
-        """Who waits for a decision to be carried out."""
+        """Commit and abort requests that are waiting for the participants."""
         self._wait_ends: Deadlines[Told] = Deadlines()
 
     @property
@@ -72,12 +70,12 @@ class Deciding(Actor):
         """The group that is fenced if this actor fails."""
         return self._replica.group
 
-    # what is asked
+    # Requests
 
     def begin(self, name: str, producer_id: int, timeout_ms: int) -> Promise[Begun]:
-        """Begin a transaction; whoever has one under this id is out. `producer_id`: see BeginTransaction.
+        """Begin a transaction, fencing any open one with the same id. See BeginTransaction for `producer_id`.
 
-        Rejects with Overloaded while the former one is being given up or carried out.
+        Fails with Overloaded while the previous transaction is still finishing.
         """
         promise: Promise[Begun] = Promise()
 
@@ -87,7 +85,7 @@ class Deciding(Actor):
             elif done.value is None:
                 promise.reject(
                     Overloaded(
-                        f"the transaction before this one of {name} is being ended; nothing was begun; try again",
+                        f"the previous transaction of {name} is still finishing; try again",
                         reason="transaction",
                         retry_after_ms=FORMER_RETRY_MS,
                     )
@@ -99,8 +97,10 @@ class Deciding(Actor):
         return promise
 
     def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
-        """The transaction may come to these groups; until when (ms, by their clocks). Rejects with ProducerFenced,
-        LimitReached."""
+        """Add Raft groups as participants and return the write deadline, in ms on the participants' clocks.
+
+        Fails with ProducerFenced or LimitReached.
+        """
         promise: Promise[int] = Promise()
 
         def joined(done: Promise[None]) -> None:
@@ -108,15 +108,18 @@ class Deciding(Actor):
             if done.error is not None:
                 promise.reject(done.error)
             else:
-                assert transaction is not None, "it joined just now"
+                assert transaction is not None, "the transaction must exist after a successful join"
                 promise.resolve(transaction.until_ms)
 
         self._submit(JoinTransaction(name, producer_id, epoch, groups, self._wall_ms())).then(joined)
         return promise
 
     def end(self, name: str, producer_id: int, epoch: int, committed: bool, why: str) -> Promise[Decision]:
-        """Decide a transaction, unless it is decided; what it comes to, as soon as all partitions know or
-        FINISH_WAIT_MS are over. Rejects with OutcomeUnknown if nobody knows any more."""
+        """Commit or abort a transaction, unless it is already decided, and return the outcome.
+
+        Waits up to FINISH_WAIT_MS for the participants. Fails with OutcomeUnknown if the outcome is no longer
+        stored.
+        """
         promise: Promise[Decision] = Promise()
         key = (name, producer_id, epoch)
 
@@ -134,20 +137,20 @@ class Deciding(Actor):
         return promise
 
     def described(self, name: str) -> list[dict[str, Any]]:
-        """A transaction, or ("") all that have not ended; the groups by their ids."""
+        """Describe one transaction, or all unfinished ones if `name` is empty."""
         names = [name] if name else sorted(self._table.unended)
         found = ((each, self._table.get(each)) for each in names)
         return [_described(each, transaction) for each, transaction in found if transaction is not None]
 
-    # what changes
+    # Events
 
     def changed(self, name: str) -> None:
-        """A transaction may be another one now, or decided, or carried out."""
+        """Schedule a check of a transaction whose state may have changed."""
         if self._replica.ready:
             self.post(name, always=True)
 
     def stands(self) -> None:
-        """This node leads the coordinator, or does not any more."""
+        """Reset the in-memory state and, if this node now leads, resume all unfinished transactions."""
         self._limits.clear()
         self._wait_ends.clear()
         self._untold.clear()
@@ -159,7 +162,7 @@ class Deciding(Actor):
                 self.post(name, always=True)
 
     def handle(self, messages: list[str | None]) -> None:
-        """Act on what has changed, and on what is due."""
+        """Process changed transactions, timeouts and marker retries."""
         if not self._replica.ready:
             return
         now_ns = self.host.clock.monotonic_ns()
@@ -175,7 +178,7 @@ class Deciding(Actor):
             self._tell(key, group)
         self._look_soon()
 
-    # inside
+    # Timeouts and markers
 
     def _submit(self, command: Any) -> Promise[Any]:
         return self._replica.submit(encode_transaction_command(command))
@@ -197,7 +200,7 @@ class Deciding(Actor):
             self._answer(key)
         else:
             left_ms = transaction.began_ms + transaction.timeout_ms - self._wall_ms()
-            left_ms = min(left_ms, transaction.timeout_ms)  # it may have begun by a clock that is far ahead
+            left_ms = min(left_ms, transaction.timeout_ms)  # the previous leader's clock may have been ahead
             self._limits.set(name, now_ns + max(0, left_ms) * NS_PER_MS)
 
     def _time_is_over(self, name: str) -> None:
@@ -209,13 +212,13 @@ class Deciding(Actor):
             ).then(lambda done: self._look_again(name) if done.error is not None else None)
 
     def _look_again(self, name: str) -> None:
-        """It could not be given up now: too many commands are under way, or somebody else leads."""
+        """Schedule another attempt to abort a transaction that has timed out."""
         if self._replica.ready:
             self._limits.set(name, self.host.clock.monotonic_ns() + TELL_AGAIN_MS * NS_PER_MS)
             self._look_soon()
 
     def _tell(self, key: Told, group: int) -> None:
-        """Tell a group what the transaction comes to; group 0: note that all know."""
+        """Send the transaction's marker to a participant. For group 0, record the transaction as finished."""
         name, producer_id, epoch = key
         transaction = self._table.get(name)
         if transaction is None or key not in self._untold or not transaction.is_decided:
@@ -230,12 +233,12 @@ class Deciding(Actor):
         untold = self._untold.get(key)
         if untold is None or not self._replica.ready:
             return
-        if done.error is not None and not isinstance(done.error, NotFound):  # what was deleted needs no telling
+        if done.error is not None and not isinstance(done.error, NotFound):  # skip deleted partitions
             self._again.append((key, group))
             self._set_alarm(self.host.clock.monotonic_ns() + TELL_AGAIN_MS * NS_PER_MS)
             return
         untold.discard(group)
-        if not group:  # it is written down just now, and the next one of its name may follow at once
+        if not group:  # respond now, before a new transaction with this id replaces the outcome
             del self._untold[key]
             self._answer(key)
         elif not untold:
@@ -262,7 +265,7 @@ class Deciding(Actor):
 
 def _followed(name: str) -> PlaitError:
     return Overloaded(
-        f"{name} has another transaction by now; ask again what came of this one",
+        f"{name} has begun a newer transaction; retry to get the outcome of this one",
         reason="transaction",
         retry_after_ms=FORMER_RETRY_MS,
     )

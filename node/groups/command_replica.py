@@ -1,8 +1,6 @@
-"""A replica whose state machine takes commands and gives each a result: the catalogue, the stream positions.
+"""Raft replica for state machines that return one result per command: the catalogue and the coordinators.
 
-submit(command) ──> group ──> committed ──> machine.apply_command ──> the promise of `submit`
-
-Every replica applies; the leader's alone takes commands, and answers those that it took.
+Every replica applies committed commands. Only the leader accepts new commands and returns their results.
 """
 
 from __future__ import annotations
@@ -20,26 +18,30 @@ from replication.machine.interface import Become, Entry, Proposal, Range, Role, 
 from replication.runtime.actor import Actor, Host, Promise
 
 COMMANDS_IN_FLIGHT = 4_096
-"""Commands of one such replica that may be proposed and not committed; further ones are refused."""
+"""Maximum uncommitted commands per replica. Further commands are rejected."""
 COMMANDS_RETRY_AFTER_MS = 50
-"""What a refused command is told to wait."""
+"""Retry delay suggested when too many commands are in flight."""
 
 
 class Commanded(Protocol):
-    """The state machine inside."""
+    """The state machine that a CommandReplica drives."""
 
     def apply_command(self, index: int, command: bytes) -> Any:
-        """Apply one command; its result. A PlaitError is its answer too and changed nothing; any other fences."""
+        """Apply a committed command and return its result.
+
+        A PlaitError goes to the submitter and must leave the state unchanged. Any other exception fences the
+        replica.
+        """
 
     def snapshot(self) -> bytes | Steps[bytes]:
-        """See StateMachine."""
+        """Serialize the current state, optionally in steps."""
 
     def restore(self, state: bytes) -> Become | Steps[Become]:
-        """See StateMachine."""
+        """Decode a snapshot and return a function that installs it."""
 
 
 class CommandedReplica(Actor):
-    """Owns one commanded state machine and is what its group drives."""
+    """Proposes commands to a Raft group and applies the committed ones to a CommandMachine."""
 
     def __init__(
         self,
@@ -49,33 +51,32 @@ class CommandedReplica(Actor):
         refusal: Callable[[str, Group | None], PlaitError],
         standing_changed: Callable[[], None],
     ) -> None:
-        """`refusal`: what a replica that does not serve says (its name, its group)."""
+        """`refusal(name, group)` builds the error for requests that arrive while this replica is not leading."""
         super().__init__(host, name)
         self.machine = machine
         self.group: Group | None = None
         self._refusal = refusal
         self._standing_changed = standing_changed
-        self.settled = trio.Event()  # it is served, or `failure` says why not
+        self.settled = trio.Event()  # set once the replica leads or is fenced
         self.failure = ""
         self.ready = False
-        """It leads, and takes commands."""
+        """Whether this replica is the leader and accepts commands."""
         self._term = 0
-        # proposed in this term, by index, with the command
+        # (log index, promise, command) for each unapplied proposal of this term
         self._waiting: deque[tuple[int, Promise[Any], bytes]] = deque()
 
     def driven_by(self, group: Group) -> None:
-        """See Groups."""
         self.group = group
 
     def submit(self, command: bytes) -> Promise[Any]:
-        """Have a command applied by the group; its result, or the PlaitError that it was refused with."""
+        """Replicate and apply a command. The promise gets its result or its PlaitError."""
         promise: Promise[Any] = Promise()
         if not self.ready:
             promise.reject(self._not_served())
         elif len(self._waiting) + len(self._mailbox) >= COMMANDS_IN_FLIGHT:
             promise.reject(
                 Overloaded(
-                    f"{self.name} has {COMMANDS_IN_FLIGHT} commands under way; nothing was done; try again",
+                    f"{self.name} has {COMMANDS_IN_FLIGHT} commands in flight; nothing was done; try again",
                     reason="commands_in_flight",
                     retry_after_ms=COMMANDS_RETRY_AFTER_MS,
                 )
@@ -86,12 +87,11 @@ class CommandedReplica(Actor):
 
     @property
     def under_way(self) -> list[bytes]:
-        """Commands that were submitted here, and are not applied yet."""
+        """The commands submitted to this replica that are not applied yet."""
         return [*(command for _, _, command in self._waiting), *(command for command, _ in self._mailbox)]
 
     def confirmed(self) -> Promise[int]:
-        """Resolves when the machine shows everything that was committed before this was asked; only the leader's
-        can say so. Rejects with NotLeader."""
+        """Resolve once everything committed before this call is applied. Fails with NotLeader on a follower."""
         if not self.ready or self.group is None:
             promise: Promise[int] = Promise()
             promise.reject(self._not_served())
@@ -102,7 +102,7 @@ class CommandedReplica(Actor):
         return self._refusal(self.name, self.group)
 
     def handle(self, messages: list[tuple[bytes, Promise[Any]]]) -> None:
-        """Propose what was submitted, together."""
+        """Propose the submitted commands as one batch."""
         assert self.group is not None
         proposals = [Proposal(KIND_COMMANDS, 0, 0, command) for command, _ in messages]
         try:
@@ -115,7 +115,7 @@ class CommandedReplica(Actor):
             self._waiting.append((index, promise, command))
 
     def apply(self, entries: Iterable[Entry]) -> None:
-        """StateMachine: apply and answer."""
+        """Apply committed entries and resolve their submitters' promises."""
         for entry in entries:
             try:
                 result = self.machine.apply_command(entry.index, bytes(entry.payload))
@@ -125,19 +125,17 @@ class CommandedReplica(Actor):
                 self._waiting.popleft()[1].answer(result)
 
     def snapshot(self) -> bytes | Steps[bytes]:
-        """StateMachine."""
         return self.machine.snapshot()
 
     def restore(self, state: bytes) -> Become | Steps[Become]:
-        """StateMachine."""
         return self.machine.restore(state)
 
     def live_entries(self) -> Sequence[Range]:
-        """StateMachine: commands carry no payload that outlives the snapshot."""
+        """Return no ranges, because a snapshot replaces all earlier commands."""
         return ()
 
     def role_changed(self, change: RoleChange) -> None:
-        """StateMachine."""
+        """Record the new Raft role, and fail pending commands if leadership is lost."""
         self._term, self.ready = change.term, change.ready
         if change.role is not Role.LEADER:
             self.failure = change.reason
@@ -147,7 +145,7 @@ class CommandedReplica(Actor):
         self._standing_changed()
 
     def stop(self) -> None:
-        """End the actor; what is under way is answered as unknown."""
+        """Stop the actor. Queued commands fail with Unavailable and proposed ones with OutcomeUnknown."""
         for _, promise in self._mailbox:
             promise.reject(Unavailable(f"{self.name} is closing; nothing was done"))
         super().stop()
@@ -157,6 +155,7 @@ class CommandedReplica(Actor):
         while self._waiting:
             self._waiting.popleft()[1].reject(
                 OutcomeUnknown(
-                    f"{self.name} lost its leadership: the command may or may not be done; look, then retry"
+                    f"{self.name} lost its leadership: the command may or may not have been applied; "
+                    "check before retrying"
                 )
             )

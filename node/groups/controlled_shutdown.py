@@ -1,9 +1,7 @@
-"""How a node leaves in order: what it leads is handed to others first, and nobody hands it anything any more.
+"""Controlled shutdown: transfer this node's leaderships before it stops.
 
-    ending ──tells the others──> they give it no leadership
-       └──some groups at a time──> transfer to a follower that is caught up ──> none left, or the time is over
-
-What cannot be handed over in time is led again by others as soon as this node is gone: it costs them an election.
+The node first announces the shutdown, so peers stop transferring leadership to it. Groups that are not transferred
+in time hold a normal election after the node has stopped.
 """
 
 from __future__ import annotations
@@ -25,41 +23,39 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock
 
 CHANNEL = "ending"
-"""The channel on which a node says that it is about to end."""
+"""Peer channel for shutdown announcements."""
 HANDOVER_MS = 5_000
-"""Longest that a node which ends takes to hand over what it leads."""
+"""Time limit for transferring all leaderships at shutdown."""
 TELL_MS = 500
-"""Longest that it waits for the others to know."""
+"""Time for peers to acknowledge the shutdown announcement."""
 TRANSFERS = 64
-"""Groups that are handed over at a time."""
+"""Maximum concurrent leadership transfers."""
 AGAIN_MS = 50
-"""Wait after a round in which no group was taken over."""
+"""Delay after a round in which every transfer failed."""
 NS_PER_MS = 1_000_000
 
 _logger = structlog.get_logger("plait.node")
 
 
 class Handover:
-    """One per node: knows which others are about to end, and hands over when this one is."""
+    """Transfers leaderships at shutdown and tracks which peers are shutting down."""
 
     def __init__(self, clock: Clock, peers: Peers, groups: Callable[[], Iterable[Group]]) -> None:
-        """`groups`: the replicas that are open on this node."""
+        """`groups` returns the Raft groups that are open on this node."""
         self._clock = clock
         self._peers = peers
         self._groups = groups
         self._ending: dict[int, None] = {}
-        self._given: dict[int, int] = {}  # node: groups that it was offered
-        self._tries: dict[int, int] = {}  # group: how often it was offered
+        self._given: dict[int, int] = {}  # transfers offered, by node
+        self._tries: dict[int, int] = {}  # transfer attempts, by group
         peers.serve(CHANNEL, self._told)
 
-    # what others do
-
     def may_lead(self, node: int) -> bool:
-        """Whether leadership may be handed to that node: it is heard, and is not about to end."""
+        """Return whether a peer can take over leadership: it is up and not shutting down."""
         return node not in self._ending and self._peers.is_up(node)
 
     def node_changed(self, node: int) -> None:
-        """A node was heard again, or is silent: either way it is not about to end any more."""
+        """Clear a peer's shutdown announcement when the peer goes down or comes back."""
         self._ending.pop(node, None)
 
     def _told(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
@@ -69,10 +65,8 @@ class Handover:
         answer.resolve(([], []))
         return answer
 
-    # what this node does
-
     async def run(self) -> None:
-        """Hand over what is led here, as far as that is possible within HANDOVER_MS."""
+        """Transfer as many leaderships as possible within HANDOVER_MS."""
         for group in self._groups():
             group.retire()
         led = len(self._led())
@@ -91,7 +85,7 @@ class Handover:
         await _settled(told)
 
     async def _hand_over_some(self) -> bool:
-        """A round; whether another one may help."""
+        """Run one round of transfers and return whether another round may help."""
         heirs = [
             (group, heir)
             for group in self._led()
@@ -111,15 +105,14 @@ class Handover:
         return True
 
     def _led(self) -> list[Group]:
-        """The groups that are led here and have another voter."""
+        """Return the groups that this node leads and that have another voter."""
         return [
             group for group in self._groups() if group.role is Role.LEADER and len(group.membership.voters) > 1
         ]
 
 
 def choose_heir(group: Group, may_lead: Callable[[int], bool], given: Mapping[int, int]) -> Follower | None:
-    """Who is to lead a group that is led here: a voter that is caught up before one that is not; nodes take turns,
-    as `given` says how many groups each was offered."""
+    """Choose a group's next leader, preferring caught-up voters and then the node with the fewest `offers`."""
     able = [each for each in group.followers() if each.voter and may_lead(each.node)]
     return min(able, key=lambda each: (not each.caught_up, given.get(each.node, 0), each.node), default=None)
 

@@ -1,10 +1,7 @@
-"""Which nodes are short of disk space: each tells all others, and says so again to whoever comes.
+"""Disk alarms: each node reports its disk pressure to every peer, and again after a reconnect.
 
-    watch ──what the disk is like──> Scarcity ──changed──> told to every node, until it has answered
-    another node's word ──> NodePressure.scarce ──> admission (a majority without space), leading (who may lead)
-
-A node that is short leads nothing that another one could (node/groups/preferred_leader.py), and where a majority is short nobody
-publishes (cluster/admission/partition.py).
+A node that is low on space gives up its leaderships (node/groups/preferred_leader.py). A partition blocks
+publishes while no majority of its replicas has space (cluster/admission/partition.py).
 """
 
 from __future__ import annotations
@@ -25,40 +22,40 @@ from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 
 CHANNEL = "space"
-"""The channel on which nodes say what their disks are like."""
+"""Peer channel for disk pressure reports."""
 TELL_MS = 1_000
-"""How long a node may take to hear it, and the time before it is told again if it did not."""
+"""Timeout and retry interval of a disk pressure report."""
 
 _logger = structlog.get_logger("plait.node")
 
 
 class Spaces:
-    """One per node."""
+    """Broadcasts this node's disk pressure and records that of its peers."""
 
     def __init__(self, peers: Peers, pressure: NodePressure, changed: Callable[[], None]) -> None:
-        """`changed`: called when this node or another one is short from now on, or is not any more."""
+        """`changed` is called when the disk pressure level of any node changes."""
         self._peers = peers
         self._pressure = pressure
         self._changed = changed
         self._own = Scarcity()
         self._told: dict[int, Storage] = {}
-        """What each node is known to have heard."""
+        """The level that each peer last acknowledged."""
         self._asked_ns: dict[int, int] = {}
-        """When each node was told last, while it has not answered."""
+        """Send time of the unacknowledged report to each peer."""
         peers.serve(CHANNEL, self._hear)
         peers.on_node.append(self._node_changed)
 
     @property
     def is_short(self) -> bool:
-        """This node is."""
+        """Whether this node is low on disk space."""
         return self._own.degree != "none"
 
     def may_take(self, node: int) -> bool:
-        """Whether another node has space for more."""
+        """Return whether a peer has no disk alarm."""
         return node not in self._pressure.scarce
 
     def look(self, now_ns: int, storage: Storage) -> None:
-        """This node's disk is so now. Called often."""
+        """Record the local disk pressure and report it to peers that are out of date. Called periodically."""
         if self._own.look(now_ns, storage):
             _logger.info("disk space of this node changed", space=self._own.degree)
             self._changed()
@@ -83,7 +80,7 @@ class Spaces:
         asked.then(partial(self._heard, node, degree))
 
     def _heard(self, node: int, degree: Storage, done: Promise[Heard]) -> None:
-        if done.error is None:  # else it is told again
+        if done.error is None:  # otherwise `update` sends the report again
             self._told[node] = degree
             self._asked_ns.pop(node, None)
 
@@ -95,7 +92,7 @@ class Spaces:
             case ["low" | "critical" as degree]:
                 self._pressure.scarce[node] = degree
             case _:
-                raise BadRequest(f"channel {CHANNEL} has no word {head!r:.60}; nothing was noted")
+                raise BadRequest(f"unknown disk pressure level {head!r:.60} on channel {CHANNEL}")
         if head[0] != before:
             _logger.info("disk space of a node changed", node=node, space=head[0])
             self._changed()
@@ -104,13 +101,13 @@ class Spaces:
         return answer
 
     def _node_changed(self, node: int, up: bool) -> None:
-        """It may be another life of it that comes, and knows nothing; what it said holds until it says more."""
+        """Schedule a new report to a peer that may have restarted. The peer's own last report stays valid."""
         self._told.pop(node, None)
         self._asked_ns.pop(node, None)
 
 
 def replicas_storage(group: Group, pressure: NodePressure) -> Storage:
-    """What the disks take that a majority of a group's replicas are on: "none" where a majority has space."""
+    """Return the lowest disk pressure level that a majority of the group's replicas do not exceed."""
     own = group.membership.members().get(group.replica, 0)
 
     def storage(node: int) -> Storage:

@@ -1,4 +1,4 @@
-"""Who leads what, as far as this node knows: from its own replicas, from refusals that point on, from answers."""
+"""Cache of Raft group leaders, learned from local replicas, NotLeader hints and responses."""
 
 from __future__ import annotations
 
@@ -10,52 +10,52 @@ from replication.group.driver import Group
 
 
 class Leaders:
-    """Of all groups, whether this node has a replica or not."""
+    """Tracks the last known leader of each Raft group, including groups with no local replica."""
 
     def __init__(
         self, node_id: int, group_of: Callable[[int], Group | None], replicas_of: Callable[[int], Sequence[int]]
     ) -> None:
-        """`group_of`: this node's replica of a group. `replicas_of`: the nodes that hold one, preferred first."""
+        """`group_of` returns a group's local replica; `replicas_of` returns its nodes, preferred leader first."""
         self.node_id = node_id
         self._group_of = group_of
         self._replicas_of = replicas_of
         self._table = LeaderTable()
 
     def leader(self, group: int) -> Leader | None:
-        """Who leads, and in which term."""
+        """Return a group's last known leader and term."""
         own = self._group_of(group)
         if own is not None and own.leader_node:
             self._table.heard(group, Leader(own.leader_node, own.term))
         return self._table.leader(group)
 
     def node(self, group: int) -> int:
-        """The node that leads; 0: not known."""
+        """Return the leader's node id, or 0 if it is unknown."""
         leader = self.leader(group)
         return leader.node_id if leader is not None else 0
 
     def replicas(self, group: int) -> list[int]:
-        """The other nodes that may be asked about it, preferred first."""
+        """Return the other nodes that have a replica of the group, preferred leader first."""
         return [node for node in self._replicas_of(group) if node != self.node_id]
 
     def proved(self, group: int, node: int, term: int) -> None:
-        """A node has answered as the leader of that term."""
+        """Record that `node` responded as the leader in `term`."""
         self._table.proved(group, node, term)
 
     def refused(self, group: int, node: int, error: NotLeader) -> None:
-        """A node does not lead; its refusal may say who does."""
+        """Update the cache from a NotLeader error and its leader hint."""
         term, leader = error.details.get("term", 0), error.details.get("leader", 0)
         self.failed(group, node)
         if isinstance(term, int) and isinstance(leader, int) and leader and leader != node:
             self._table.heard(group, Leader(leader, term))
         elif leader == node:
-            self._table.proved(group, node, term)  # it leads, in a later term than it was asked for
+            self._table.proved(group, node, term)  # the node leads, but in a later term than requested
 
     def failed(self, group: int, node: int) -> None:
-        """A node that was thought to lead could not be asked, or does not."""
+        """Invalidate the cached leader if it is `node`."""
         known = self._table.leader(group)
         if known is not None and known.node_id == node:
             self._table.lost(group, known.term)
 
     def forget(self, group: int) -> None:
-        """The group is deleted."""
+        """Remove a deleted group from the cache."""
         self._table.forget(group)

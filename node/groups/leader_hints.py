@@ -1,4 +1,4 @@
-"""Who leads, and where clients find it: what a refusal says of it."""
+"""Build NotLeader errors that redirect clients to the leader, and look up nodes in the catalogue."""
 
 from __future__ import annotations
 
@@ -7,40 +7,42 @@ from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
 
 NEVER_STARTS = 1 << 62
-"""The newest start of a node that was removed, and cannot come back."""
+"""Incarnation reported for a removed node, higher than any real one."""
 
 
 class Whereabouts:
-    """Looks up nodes in the catalogue."""
+    """Looks up leader addresses, replica nodes and node incarnations in the catalogue."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
 
     def not_leader(self, name: str, group: Group | None) -> NotLeader:
-        """The refusal of a replica that does not serve, with the leader as far as it is known here."""
+        """Build a NotLeader error with the leader's id and address, if known."""
         leader = group.leader_node if group is not None else 0
         if not leader:
             return NotLeader(f"{name}: no leader is known here yet; nothing was done; try again", leader=0)
         node = self._catalogue.node(leader)
-        message = f"{name} is led by node {leader}; nothing was done; ask there"
+        message = f"{name} is led by node {leader}; nothing was done; send the request to that node"
         if node is None or not node.native:
             return NotLeader(message, leader=leader)
         return NotLeader(message, leader=leader, address=node.native)
 
     def refusal(self, name: str, group: Group | None) -> PlaitError:
-        """The same, or that nobody can serve: this replica has failed, and there is no other."""
+        """Build the error for a replica that cannot serve: NotLeader, unless the group's only replica failed."""
         if group is None or not group.failure:
             return self.not_leader(name, group)
         if len(self.nodes_of(group.group)) <= 1:
             if group.ending:
-                return Unavailable(f"{name} waits for this node's next start: {group.failure}; nothing was done")
+                return Unavailable(
+                    f"{name} is unavailable until this node restarts: {group.failure}; nothing was done"
+                )
             return StorageDamaged(f"{name} cannot serve: {group.failure}; nothing was done")
         return NotLeader(
-            f"{name} is not served by this node: {group.failure}; nothing was done; ask another", leader=0
+            f"{name} is not served by this node: {group.failure}; nothing was done; try another node", leader=0
         )
 
     def nodes_of(self, group: int) -> list[int]:
-        """The nodes that hold replicas of a group, or are about to, the one first that is to lead."""
+        """Return the nodes of a group's assigned voters and outgoing replicas, preferred leader first."""
         assignment = self._catalogue.assignment(group)
         if assignment is None:
             return []
@@ -48,8 +50,10 @@ class Whereabouts:
         return list(dict.fromkeys([*voters, *(each.node for each in assignment.leaving)]))
 
     def newest_start(self, node_id: int) -> int:
-        """The number of a node's newest start; of a dead one, of the one that will come next. Clients of all
-        earlier ones are gone; 0: nobody knows the node, and whether its clients are."""
+        """Return the lowest incarnation of a node that can still have clients, or 0 for an unknown node.
+
+        This is the current incarnation of a live node and the next incarnation of a dead one.
+        """
         node = self._catalogue.node(node_id)
         if node is not None:
             return node.incarnation + node.dead

@@ -1,7 +1,7 @@
-"""Which groups this node begins and ceases to lead: counted, and told to the log in sums.
+"""Count and log the leaderships that this node gains and loses.
 
-After a failure thousands of groups change their leader within a second: each is a line for those who debug, the
-others get one line about all of them.
+A failover can change thousands of leaders in a second, so single changes are logged at debug level and only totals
+at info level.
 """
 
 from __future__ import annotations
@@ -14,35 +14,35 @@ from replication.group.driver import Group
 from replication.machine.interface import Role, RoleChange
 
 REPORT_MS = 1_000
-"""Shortest time between two lines about changes of leadership."""
+"""Minimum interval between leadership summaries in the log."""
 NS_PER_MS = 1_000_000
 
 _logger = structlog.get_logger("plait.node")
 
 
 class Standings:
-    """One per node."""
+    """Counts leadership changes for metrics and periodic log summaries."""
 
     def __init__(self, alone: Callable[[], bool]) -> None:
-        """`alone`: nobody else could lead, so there is nothing to tell."""
+        """`alone` returns True in a single-node cluster, where no summaries are logged."""
         self._alone = alone
         self.gained = 0
-        """How often a group began to be led and served here."""
+        """Total leaderships gained."""
         self.lost = 0
-        """How often one ceased to be."""
+        """Total leaderships lost."""
         self.fenced = 0
-        """How often a replica was taken out of service for good."""
+        """Total replicas taken out of service after a failure."""
         self._leads: dict[int, None] = {}
         self._told = (0, 0)
         self._told_ns = 0
 
     @property
     def leads(self) -> int:
-        """Groups that are led and served here now."""
+        """The number of groups that this node currently leads."""
         return len(self._leads)
 
     def changed(self, group: Group, change: RoleChange) -> None:
-        """A replica's role has changed."""
+        """Record a replica's role change."""
         led, leads = group.group in self._leads, change.role is Role.LEADER and change.ready
         if change.role is Role.FENCED:
             self.fenced += 1
@@ -56,11 +56,11 @@ class Standings:
             _logger.debug("group is not led here any more", group=group.group, term=change.term)
 
     def forget(self, group_id: int) -> None:
-        """The group has no replica here any more."""
+        """Stop counting a group whose local replica was closed."""
         self._leads.pop(group_id, None)
 
     def report(self, now_ns: int) -> None:
-        """Tell the log what has changed, if that is due. Called often."""
+        """Log a summary of leadership changes, at most once per REPORT_MS."""
         told = (self.gained, self.lost)
         if self._alone() or told == self._told or now_ns - self._told_ns < REPORT_MS * NS_PER_MS:
             return

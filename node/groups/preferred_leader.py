@@ -1,12 +1,8 @@
-"""Where leadership should be, and handing over what is elsewhere.
+"""Leader balancing: transfer leaderships that belong on another node.
 
-    led here, wanted on node 2, which is up ──(a moment of quiet)──> handed over to its replica on node 2
-    the catalogue, and this node is drained or leaves ──────────────> handed over to a node that is active
-    this node is short of disk space ──at once──> all that is led here: to nodes that have space, in turn
-
-After a failure each group elects its leader by itself; this brings them back to where they belong, some at a time.
-A publish that finds the disk full waits while its partition is about to be handed over (cluster/admission/partition.py): the
-new leader takes it, and its producer has seen a delay.
+A group moves back to its preferred leader once that node is up. The catalogue moves away from a node that is
+draining or leaving. A node that is low on disk space transfers all its leaderships immediately; publishes wait for
+the transfer (cluster/admission/partition.py), so producers see only a delay.
 """
 
 from __future__ import annotations
@@ -20,19 +16,19 @@ from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host, Promise
 
 LOOK_AFTER_MS = 500
-"""Time between a change of leaders and the look at what it has led to: who has just started is left in peace."""
+"""Delay before rebalancing after a change, which lets a newly started node settle."""
 LOOK_AGAIN_MS = 500
-"""Time between two rounds of transfers."""
+"""Initial interval between rounds of leadership transfers."""
 RELIEF_AGAIN_MS = 50
-"""The same, of a node that is short of disk space."""
+"""Initial interval between transfer rounds while this node is low on disk space."""
 LOOK_AGAIN_MAX_MS = 16_000
-"""The same, after rounds that did not help."""
+"""Maximum backoff between transfer rounds."""
 TRANSFERS = 64
-"""Groups handed over in one round."""
+"""Maximum leadership transfers per round."""
 
 
 class Leading(Actor):
-    """One per node. Costs nothing while everything is led where it should be."""
+    """Transfers misplaced leaderships to other nodes. Idle while none are misplaced."""
 
     def __init__(
         self,
@@ -44,8 +40,11 @@ class Leading(Actor):
         *,
         spreads: bool,
     ) -> None:
-        """`may_lead`: whether another node can take something over now; `leaving`: kept here, the groups that are
-        about to be handed over since this node is short; `spreads`: whether the catalogue's preference counts."""
+        """`may_lead` returns whether a peer can take over leadership now.
+
+        The balancer fills `leaving` with the groups it is about to transfer because of low disk space. `spreads`
+        enables transfers to preferred leaders.
+        """
         super().__init__(host, "leading")
         self._catalogue = catalogue
         self._node_id = node_id
@@ -53,13 +52,13 @@ class Leading(Actor):
         self._spreads = spreads
         self._leaving = leaving
         self._short = False
-        self._given: dict[int, int] = {}  # node: groups that it was offered
-        self._wrong = 0  # groups that were to be handed over, at the last look
+        self._given: dict[int, int] = {}  # transfers offered, by node
+        self._wrong = 0  # misplaced leaderships in the previous round
         self._led: dict[int, Group] = {}
         self._pause_ms = LOOK_AGAIN_MS
 
     def standing(self, group: Group, leads: bool) -> None:
-        """This node leads a group, and serves; or it does not."""
+        """Record whether this node leads `group`."""
         if leads:
             self._led[group.group] = group
             self.look()
@@ -68,23 +67,23 @@ class Leading(Actor):
             self._leaving.pop(group.group, None)
 
     def look(self) -> None:
-        """Something may be led elsewhere now: nodes came, assignments changed."""
+        """Schedule a balancing round after nodes or assignments have changed."""
         self._note_leaving()
         self._pause_ms = RELIEF_AGAIN_MS if self._short else LOOK_AGAIN_MS
         self._look_in(0 if self._short else LOOK_AFTER_MS)
 
     def relieve(self, short: bool) -> None:
-        """This node is short of disk space, or is not any more; or another one has said so of itself."""
+        """Rebalance after any node's disk alarm changes. `low_disk` is this node's state."""
         self._short = short
         self.look()
 
     def stop(self) -> None:
-        """The node ends, and hands over everything in its own way."""
+        """Stop balancing. Controlled shutdown transfers the remaining leaderships."""
         super().stop()
         self._leaving.clear()
 
     def handle(self, messages: list[Any]) -> None:
-        """Hand over what should be led elsewhere."""
+        """Run one round of leadership transfers."""
         self._note_leaving()
         wrong = [(group, replica) for group in self._led.values() if (replica := self._heir(group))]
         for group, replica in wrong[:TRANSFERS]:
@@ -96,29 +95,29 @@ class Leading(Actor):
         self._wrong = len(wrong)
 
     def _note_leaving(self) -> None:
-        """Those that another node could lead, though it may have to catch up first."""
+        """While disk space is low, list the groups that another node could lead, possibly after catching up."""
         self._leaving.clear()
         if self._short and not self.stopped:
             able = [number for number, group in self._led.items() if self._others(group)]
             self._leaving.update(dict.fromkeys(able))
 
     def _others(self, group: Group) -> bool:
-        """Whether another of its voters lives on a node that may lead."""
+        """Return whether the group has a voter on another node that can take over leadership."""
         voters = group.membership.voters
         return any(node != self._node_id and self._may_lead(node) for node in voters.values())
 
     def _heir(self, group: Group) -> int:
-        """The replica that should lead a group that is led here; 0: this one, or nobody who could."""
+        """Return the replica to transfer leadership to, or 0 to keep it."""
         if self._short:
             heir = choose_heir(group, self._may_lead, self._given)
             if heir is None or not heir.caught_up:
-                return 0  # at the next look it may have caught up; what is led on is led here until then
+                return 0  # keep leading until a follower has caught up
             self._given[heir.node] = self._given.get(heir.node, 0) + 1
             return heir.replica
         return self._preferred(group) if self._spreads else 0
 
     def _preferred(self, group: Group) -> int:
-        """The replica on the first of the nodes that the catalogue names for a group."""
+        """Return the replica on the group's preferred node, or 0 if a transfer is unnecessary or impossible."""
         if group.group == METADATA_GROUP:
             return self._catalogues_heir(group)
         assignment = self._catalogue.assignment(group.group)
@@ -132,7 +131,7 @@ class Leading(Actor):
         return replica if replica in group.membership.voters else 0
 
     def _catalogues_heir(self, group: Group) -> int:
-        """Any node may lead the catalogue, but one that is drained or leaves."""
+        """Return a replica to take over the catalogue if this node is draining or leaving, otherwise 0."""
         own = self._catalogue.node(self._node_id)
         if own is None or own.state == "active":
             return 0
@@ -140,7 +139,7 @@ class Leading(Actor):
         return heir.replica if heir is not None else 0
 
     def _is_active(self, number: int) -> bool:
-        """Whether another node is there to stay, and may lead now."""
+        """Return whether a peer is in the active state and can take over leadership."""
         node = self._catalogue.node(number)
         return node is not None and node.state == "active" and self._may_lead(number)
 
@@ -152,4 +151,4 @@ class Leading(Actor):
 
 
 def _ignore(_: Promise[None]) -> None:
-    """Whether it worked is seen at the next look."""
+    """Ignore a transfer's result. The next round retries failed transfers."""

@@ -1,18 +1,10 @@
-"""Takes the groups that are led here to the members that the catalogue wants, one step at a time.
+"""Replica reassignment: change the membership of locally led groups to match the catalogue.
 
-    wanted ≠ members:  learners are added ──caught up──> voters change, in a joint step ──committed──> "went over"
-                          │ what they lack is sent no faster than the cluster's settings allow (node/groups/reassignment.py)
+New replicas join as learners and catch up at a throttled rate. The voters then change by joint consensus, and the
+leader reports completion to the catalogue. Each step follows from the group's current membership, so a new leader
+resumes an interrupted reassignment.
 
-Each step is asked of the group, and looked at again: whatever fails half-way, or with a leader that dies, is taken
-up by the next one, from what the group itself says. A replica of this node that has lost what it vouched for asks
-for another in its place, until the catalogue has given it one.
-
-Which replicas of a group are being added, as its leader sees it. Pure.
-
-added ──has what the group had then──> and lacks but a little of what came meanwhile ──> in service
-                                       └─ else: what the group has now is its next goal
-
-As the rounds of Raft's thesis (4.2.1): with each of them there is less to catch up with.
+A local replica that has lost acknowledged data asks the catalogue for a replacement until it gets one.
 """
 
 from __future__ import annotations
@@ -32,32 +24,34 @@ from replication.runtime.actor import Actor, Host, Promise
 _logger = structlog.get_logger("plait.node")
 
 LOOK_AGAIN_MS = 100
-"""Time between two looks at groups that have not gone over."""
+"""Interval between checks of unfinished reassignments."""
 RENEW_AGAIN_MS = 1_000
-"""Time between two questions for replicas in the place of lost ones."""
+"""Interval between requests to replace a lost replica."""
 STEPS = 32
-"""Groups of which one look takes a step."""
+"""Maximum groups advanced per round."""
+NEARLY_ALL_ENTRIES = 1_024
+"""Maximum lag at which a learner that has reached its target index counts as caught up."""
 
 
 class Moving(Actor):
-    """One per node. Costs nothing while everything is where it should be."""
+    """Drives the membership changes of the groups this node leads. Idle while none are pending."""
 
     def __init__(
         self, host: Host, catalogue: Catalogue, node_id: int, submit: Callable[[Command], Promise[Any]]
     ) -> None:
-        """`submit`: have a command carried out by the catalogue, wherever it is led."""
+        """`submit` sends a command to the catalogue's leader."""
         super().__init__(host, "moving")
         self._catalogue = catalogue
         self._node_id = node_id
         self._submit = submit
         self._led: dict[int, Group] = {}
-        self._open: dict[int, None] = {}  # led here, and not where they should be
-        self._asked: dict[int, None] = {}  # a step of theirs is under way
-        self._lost: dict[int, int] = {}  # by group, the replica here that is to be replaced
-        self._newcomers: dict[int, Newcomers] = {}  # of those led here to which replicas are being added
+        self._open: dict[int, None] = {}  # groups whose membership may differ from their assignment
+        self._asked: dict[int, None] = {}  # groups with a step in flight
+        self._lost: dict[int, int] = {}  # local replicas to replace, by group
+        self._newcomers: dict[int, Newcomers] = {}  # by group
 
     def standing(self, group: Group, leads: bool) -> None:
-        """This node leads a group, and serves; or it does not."""
+        """Record whether this node leads `group`, and request a replacement if its replica is lost."""
         if leads:
             self._led[group.group] = group
             self.placed(group.group)
@@ -72,17 +66,17 @@ class Moving(Actor):
             self._look_in(0)
 
     def placed(self, group: int) -> None:
-        """The assignment of a group may be another one now."""
+        """Schedule a check of a group whose assignment may have changed."""
         if group in self._led:
             self._open[group] = None
             self._look_in(0)
 
     def handle(self, messages: list[Any]) -> None:
-        """Take the next steps."""
+        """Advance pending reassignments and replacements by one step."""
         for number in list(self._newcomers):
             if self._catalogue.assignment(number) is not None:
                 self._watch(self._led[number])
-            else:  # its topic is deleted
+            else:  # the topic was deleted
                 del self._newcomers[number]
         for group in [group for group in self._open if group not in self._asked][:STEPS]:
             assignment, led = self._catalogue.assignment(group), self._led.get(group)
@@ -93,7 +87,7 @@ class Moving(Actor):
                 if not assignment.settled:
                     self._ask(group, self._submit(WentOver(group, assignment.epoch, 0)), again=True)
             else:
-                del self._open[group]  # to the end: one that cannot go on keeps no others waiting
+                del self._open[group]  # move to the back, so a stuck group does not starve others
                 self._open[group] = None
                 self._step(led, assignment)
         for group in [group for group in self._lost if group not in self._asked][:STEPS]:
@@ -107,16 +101,16 @@ class Moving(Actor):
         assignment, lost = self._catalogue.assignment(group), self._lost.pop(group)
         own = assignment.replica_on(self._node_id) if assignment is not None else None
         if assignment is None or own is None or own.replica != lost:
-            return  # it was replaced, or is not wanted any more
+            return  # already replaced or unassigned
         if len(assignment.wanted) + len(assignment.leaving) == 1:
-            return  # nobody has what it lost
+            return  # there is no other replica to recover from
         self._lost[group] = lost
         if own in assignment.wanted:
             places = [[node, int(votes)] for node, votes in assignment.places]
             self._ask(group, self._submit(Reassign(group, assignment.epoch, places, [self._node_id], 0)))
 
     def _watch(self, group: Group) -> None:
-        """Have the group pace those that are being added, as long as they are on their way."""
+        """Update the learners' progress and throttle those that are still catching up."""
         newcomers = self._newcomers[group.group]
         newcomers.look(group.followers())
         group.pace(newcomers.on_their_way)
@@ -124,8 +118,8 @@ class Moving(Actor):
             del self._newcomers[group.group]
 
     def _waits(self, group: Group, entering: Sequence[int]) -> bool:
-        """Whether any of those that enter the group is on its way."""
-        if not entering or group.group == METADATA_GROUP:  # that one is small, and nodes wait for it
+        """Track the `entering` replicas and return whether any of them is still catching up."""
+        if not entering or group.group == METADATA_GROUP:  # the catalogue is small, and joining nodes need it
             return False
         newcomers = self._newcomers.setdefault(group.group, Newcomers())
         newcomers.add(entering)
@@ -134,7 +128,7 @@ class Moving(Actor):
 
     @staticmethod
     def _is_there(group: Group, assignment: Assignment) -> bool:
-        """Whether the group has the wanted members, for certain."""
+        """Return whether the group's committed membership matches its assignment."""
         members = group.membership
         same = members.voters == assignment.voters and members.learners == assignment.learners
         return same and not members.joint and group.members_committed
@@ -147,10 +141,10 @@ class Moving(Actor):
         missing = {
             replica: node for replica, node in {**voters, **learners}.items() if replica not in members.members()
         }
-        if missing:  # they learn first
+        if missing:  # add new replicas as learners first
             self._ask(group.group, group.change_membership(members.voters, {**members.learners, **missing}))
         entering = [*missing, *(replica for replica in members.learners if replica in voters)]
-        if not self._waits(group, entering) and not missing:  # else it may be refused, and is asked again
+        if not self._waits(group, entering) and not missing:  # if rejected, the next round retries
             self._ask(group.group, group.change_membership(voters, learners))
 
     def _ask(self, group: int, asked: Promise[Any], *, again: bool = False) -> None:
@@ -158,7 +152,7 @@ class Moving(Actor):
 
         def done(_: Promise[Any]) -> None:
             self._asked.pop(group, None)
-            if again and asked.error is not None and group in self._led:  # nobody heard it: say it again, soon
+            if again and asked.error is not None and group in self._led:
                 self._open[group] = None
                 self._look_in(LOOK_AGAIN_MS)
 
@@ -171,30 +165,29 @@ class Moving(Actor):
             self.host.alarm(when_ns, self, None)
 
 
-NEARLY_ALL_ENTRIES = 1_024
-"""Entries that a replica which has reached its goal may lack to count as in service."""
-
-
 class Newcomers:
-    """Of one group."""
+    """Tracks the catch-up of one group's learners in rounds, as in section 4.2.1 of the Raft thesis.
+
+    Each round targets the leader's last index at the start of that round.
+    """
 
     def __init__(self) -> None:
-        self._goals: dict[int, int | None] = {}  # by replica: the index that it is to have; None: not known yet
+        self._goals: dict[int, int | None] = {}  # target index by replica, None until known
         self._arrived: dict[int, None] = {}
 
     @property
     def on_their_way(self) -> tuple[int, ...]:
-        """The replicas that are not in service yet."""
+        """The learners that have not caught up yet."""
         return tuple(self._goals)
 
     def add(self, replicas: Iterable[int]) -> None:
-        """These are being added. Whoever is on its way already, or has arrived, goes on as it is."""
+        """Start tracking learners. Those already tracked keep their progress."""
         for replica in replicas:
             if replica not in self._arrived:
                 self._goals.setdefault(replica, None)
 
     def look(self, followers: Iterable[Follower]) -> None:
-        """What the group knows of its other members now. Those that vote, or are none any more, are forgotten."""
+        """Update progress from the leader's view of its followers. Drop promoted and removed replicas."""
         known = {each.replica: each for each in followers if not each.voter}
         for replica in [replica for replica in (*self._goals, *self._arrived) if replica not in known]:
             self._goals.pop(replica, None)
@@ -208,7 +201,7 @@ class Newcomers:
 
 
 def _next_goal(follower: Follower, goal: int | None) -> int:
-    """The goal, while it is not reached; another one if too much has come meanwhile."""
+    """Return a learner's target index, starting a new round if it reached the target but still lags."""
     if goal is None or (follower.index >= goal and follower.lag_entries > NEARLY_ALL_ENTRIES):
         return follower.index + follower.lag_entries
     return goal

@@ -1,10 +1,8 @@
-"""The groups that this node has a replica of: their logs, their Raft, their place among the links.
+"""Open, close and delete this node's Raft groups and their logs.
 
-log_of ──> GroupLog      open ──> Group, known to the links      drop ──> gone from links and disk
-
-A log belongs to one replica: where a node gets a new replica of a group that it had one of before, that one has a
-log of its own. Logs of founders have their group's number, as entries have it on their way between nodes: they are
-written as they come. Those of later replicas have others, and are encoded anew.
+Each replica has its own log, even if it replaces an earlier replica of the same group on this node. An initial
+replica's log id is the group id, which entries also carry on the wire, so they are written as received. Later
+replicas have other log ids and re-encode their entries.
 """
 
 from __future__ import annotations
@@ -31,22 +29,22 @@ from replication.storage.log import GroupLog
 from replication.storage.store import Store
 
 FOUNDER = 0
-"""Stands for the replica that a group began with on this node, whichever that is."""
+"""Placeholder id for the replica that this node was assigned when the group was created."""
 _logger = structlog.get_logger("plait.node")
 
 GROUP_BITS = 40
-"""Bits of a group's number in the number of a log; the others say of which replica, for one that is no founder."""
+"""Low bits of a log id that hold the group id. The high bits hold the replica id, or 0 for an initial replica."""
 
 
 class Machine(StateMachine, Protocol):
-    """A state machine that knows its group."""
+    """A state machine that keeps a reference to its Raft group."""
 
     def driven_by(self, group: Group) -> None:
-        """Told before anything else."""
+        """Receive the Raft group. Called before any other method."""
 
 
 class Groups:
-    """Opens and drops them."""
+    """Owns this node's Raft groups and connects them to storage and the peer links."""
 
     def __init__(
         self,
@@ -58,7 +56,7 @@ class Groups:
         peers: Peers,
         move_bytes_per_s: Callable[[], int | None] = lambda: None,
     ) -> None:
-        """`move_bytes_per_s`: what replicas that are being added are sent at most, now; None: no limit."""
+        """`move_bytes_per_s` returns the current rate limit for new replicas, or None for no limit."""
         self.node_id = node_id
         self._environment = environment
         self._host = host
@@ -69,20 +67,20 @@ class Groups:
         self.snapshots = Transfers(
             environment, peers, self._log_in_use, _group_of, pacing=self.pacing, is_paced=self._is_paced
         )
-        self._in_use: dict[int, int] = {}  # by group, the log of the replica that is open
-        self._replicas: dict[int, dict[int, None]] = {}  # by group, those that have a log here
+        self._in_use: dict[int, int] = {}  # log id of the open replica, by group
+        self._replicas: dict[int, dict[int, None]] = {}  # replicas with a local log, by group
         for group, replica in self.known():
             self._replicas.setdefault(group, {})[replica] = None
         self.opened: dict[int, Group] = {}
-        """The replicas that are open here, by group."""
+        """The open replicas, by group id."""
         self.standings = Standings(alone=lambda: not peers.nodes_known())
 
     def known(self) -> list[tuple[int, int]]:
-        """(group, replica or FOUNDER) of each log here."""
+        """Return (group id, replica id or INITIAL_REPLICA) for each local log."""
         return sorted(_taken_apart(log) for log in self._store.groups())
 
     def log_of(self, group: int, replica: int) -> GroupLog:
-        """A replica's log; made where there is none (the node may have ended between catalogue and log)."""
+        """Return a replica's log, creating it if needed (the node may have crashed just after the assignment)."""
         number = _log_number(group, replica)
         if self._store.has(number):
             return self._store.log(number)
@@ -90,16 +88,16 @@ class Groups:
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
-        """The replicas of a group, or FOUNDER, that have a log here."""
+        """Return the ids, possibly INITIAL_REPLICA, of the group's replicas that have a local log."""
         return list(self._replicas.get(group, ()))
 
     async def open(
         self, group: int, replica: int, machine: Machine, members: Membership | None, *, eager: bool
     ) -> None:
-        """Open this node's replica of a group: its state from its log, then its part in elections.
+        """Recover a replica from its log and start Raft.
 
-        `members`: those with which the group began, if this replica is one of them. `eager`: it should lead the
-        group if nobody does.
+        `members` is the initial membership, or None for a replica added later. An `eager` replica tries to become
+        the leader if there is none.
         """
         environment = self._environment
         opened = Group(
@@ -124,23 +122,23 @@ class Groups:
             self._peers.add(opened)
 
     def leave(self, group: int) -> None:
-        """The replica that was open is open no more; its data stays."""
+        """Unregister a group's open replica and keep its data."""
         self._peers.remove(group)
         self._in_use.pop(group, None)
         self.opened.pop(group, None)
         self.standings.forget(group)
 
     def drop(self, group: int, replica: int) -> None:
-        """The replica, or FOUNDER, is gone: its data goes."""
+        """Unregister a replica and delete its data. `replica` may be INITIAL_REPLICA."""
         number = _log_number(group, replica)
         if self._in_use.get(group) == number:
             self.leave(group)
         self._replicas.get(group, {}).pop(_taken_apart(number)[1], None)
-        if self._store.has(number):  # it is not, where a topic was deleted before it was opened
+        if self._store.has(number):  # there is no log if the topic was deleted before it was opened
             self._store.delete(number, partial(_dropped, group))
 
     def _is_paced(self, group: int, node: int) -> bool:
-        """Whether a group is led here, and its replica on that node is being added."""
+        """Return whether replication of `group` to `node` is throttled because that replica is new."""
         opened = self.opened.get(group)
         if opened is None:
             return False
@@ -152,7 +150,7 @@ class Groups:
 
 
 def founding_members(assignment: Assignment, replica: Replica) -> Membership | None:
-    """The members that a group began with; None for a replica that came later, which is told them."""
+    """Return a group's initial membership, or None for a later replica, which learns it from the leader."""
     if not assignment.is_founder(replica.replica):
         return None
     voters = {each.replica: each.node for each in assignment.founders if each.votes}

@@ -1,12 +1,11 @@
-"""How nodes with the same list of members become a cluster, once, and never again with other disks.
+"""Cluster bootstrap: nodes with the same member list agree once on the disks that form the cluster.
 
-    new disk ── who are you, and whose disks did you found with? ──> every other node
-             <── its disk's number, founders or none ──
+A new node asks every other member for its disk id and the founders it knows. If all respond and none knows any
+founders, those disks become the founders. Each node persists them before opening its first Raft group. One
+response that lists founders is enough, because its sender has heard from all members.
 
-All must answer. If nobody has founded yet, the disks that answered are the founders, which each node writes down
-before it opens its first group. Whoever has done that has heard all of them, and tells the others: one of the
-nodes may never come again. A node whose disk is none of the founders' is not let in: what it had acknowledged and
-voted for is lost, and under its old id it could do it again otherwise.
+A member with a different disk is rejected. It has lost its votes and acknowledged entries, and could contradict
+them under its old node id.
 """
 
 from __future__ import annotations
@@ -26,20 +25,19 @@ from replication.runtime.environment import Clock
 _logger = structlog.get_logger("plait.node")
 
 CHANNEL = "founding"
-"""The channel of these questions."""
+"""Peer channel for bootstrap requests."""
 ASK_MS = 2_000
-"""How long a node has to answer."""
 AGAIN_MS = 200
-"""Wait before those who have not answered are asked again."""
+"""Delay between rounds of bootstrap requests."""
 COMPLAIN_MS = 5_000
-"""How often it is said who is still missing."""
+"""Interval between warnings about missing nodes."""
 
 Said = tuple[int, dict[int, int]]
-"""What a node says: its disk, and the founders that it knows."""
+"""A node's disk id and the founders it knows, as {node id: disk id}."""
 
 
 class Founding:
-    """This node's part in it. `identity` is what it says of itself from now on."""
+    """Runs the bootstrap protocol, and answers other nodes' requests from `identity`."""
 
     def __init__(self, identity: NodeIdentity, nodes: Sequence[int], peers: Peers, clock: Clock) -> None:
         self.identity = identity
@@ -50,10 +48,10 @@ class Founding:
         peers.serve(CHANNEL, self._answer)
 
     async def agree(self) -> dict[int, int]:
-        """Node to disk of all founders; waits until all nodes are there, or one that has heard all.
+        """Return the founders as {node id: disk id}, once all members respond or one already knows them.
 
-        Raises AlreadyExists: the cluster was founded with another disk of this node's; BadRequest: the lists of
-        members differ.
+        Raises AlreadyExists if the cluster knows this node with another disk, and BadRequest if the member lists
+        differ.
         """
         mine = self.identity
         said: dict[int, Said] = {}
@@ -77,13 +75,13 @@ class Founding:
     async def _ask_others(self, said: dict[int, Said]) -> None:
         asked = {
             node: self._peers.ask(node, CHANNEL, [self.identity.disk], timeout_ms=ASK_MS)
-            for node in self._others  # also those that have answered: they may have founded since
+            for node in self._others  # ask all again, as one may have completed the bootstrap
         }
         for node, promise in asked.items():
             try:
                 head, _ = await promise.wait()
             except PlaitError:
-                continue  # it is not there yet, or gone again
+                continue  # the node is not reachable yet
             disk, founders = head
             said[node] = disk, dict(founders)
 
@@ -95,17 +93,18 @@ class Founding:
 
 
 def _check(mine: NodeIdentity, node: int, founders: dict[int, int], nodes: Sequence[int]) -> None:
-    """Whether this disk may be one of that node's cluster."""
+    """Raise if the founders reported by `node` conflict with this node's member list or disk."""
     if not founders:
         return
     if sorted(founders) != list(nodes):
         raise BadRequest(
-            f"node {node} belongs to a cluster of the nodes {sorted(founders)}, this node was told {list(nodes)}; "
-            "nothing was begun: give all the same list, and nodes of a former cluster an empty data directory"
+            f"node {node} belongs to a cluster of the nodes {sorted(founders)}, but this node is "
+            f"configured with {list(nodes)}; give all nodes the same list, and start nodes from a former "
+            "cluster with an empty data directory"
         )
     if founders[mine.node_id] != mine.disk:
         raise AlreadyExists(
-            f"node {node} knows node {mine.node_id} with another data directory, in which votes and messages are "
-            "that this one does not have; nothing was begun: bring that directory back, or, if the cluster has "
-            "nothing that you need, empty the directories of all its nodes"
+            f"node {node} knows node {mine.node_id} with another data directory, whose votes and "
+            "messages are missing from this one; restore that directory or, if you need none of the "
+            "cluster's data, empty the data directories of all nodes"
         )

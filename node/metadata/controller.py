@@ -1,10 +1,8 @@
-"""The cluster's housekeeper: runs where the catalogue is led, and has replicas put where they should be.
+"""The cluster controller: detects dead nodes, removes drained ones and rebalances replicas.
 
-    nodes come, go, are silent ──> decisions (cluster/placement/rebalance.py) ──> Reassign, Declare, RemoveNode
-                                   some groups a turn                   │
-                                                                        └> groups' leaders go there (moving.py)
-
-It keeps nothing that matters: whoever leads the catalogue next looks at everything anew.
+The controller writes the decisions of cluster/placement/rebalance.py to the catalogue, and each group's leader
+carries them out (node/groups/reassignment.py). It has no durable state; a new catalogue leader scans all groups
+again.
 """
 
 from __future__ import annotations
@@ -25,25 +23,23 @@ from replication.runtime.actor import Actor, Host, Promise
 _logger = structlog.get_logger("plait.controller")
 
 LOOK_GROUPS = 200
-"""Groups that are looked at in one turn."""
+"""Maximum groups examined per round."""
 LOOK_MS = 50
-"""Time between two turns while there is something to look at."""
+"""Interval between rounds while there is work."""
 WATCH_MS = 500
-"""Time between two looks at nodes that are silent."""
+"""Interval between checks of unreachable nodes and unfinished reassignments."""
 COMMANDS_MAX = 32
-"""Commands of its own that may be under way."""
+"""Maximum controller commands in flight."""
 
 
 @dataclass(frozen=True, slots=True)
 class ControllerSettings:
-    """When it acts."""
-
     dead_after_ms: int | None = None
-    """A node that is silent for so long is dead: others take over what it has. None: as the cluster is set."""
+    """Time until an unreachable node is declared dead and its replicas move. None uses the cluster setting."""
 
 
 class Controller(Actor):
-    """One per node; works on the one that leads the catalogue."""
+    """Manages node liveness and replica placement. Active only on the catalogue's leader."""
 
     def __init__(
         self,
@@ -54,7 +50,7 @@ class Controller(Actor):
         submit: Callable[[Command], Promise[Any]],
         settings: ControllerSettings,
     ) -> None:
-        """`submit`: have a command applied, by this node's replica of the catalogue."""
+        """`submit` proposes a command to the local catalogue replica."""
         super().__init__(host, "controller")
         self._catalogue = catalogue
         self._node_id = node_id
@@ -63,25 +59,25 @@ class Controller(Actor):
         self._settings = settings
         self._leads = False
         self._under_way = 0
-        self._silent: dict[int, int] = {}  # node: since when, by this node's clock
-        self._left: Iterator[tuple[int, Assignment]] | None = None  # groups that were not looked at yet
-        self._again = False  # something has changed since that look began
+        self._silent: dict[int, int] = {}  # monotonic ns at which each node became unreachable
+        self._left: Iterator[tuple[int, Assignment]] | None = None  # groups remaining in this scan
+        self._again = False  # the cluster changed after the scan began
 
     def standing(self, leads: bool) -> None:
-        """This node leads the catalogue, and serves; or it does not."""
+        """Restart or stop the controller when this node gains or loses the catalogue's leadership."""
         self._leads = leads
         self._silent.clear()
         self._left = None
         self.look()
 
     def look(self) -> None:
-        """Something may be better elsewhere now."""
+        """Schedule a new scan of all groups."""
         self._again = True
         if self._leads:
             self._look_in(0)
 
     def handle(self, messages: list[Any]) -> None:
-        """Look at the nodes, and at some groups; ask for what should be changed."""
+        """Check node liveness and the next chunk of groups, and submit the resulting commands."""
         if not self._leads or not self._catalogue.cluster_id:
             return
         now_ns = self.host.clock.monotonic_ns()
@@ -93,10 +89,10 @@ class Controller(Actor):
         elif self._silent or self._catalogue.assignments.unsettled:
             self._look_in(WATCH_MS)
 
-    # nodes
+    # Nodes
 
     def _watch(self, now_ns: int) -> None:
-        """Declare dead who is silent for too long, and alive who is heard again; remove who has left."""
+        """Declare nodes dead or alive, and remove leaving nodes that hold no more replicas."""
         for node_id in [node_id for node_id in self._silent if self._catalogue.node(node_id) is None]:
             del self._silent[node_id]
         for node in self._catalogue.nodes():
@@ -119,7 +115,7 @@ class Controller(Actor):
         told = self._settings.dead_after_ms
         return told if told is not None else self._catalogue.settings.dead_after_s * 1_000
 
-    # groups
+    # Groups
 
     def _look_at_groups(self) -> None:
         catalogue = self._catalogue
@@ -142,7 +138,7 @@ class Controller(Actor):
             room -= self._improve(group, fleet)
 
     def _look_at_moves(self) -> None:
-        """Groups on their way to a node that died meanwhile would never arrive: they go elsewhere."""
+        """Redirect reassignments that cannot finish because a target node has died."""
         fleet = self._fleet()
         for group in list(self._catalogue.assignments.unsettled):
             assignment = self._catalogue.assignment(group)
@@ -177,7 +173,7 @@ class Controller(Actor):
         up = [node.node_id for node in nodes if self._is_up(node.node_id)]
         return Fleet(nodes, catalogue.assignments.sites(nodes), up, catalogue.settings.default_replicas)
 
-    # asking
+    # Commands
 
     def _ask(self, command: Command) -> None:
         self._under_way += 1

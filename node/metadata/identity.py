@@ -1,10 +1,8 @@
-"""What a node must know of itself before it can ask anybody: its id, its disk's own number, how often it started.
+"""The node's persistent identity: node id, disk id, start count and known peers.
 
-    start n ──> node.a, then node.b (each in place, synced) ──> only then is anything said under number n
-
-Two copies, so that no torn write and no single bad sector takes both. They are as large as they will ever need to
-be from the first: a node whose disk is full can still start, and meet others. A node that has lost both has lost
-its disk.
+Each start is synced to disk before the node contacts a peer under the new incarnation. Two copies are updated in
+place, one after the other, so a torn write or bad sector cannot destroy both. The copies are preallocated, so a
+node with a full disk can still start. Losing both is equivalent to losing the disk.
 """
 
 from __future__ import annotations
@@ -25,13 +23,12 @@ from replication.runtime.crc import crc32c
 from replication.runtime.environment import Disk, Environment, File
 
 FILES = ("node.a", "node.b")
-"""The names of the two copies."""
+"""File names of the two copies of the identity."""
 DISK_BITS = 62
-"""Size of the number that a data directory is given for its life."""
+"""Size of the random id given to a new data directory."""
 CLUSTER_ID_CHARACTERS = 16
-"""Length of a cluster's id."""
 COPY_BYTES = 16 << 10
-"""Room that a copy takes from the first: enough for a cluster of some hundred nodes; it grows by as much."""
+"""Initial size and growth step of an identity file, enough for several hundred nodes."""
 
 _FORMAT = 3
 _FIRST_FIELDS = 4
@@ -41,42 +38,42 @@ _NEW = ".tmp"
 
 @dataclass(frozen=True, slots=True)
 class Meeting:
-    """Of this node with another one, for the last time."""
+    """The incarnations of this node and a peer when they last connected."""
 
     life: Life
-    """The other's."""
+    """The peer's incarnation."""
     start: int
-    """This one's."""
+    """This node's start count."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """One node's own facts."""
+    """The contents of the identity file."""
 
     node_id: int
     disk: int
-    """Drawn when the data directory was first used: another disk, another number."""
+    """Random id, chosen when the data directory is first used."""
     starts: int
-    """How often the node was started on it; never falls."""
+    """Number of starts with this data directory. Never decreases."""
     founders: Mapping[int, int] = field(default_factory=dict)
-    """Node to disk of all who founded the cluster; empty until that is agreed."""
+    """Disk id of each node that bootstrapped the cluster. Empty until the bootstrap completes."""
     past: Mapping[int, int] = field(default_factory=dict)
-    """What was drawn at its latest starts, by their numbers."""
+    """The random nonce of each recent start, by start number."""
     met: Mapping[int, Meeting] = field(default_factory=dict)
-    """The last life of each other node that this one saw."""
+    """The latest contact with each peer, by node id."""
     cluster: str = ""
-    """What the nodes of its cluster call it among themselves; "": not known yet."""
+    """The cluster name used between peers, or empty if not known yet."""
     addresses: Mapping[int, str] = field(default_factory=dict)
-    """"host:port" of each other node, as far as it was known: where to look for them after a start."""
+    """The last known "host:port" of each peer, used to reconnect after a restart."""
 
     def started(self, mark: int) -> NodeIdentity:
-        """What is true of the next start, at which that was drawn."""
+        """Return the identity for the next start, recording its random nonce."""
         number = self.starts + 1
         needed = {meeting.start for meeting in self.met.values()}
         return replace(self, starts=number, past=remembered({**self.past, number: mark}, needed))
 
     def having_met(self, node: int, life: Life) -> NodeIdentity:
-        """What is true when it has seen that life of the node, which may have a later one that was quicker."""
+        """Return the identity with a peer's incarnation recorded, unless a later one is already known."""
         known = self.met.get(node)
         if known is not None and life != known.life and not life.is_behind(known.life):
             return self
@@ -84,14 +81,14 @@ class NodeIdentity:
 
     @property
     def cluster_id(self) -> str:
-        """The id of the cluster that these disks founded: all of them find the same."""
-        assert self.founders, "the cluster is not founded"
+        """The cluster id, derived from the founders' disk ids so that every founder computes the same value."""
+        assert self.founders, "the cluster is not bootstrapped"
         known = cbor2.dumps(sorted(self.founders.items()))
         return sha256(known).hexdigest()[:CLUSTER_ID_CHARACTERS]
 
 
 class IdentityFile:
-    """A node's facts, as they stand on its disk; changed one after the other."""
+    """Holds the node's identity and writes updates to disk one at a time."""
 
     def __init__(self, environment: Environment, identity: NodeIdentity) -> None:
         self.identity = identity
@@ -99,7 +96,7 @@ class IdentityFile:
         self._lock = trio.Lock()
 
     async def change(self, changed: Callable[[NodeIdentity], NodeIdentity]) -> NodeIdentity:
-        """Make of the facts what that makes of them; durable on return. Raises OSError."""
+        """Replace the identity with `update(identity)` and sync it to disk. Raises OSError."""
         async with self._lock:
             identity = changed(self.identity)
             if identity != self.identity:
@@ -109,12 +106,12 @@ class IdentityFile:
         return self.identity
 
     async def met(self, node: int, life: Life) -> None:
-        """Remember that life of another node. Raises OSError."""
+        """Persist a peer's incarnation. Raises OSError."""
         await self.change(lambda identity: identity.having_met(node, life))
 
 
 def read_identity(disk: Disk) -> NodeIdentity | None:
-    """The node's facts (blocking); None on a disk that has none. Raises StorageDamaged."""
+    """Read the newest valid copy (blocking), or return None on a new disk. Raises StorageDamaged."""
     found: list[NodeIdentity] = []
     unreadable: list[str] = []
     for name in FILES:
@@ -122,21 +119,21 @@ def read_identity(disk: Disk) -> NodeIdentity | None:
             found.append(_read(disk, name))
         except FileNotFoundError:
             pass
-        except (ValueError, OSError):  # a sector that cannot be read is as bad as one that is wrong
+        except (ValueError, OSError):  # treat an unreadable copy like a corrupt one
             unreadable.append(name)
     if not found and unreadable:
         raise StorageDamaged(
-            f"{' and '.join(unreadable)}: damaged; without them nobody knows which node this disk belongs to. "
-            "Bring one of them back from a copy"
+            f"{' and '.join(unreadable)}: damaged, so the node that owns this data directory cannot be "
+            "identified. Restore one of these files from a backup"
         )
     return max(found, key=lambda each: each.starts, default=None)
 
 
 def write_identity(disk: Disk, identity: NodeIdentity) -> None:
-    """Make these the node's facts; durable on return (blocking). Raises OSError; the former then stand."""
+    """Write and sync both copies (blocking). On OSError, an existing identity stays readable."""
     present = [name for name in disk.list("") if name in FILES]
     body = _encode(identity)
-    for name in sorted(FILES, key=lambda name: _is_good(disk, name)):  # a good one goes last: there is always one
+    for name in sorted(FILES, key=lambda name: _is_good(disk, name)):  # bad copy first, so one is always valid
         if name in present:
             file = disk.open(name)
             try:
@@ -148,7 +145,7 @@ def write_identity(disk: Disk, identity: NodeIdentity) -> None:
 
 
 def _begin(disk: Disk, name: str, body: bytes) -> None:
-    """A copy that was not there: it has its name when it is whole."""
+    """Create a missing copy atomically, by renaming a temporary file."""
     draft = name + _NEW
     with contextlib.suppress(FileNotFoundError):
         disk.unlink(draft)
@@ -162,7 +159,7 @@ def _begin(disk: Disk, name: str, body: bytes) -> None:
 
 
 def _fill(file: File, body: bytes) -> None:
-    """A whole copy: the body, zeros, and the sum of both at the very end."""
+    """Write and sync one copy: the body, zero padding and a CRC of both."""
     least = max(len(body) + _CRC.size, file.size())
     padded = body.ljust(-(-least // COPY_BYTES) * COPY_BYTES - _CRC.size, b"\0")
     file.pwrite([padded + _CRC.pack(crc32c(padded))], 0)
@@ -178,7 +175,7 @@ def _is_good(disk: Disk, name: str) -> bool:
 
 
 def _read(disk: Disk, name: str) -> NodeIdentity:
-    """Raises OSError, and ValueError for bytes that are not what was written."""
+    """Read one copy of the identity. Raises OSError, or ValueError if the checksum is wrong."""
     file = disk.open(name)
     try:
         content = file.pread(file.size(), 0)

@@ -1,10 +1,8 @@
-"""How a node with an empty disk comes into a cluster that is there.
+"""Join a node with an empty data directory to an existing cluster.
 
-    newcomer ── JOIN: my disk, my addresses ──> any node
-              <── CHALLENGE, CONFIRM ──>         it knows the cluster's secret ──AddNode──> the catalogue's leader
-              <── JOINED: your id, the nodes ──         <── applied: it is to have the catalogue
-
-Then it is a node like any other: it opens links, gets the catalogue, and registers.
+The new node sends JOIN with its disk id and addresses to any member, and proves that it knows the cluster secret
+(CHALLENGE, CONFIRM). The member submits AddNode to the catalogue and replies JOINED with the new node id and the
+peer addresses. The new node then connects, replicates the catalogue and registers as usual.
 """
 
 from __future__ import annotations
@@ -25,15 +23,13 @@ from replication.runtime.environment import Environment
 _logger = structlog.get_logger("plait.node")
 
 CONNECT_MS = 2_000
-"""How long a node may take to be reached."""
 ANSWER_MS = 5_000
-"""How long it may take to answer."""
 AGAIN_MS = 200
-"""Wait before all are asked again."""
+"""Delay before all join addresses are tried again."""
 COMPLAIN_MS = 5_000
-"""How often it is said why this node is not in yet."""
+"""Interval between warnings that the join has not succeeded yet."""
 LATER = ("busy", "disk")
-"""Codes of refusals that may be others in a while."""
+"""Rejection codes after which a join is retried."""
 
 Address = tuple[str, int]
 
@@ -41,11 +37,11 @@ Address = tuple[str, int]
 async def join_cluster(
     environment: Environment, addresses: Sequence[Address], join: Join, key: ClusterKey | None
 ) -> Joined:
-    """Ask the nodes at these addresses in turn until one lets this node in. Raises BadRequest: one will not."""
+    """Try each address in turn until a member admits this node. Raises BadRequest on a permanent rejection."""
     clock = environment.clock
     complain_ns = clock.monotonic_ns() + COMPLAIN_MS * 1_000_000
     while True:
-        why = "nobody was asked"
+        why = "no address was tried"
         for address in addresses:
             found = await _ask(environment, address, join, key)
             if isinstance(found, Joined):
@@ -61,9 +57,9 @@ async def join_cluster(
 async def check_cluster(
     environment: Environment, addresses: Sequence[Address], join: Join, key: ClusterKey | None
 ) -> None:
-    """A node that is of a cluster already is told to join one: whoever answers says whether it is that one.
+    """Check that the join addresses belong to the cluster that this node is already a member of.
 
-    Raises BadRequest when it is another one. Nobody need answer.
+    Raises BadRequest if a node rejects the check. Unreachable addresses are ignored.
     """
     for address in addresses:
         await _ask(environment, address, join, key)
@@ -74,54 +70,54 @@ async def _ask(environment: Environment, address: Address, join: Join, key: Clus
         with trio.fail_after(CONNECT_MS / 1_000):
             stream = await environment.network.connect(*address)
     except OSError as error:
-        return f"it cannot be reached: {error.strerror or error}"
+        return f"cannot be reached: {error.strerror or error}"
     except trio.TooSlowError:
-        return f"it cannot be reached within {CONNECT_MS} ms"
+        return f"cannot be reached within {CONNECT_MS} ms"
     try:
         with trio.fail_after(ANSWER_MS / 1_000):
             return await ask(stream, join, Proofs(key, DIALLER, environment.random))
     except Told as refusal:
-        if refusal.code in LATER or not refusal.believed:  # whoever is there may be no node at all
+        if refusal.code in LATER or not refusal.believed:  # an unauthenticated peer may not be a member
             return refusal.sentence
-        raise BadRequest(f"{address[0]}:{address[1]} does not let this node in: {refusal.sentence}")
+        raise BadRequest(f"{address[0]}:{address[1]} rejected the join request: {refusal.sentence}")
     except Refusal as refusal:
         return refusal.sentence
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        return "it ended the connection"
+        return "connection closed by the peer"
     except trio.TooSlowError:
-        return f"it did not answer within {ANSWER_MS} ms"
+        return f"no response within {ANSWER_MS} ms"
     finally:
         await trio.aclose_forcefully(stream)
 
 
 class Doorkeeper:
-    """Answers those who want to come in."""
+    """Handles JOIN requests from other nodes."""
 
     def __init__(self, metadata: Metadata, cluster: str, own: tuple[int, str]) -> None:
-        """`cluster`: what the nodes call it; `own`: this node's id, and its address for other nodes."""
+        """`cluster` is the cluster name used between peers; `own` is this node's id and peer address."""
         self._metadata = metadata
         self._cluster = cluster
         self._own = own
 
     async def let_in(self, join: Join) -> Joined:
-        """Give the newcomer its id. Raises Refusal."""
+        """Assign an id to a new node, or confirm an existing member's id. Raises Refusal."""
         catalogue = self._metadata.catalogue
         if join.cluster and join.cluster != self._cluster:
             raise Refusal(
                 "cluster",
-                f"its data directory is of another cluster ({join.cluster!r}, and this is {self._cluster!r}): "
-                "bring it back to its own, or start it with an empty data directory",
+                f"the node's data directory belongs to another cluster ({join.cluster!r}, not "
+                f"{self._cluster!r}): join that cluster, or start the node with an empty data directory",
             )
         if join.cluster:
             if catalogue.node_was_removed(join.node):
                 raise Refusal(
                     "removed",
-                    f"node {join.node} was removed from this cluster, and cannot come back as it was: start it "
-                    "with an empty data directory, as a new node",
+                    f"node {join.node} was removed from this cluster and cannot rejoin under that id: "
+                    "start it with an empty data directory, as a new node",
                 )
             return self._joined(join.node)
         if not join.peer:
-            raise Refusal("malformed", "it does not say where other nodes reach it")
+            raise Refusal("malformed", "the join request has no peer address")
         try:
             node = await self._metadata.add_node(join)
         except PlaitError as error:

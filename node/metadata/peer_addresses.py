@@ -1,7 +1,6 @@
-"""The other nodes, as the links need to know them: kept as the catalogue says, and found again after a start.
+"""Keep the peer links in sync with the nodes in the catalogue.
 
-catalogue ──nodes and addresses──> links to each, and their addresses on this disk
-                                   (a node that starts knows no catalogue before it has found somebody)
+Addresses are also saved in the identity file, because a starting node needs a peer to get the current catalogue.
 """
 
 from __future__ import annotations
@@ -21,22 +20,21 @@ _logger = structlog.get_logger("plait.node")
 
 
 class Neighbours:
-    """One per node."""
+    """Connects to the cluster's other nodes and persists their addresses."""
 
     def __init__(self, peers: Peers, identity: IdentityFile, tasks: Tasks) -> None:
         self._peers = peers
         self._identity = identity
         self._tasks = tasks
         self._known: dict[int, str] = {}
-        self._gone: dict[int, None] = {}
 
     def expect(self, addresses: Mapping[int, str]) -> None:
-        """Nodes that are said to be there."""
+        """Connect to peers that are known before the catalogue is available."""
         for node, address in addresses.items():
             self._connect(node, address)
 
     def look(self, catalogue: Catalogue) -> None:
-        """The catalogue's nodes may be others now."""
+        """Connect to new or moved nodes, disconnect from removed ones, and save the addresses."""
         own = self._identity.identity.node_id
         for node in catalogue.nodes():
             if node.node_id != own and node.peer:
@@ -56,5 +54,5 @@ class Neighbours:
         known = dict(self._known)
         try:
             await self._identity.change(lambda identity: replace(identity, addresses=known))
-        except OSError as error:  # they are only where to look first
+        except OSError as error:  # not fatal: saved addresses are only hints
             _logger.warning("addresses of other nodes cannot be kept", error=str(error))

@@ -1,9 +1,7 @@
-"""Commands to the catalogue and questions about it, from any node to the one that leads it.
+"""Forward catalogue commands and linearizable reads to the catalogue's leader.
 
-    submit  command ──> leader: proposed, applied ──> [version, what came of it]
-    read            ──> leader: confirmed that it leads ──> [version that the asker must have applied to answer]
-
-What came of a command travels as plain values; an error as itself.
+`submit` returns [version, result type, *fields]. `read` returns [version], which the caller must apply before
+reading its local catalogue.
 """
 
 from __future__ import annotations
@@ -23,36 +21,35 @@ from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 
 CHANNEL = "catalogue"
-"""The channel of these questions."""
+"""Peer channel for catalogue requests."""
 SUBMIT_MS = 10_000
 """How long a forwarded command may take before its outcome counts as unknown."""
 READ_MS = 5_000
-"""How long a forwarded question may take."""
+"""Timeout of a forwarded read."""
 
 Outcome = tuple[int, Value, PlaitError | None]
-"""What became of a command: the catalogue's version then, and a value or an error."""
+"""The catalogue version after a command, with the command's value or error."""
 
 
 class Forwarding:
-    """Both ends of the channel."""
+    """Client and server for the catalogue's peer channel."""
 
     def __init__(
         self, peers: Peers, submit: Callable[[bytes], Promise[Result]], read: Callable[[], Promise[int]]
     ) -> None:
-        """`submit` and `read` are this node's own, for those who believe that it leads."""
+        """`submit` and `read` handle incoming requests on the local replica."""
         self._peers = peers
         self._submit_here = submit
         self._read_here = read
         peers.serve(CHANNEL, self._serve)
 
     async def submit(self, node: int, command: bytes) -> Outcome:
-        """Have a command carried out by that node. Raises NotLeader and what else it refuses with, Unavailable,
-        OutcomeUnknown."""
+        """Submit a command to `node`. Raises PlaitError, such as NotLeader, Unavailable or OutcomeUnknown."""
         head, _ = await self._peers.ask(node, CHANNEL, ["submit"], [command], SUBMIT_MS).wait()
         return _decode(head)
 
     async def read(self, node: int) -> int:
-        """The version of the catalogue that a read which begins now must see. Raises PlaitError."""
+        """Ask `node` for the catalogue version that a linearizable read must see. Raises PlaitError."""
         head, _ = await self._peers.ask(node, CHANNEL, ["read"], timeout_ms=READ_MS).wait()
         return int(head[0])
 
@@ -64,7 +61,7 @@ class Forwarding:
             case ["read"]:
                 self._read_here().then(partial(_pass_on, answer, lambda version: [version]))
             case _:
-                raise BadRequest(f"channel {CHANNEL} has no question {head!r:.60}; nothing was done")
+                raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
         return answer
 
 

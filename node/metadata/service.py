@@ -1,7 +1,7 @@
-"""This node's share of the metadata group: the catalogue, and what the node itself is in it.
+"""The metadata service: this node's catalogue replica and the operations that change the catalogue.
 
-create, delete, ... ──leads here──> replica ──────────────> Result
-                    └─leads there─> forwarding ──> there ──> Result ──> (applied here, too) ──> answer
+Commands are forwarded to the catalogue's leader and return only after the local replica has applied them, so
+callers read their own writes.
 """
 
 from __future__ import annotations
@@ -53,20 +53,20 @@ _logger = structlog.get_logger("plait.node")
 PRODUCER_EPOCH = 0
 """The epoch of a new producer id."""
 JOIN_AGAIN_MS = 100
-"""Wait before a node that could not register itself tries again."""
+"""Delay before a failed node registration is retried."""
 JOIN_COMPLAIN_MS = 5_000
-"""How often a node that cannot register says why."""
+"""Interval between warnings that the node cannot register."""
 CATCH_UP_MS = 5_000
-"""How long this node may take to apply what the leader has applied already."""
+"""Time limit for the local catalogue to catch up with the leader's version."""
 
 
 class Metadata:
-    """Group 0 as the rest of the node sees it."""
+    """The node's interface to the catalogue, which is replicated in Raft group 0."""
 
     def __init__(
         self, host: Host, environment: Environment, node_id: int, founding: Bootstrap | None, peers: Peers
     ) -> None:
-        """`founding`: what founds the cluster, if nobody has; None: it is founded, or not by this node."""
+        """`bootstrap` is the command that initializes a new cluster, or None if this node must not send it."""
         self.catalogue = Catalogue()
         self.whereabouts = Whereabouts(self.catalogue)
         self.replica = CommandedReplica(
@@ -75,45 +75,44 @@ class Metadata:
         self.node_id = node_id
         self.incarnation = 0
         self.on_change: Callable[[Result | None], None] = lambda result: None
-        """Called when a command has changed the catalogue, or (None) a snapshot has replaced it."""
+        """Called with the result of each catalogue change, or with None after a snapshot is installed."""
         self.on_standing: Callable[[], None] = lambda: None
-        """Called when this node may lead the catalogue, or does not any more."""
+        """Called when the Raft role of the local catalogue replica changes."""
         self._founding = founding
         self._clock = environment.clock
         self._tasks = environment.tasks
         self._peers = peers
         self._forwarding = Forwarding(peers, self.replica.submit, self._confirmed_version)
-        self._behind: list[tuple[int, int, trio.Event]] = []  # heap of (version, number, ...) that are waited for
+        self._behind: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
         self._waits = 0
-        self._block = ProducerBlock(1, 0)  # producer ids that this node may still give out
+        self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue
         self._block_lock = trio.Lock()
 
     @property
     def cluster_id(self) -> str:
-        """The cluster's id, from its founding on."""
+        """The cluster id, or an empty string before the bootstrap."""
         return self.catalogue.cluster_id
 
-    # what the node asks
+    # Operations
 
     async def join(self, registration: RegisterNode) -> None:
-        """Found the cluster if that was not done, and register this start of the node; returns when this node's
-        own catalogue has it, and uses what all nodes know, however long that takes.
+        """Bootstrap the cluster if needed and register this incarnation of the node.
 
-        Raises StorageDamaged, AlreadyExists when a later start is known, or the node was removed.
+        Retries until the local catalogue has the registration and uses the highest common feature level. Raises
+        StorageDamaged, or AlreadyExists if a later incarnation is registered or the node was removed.
         """
         complain_ns = self._clock.monotonic_ns() + JOIN_COMPLAIN_MS * 1_000_000
         while True:
             if self.replica.failure:
-                # a disk that failed ends the node with an error of its own, which says more: let that come first
+                # A disk failure stops the node with a more specific error. Let that one come first.
                 await self._clock.sleep_until(self._clock.monotonic_ns() + JOIN_AGAIN_MS * 1_000_000)
                 raise StorageDamaged(f"the catalogue cannot be served: {self.replica.failure}")
             try:
                 await self._found()
                 node = await self.submit(replace(registration, stamp_ms=self._clock.wall_ms()))
+                # Wait for node/metadata/feature_upgrade.py to raise the feature level.
                 while self.catalogue.features < self.catalogue.features_known:
-                    await self._reach(
-                        self.catalogue.version + 1
-                    )  # node/metadata/feature_upgrade.py is about to say so
+                    await self._reach(self.catalogue.version + 1)
             except PlaitError as error:
                 if not error.retriable:
                     raise
@@ -136,13 +135,13 @@ class Metadata:
         return topic
 
     async def resize(self, name: str, partitions: int, replicas: int) -> Topic:
-        """Give a topic or queue more partitions, or another number of replicas; 0 leaves it. Raises PlaitError."""
+        """Add partitions or change the replication factor. Pass 0 to keep a value. Raises PlaitError."""
         topic = await self.submit(ResizeTopic(name, partitions, replicas, self._clock.wall_ms(), self.down()))
         assert isinstance(topic, Topic)
         return topic
 
     async def change(self, name: str, settings: dict[str, Any], record_limit_bytes: int) -> Topic:
-        """Give settings of a topic or queue other values. Raises PlaitError."""
+        """Change the settings of a topic or queue. Raises PlaitError."""
         known = self.catalogue.topic(name)
         if known is not None:
             settings_changed(known.kind, known.settings, settings, record_limit_bytes)
@@ -152,13 +151,13 @@ class Metadata:
         return topic
 
     async def delete(self, name: str, topic_id: int) -> Topic:
-        """Delete a topic or queue from the catalogue; `topic_id`: see DeleteTopic. Raises PlaitError."""
+        """Delete a topic or queue. See DeleteTopic for `topic_id`. Raises PlaitError."""
         topic = await self.submit(DeleteTopic(name, topic_id, self._clock.wall_ms()))
         assert isinstance(topic, Topic)
         return topic
 
     def ask(self, command: Command) -> Promise[Value]:
-        """`submit`, for those who cannot wait; stamped with this node's time."""
+        """Timestamp a command and submit it in a background task, for callers that cannot await."""
         promise: Promise[Value] = Promise()
         self._tasks.spawn("catalogue/ask", self._fulfil, promise, replace(command, stamp_ms=self._clock.wall_ms()))
         return promise
@@ -170,7 +169,7 @@ class Metadata:
             promise.reject(error)
 
     async def add_node(self, join: Join) -> Node:
-        """Give a newcomer its id. Raises PlaitError."""
+        """Add a joining node to the catalogue, which assigns its id. Raises PlaitError."""
         command = AddNode(
             join.disk, join.name, join.peer, join.native, join.rack, join.features, self._clock.wall_ms()
         )
@@ -179,22 +178,22 @@ class Metadata:
         return node
 
     async def change_node(self, node_id: int, state: str) -> Node:
-        """Have a node serve, drain, or leave. Raises PlaitError."""
+        """Activate, drain or decommission a node. Raises PlaitError."""
         node = await self.submit(ChangeNode(node_id, state, self._clock.wall_ms()))
         assert isinstance(node, Node)
         return node
 
     async def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> None:
-        """Give settings of the cluster other values, and those in `reset` their defaults. Raises PlaitError."""
+        """Change cluster settings, and restore the defaults of those in `reset`. Raises PlaitError."""
         given = checked(values, reset)
         await self.submit(ChangeClusterSettings(given, list(reset), self._clock.wall_ms()))
 
     def down(self) -> list[int]:
-        """The nodes that are not heard of here."""
+        """Return the ids of the nodes that this node cannot reach."""
         return [node.node_id for node in self.catalogue.nodes() if not self._peers.is_up(node.node_id)]
 
     async def new_producer(self) -> tuple[int, int]:
-        """(id, epoch) of a producer that never was before."""
+        """Allocate an unused producer id and return (id, epoch)."""
         async with self._block_lock:
             if self._block.first > self._block.last:
                 command = AllocateProducers(self.node_id, self.incarnation, self._clock.wall_ms())
@@ -219,9 +218,9 @@ class Metadata:
         return topic if topic is not None and topic.topic_id == pinned.topic_id else None
 
     async def confirm(self) -> None:
-        """Return when this node's catalogue shows everything that was done before this was called.
+        """Wait until the local catalogue has every change committed before this call (a linearizable read).
 
-        Raises NotLeader, Unavailable: it may be old.
+        Raises NotLeader or Unavailable if that cannot be confirmed.
         """
         leader = self._leader_elsewhere()
         if not leader:
@@ -229,20 +228,22 @@ class Metadata:
             return
         try:
             await self._reach(await self._forwarding.read(leader))
-        except OutcomeUnknown as error:  # it is only a question: whatever became of it, nothing was done
+        except OutcomeUnknown as error:  # a read changes nothing, so its outcome is never unknown
             raise Unavailable(f"the catalogue's leader, node {leader}, did not answer; nothing was done: {error}")
 
     def spread(self) -> None:
-        """Let the other nodes hear at once of what was committed, and not with the next beat: a round of reads
-        tells them. They are to have a new topic's groups when those elect their leaders."""
+        """Send the commit index to followers now, using a ReadIndex round, instead of with the next heartbeat.
+
+        Followers must open a new topic's groups in time for their first election.
+        """
         group = self.replica.group
         if self.replica.ready and group is not None:
             group.read_index().then(_ignore)
 
-    # what the group drives (node.commanded.Commanded)
+    # CommandMachine interface
 
     def apply_command(self, index: int, command: bytes) -> Result:
-        """See Commanded."""
+        """Apply a committed command to the catalogue and notify listeners of any change."""
         result = self.catalogue.apply_command(index, command)
         if result.changed:
             self._reached()
@@ -250,11 +251,9 @@ class Metadata:
         return result
 
     def snapshot(self) -> bytes:
-        """See Commanded."""
         return self.catalogue.snapshot()
 
     def restore(self, state: bytes) -> Become:
-        """See Commanded."""
         return partial(self._become, state)
 
     def _become(self, state: bytes) -> None:
@@ -262,16 +261,16 @@ class Metadata:
         self._reached()
         self.on_change(None)
 
-    # inside
+    # Submitting commands
 
     async def _found(self) -> None:
-        """Whoever leads first founds; the id is the same whoever that is."""
+        """Submit the bootstrap command if this node leads an empty catalogue. All founders use the same id."""
         if self.replica.ready and not self.catalogue.cluster_id and self._founding is not None:
             await self.submit(replace(self._founding, stamp_ms=self._clock.wall_ms()))
 
     async def submit(self, command: Command) -> Value:
-        """Have a command carried out, and seen by this node. Raises its error."""
-        # here, before anybody has it in a log: a node that cannot read it would have to stop there
+        """Submit a command and wait until the local catalogue has applied it. Raises the command's error."""
+        # Check before proposing: a node that cannot decode a log entry has to stop at it.
         check_features(feature_of(command), self.catalogue.features)
         leader = self._leader_elsewhere()
         payload = encode_command(command)
@@ -286,13 +285,13 @@ class Metadata:
         return value
 
     def _leader_elsewhere(self) -> int:
-        """The other node that leads; 0: this one does, or nobody is known to."""
+        """Return the node id of the catalogue's leader, or 0 if the leader is this node or unknown."""
         group = self.replica.group
         leader = group.leader_node if group is not None else 0
         return leader if leader != self.node_id else 0
 
     def _confirmed_version(self) -> Promise[int]:
-        """The version that a read which begins now must see."""
+        """Confirm leadership and return the catalogue version that a linearizable read must see."""
         answer: Promise[int] = Promise()
 
         def confirmed(done: Promise[int]) -> None:
@@ -305,7 +304,7 @@ class Metadata:
         return answer
 
     async def _reach(self, version: int) -> None:
-        """Wait until this node's catalogue is as new as that."""
+        """Wait until the local catalogue reaches `version`. Raises OutcomeUnknown after CATCH_UP_MS."""
         if self.catalogue.version >= version:
             return
         self._waits += 1
@@ -315,8 +314,8 @@ class Metadata:
             await event.wait()
         if self.catalogue.version < version:
             raise OutcomeUnknown(
-                f"node {self.node_id} is behind the leader of the catalogue: what was asked may be done, and is "
-                "not seen here yet; ask again"
+                f"node {self.node_id} is behind the leader of the catalogue: the request may have "
+                "succeeded, but is not visible on this node yet; try again"
             )
 
     def _reached(self) -> None:
@@ -324,8 +323,7 @@ class Metadata:
             heapq.heappop(self._behind)[2].set()
 
 
-def _ignore(_: Promise[int]) -> None:
-    """Nobody reads."""
+def _ignore(_: Promise[int]) -> None: ...
 
 
 def _producer_id_base(cluster_id: str) -> int:

@@ -1,9 +1,7 @@
-"""Consumers of this node that are gone while nobody could be told: their leases are to be returned.
+"""Retry releasing the leases of consumers that disconnected while their partition had no reachable leader.
 
-    a consumer is gone, and no leader answers ──> noted here ──> told to whoever leads by then ──> forgotten here
-
-Only the node whose client a consumer was knows that it is gone, so its word is what returns the leases; if the
-node ends before it could say so, its next start says it, or the leases' deadlines pass.
+Only the consumer's node knows of the disconnect. If that node stops before reporting it, the leases are released
+when the node restarts or when they time out.
 """
 
 from __future__ import annotations
@@ -15,17 +13,16 @@ from typing import Any
 from replication.runtime.actor import Actor, Host, Promise
 
 DEPARTED_MAX = 100_000
-"""Consumers that wait to be reported; of more, the leases run to their deadlines."""
+"""Maximum unreported consumers. The leases of further consumers are left to time out."""
 REPORT_CONSUMERS = 1_000
-"""Consumers in one report."""
+"""Maximum consumers per report."""
 FIRST_MS = 20
-"""Wait before the first report: a new leader is not known at once."""
+"""Delay before the first report, which gives the group time to elect a leader."""
 AGAIN_MS = 250
-"""Wait before a report is tried again."""
 
 
 class Departures(Actor):
-    """One per node. Reports until the leader has said that it is done."""
+    """Reports disconnected consumers to their partition's leader until the leader confirms."""
 
     def __init__(
         self,
@@ -33,16 +30,16 @@ class Departures(Actor):
         consumers_gone: Callable[[int, list[str]], Promise[None]],
         is_deleted: Callable[[int], bool],
     ) -> None:
-        """`consumers_gone`: have whoever leads a group return what consumers of it hold."""
+        """`consumers_gone(group, consumer_ids)` asks the group's leader to release those consumers' leases."""
         super().__init__(host, "departures")
         self._consumers_gone = consumers_gone
         self._is_deleted = is_deleted
-        self._waiting: dict[int, dict[str, None]] = {}  # by group, in order of departure
+        self._waiting: dict[int, dict[str, None]] = {}  # consumer ids by group, in disconnect order
         self._count = 0
         self._reporting: dict[int, None] = {}
 
     def departed(self, group: int, consumers: Iterable[str]) -> None:
-        """These consumers of a group are gone, and its leader was not found."""
+        """Queue disconnected consumers whose partition leader could not be reached."""
         waiting = self._waiting.setdefault(group, {})
         for consumer in consumers:
             if consumer not in waiting and self._count < DEPARTED_MAX:
@@ -51,7 +48,7 @@ class Departures(Actor):
         self._look_in(FIRST_MS)
 
     def handle(self, messages: list[Any]) -> None:
-        """Report what can be reported."""
+        """Send a report for each group that has none in flight."""
         for group in [group for group in self._waiting if group not in self._reporting]:
             self._report(group)
         if self._waiting:
@@ -69,7 +66,7 @@ class Departures(Actor):
     def _reported(self, number: int, consumers: list[str], done: Promise[Any]) -> None:
         del self._reporting[number]
         if done.error is not None:
-            return  # tried again at the next look; a leader that has done it already does no harm
+            return  # the timer retries; releasing leases twice is harmless
         waiting = self._waiting.get(number, {})
         for consumer in consumers:
             if consumer in waiting:

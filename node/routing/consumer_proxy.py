@@ -1,13 +1,8 @@
-"""This node's consumers, wherever what they consume is led.
+"""Keep this node's consumers attached to their partition leaders, local or remote.
 
-    client ──> Attending ──Attach──> partition here          leadership goes, a link breaks
-                   │  └──ATTACH──> session with the leader's node ──> Attending looks for the next leader,
-                   └── what is leased, in order <───────────┘         attaches again under the same id, and says
-                                                                      how far it was delivered to
-
-What a consumer holds is in the partition's replicated state under its id, so it goes on holding it over a change
-of leaders: the client sees a delay. It is told that it is gone when nobody serves the queue for REATTACH_MS, or
-the queue is deleted.
+After a leader change or a broken link, a proxy finds the new leader and attaches again with the same consumer id
+and its last delivery. Leases are replicated under that id, so the client sees only a delay. The consumer is
+cancelled if the queue is deleted or has no leader for REATTACH_MS.
 """
 
 from __future__ import annotations
@@ -33,14 +28,14 @@ from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Clock, Tasks
 
 REATTACH_MS = 20_000
-"""How long a consumer looks for who serves it after its leader is gone, before its client is told."""
+"""How long a consumer searches for a new leader before its client gets an error."""
 NS_PER_MS = 1_000_000
 
 _Delivery = tuple[list[list[Any]], memoryview]
 
 
 class Attending:
-    """One consumer of one partition."""
+    """A consumer of one partition that follows the partition's leader across failovers."""
 
     def __init__(
         self,
@@ -62,12 +57,12 @@ class Attending:
         self.lease_ms = lease_ms
         self.terms = terms
         self.paused = True
-        """Nothing more is to be leased to it."""
+        """While true, the leader leases no more records to this consumer."""
         self.throttled = False
         self.over = False
         self.delivered: Delivered = NOTHING_DELIVERED
         self.session: _Session | None = None
-        """Where it is attached, or about to be, on another node."""
+        """The session with the remote leader, while attached or attaching there."""
         self.timed_out: Callable[[], None] = lambda: self.pause(False)
         """Called after a lease has timed out and the consumer was paused."""
         self.admits: Callable[[LeasedRun], bool] = lambda leased: True
@@ -76,19 +71,19 @@ class Attending:
         self._deliver = deliver
         self._gone = gone
         self._here: Consumer | None = None
-        """As `session`, on this node."""
+        """The dispatcher's consumer, while attached or attaching to a local leader."""
         self._looking = False
 
     async def attach(self) -> None:
-        """Have it attached where the partition is led. Raises PlaitError."""
+        """Attach to the partition's leader. Raises PlaitError."""
         await self._look(SEARCH_MS)
 
     def come_with(self, first: Attending) -> None:
-        """It is the same consumer in another partition, and has its place among the others there, too."""
+        """Copy the attach time from this consumer's proxy for another partition, so it ranks the same in both."""
         self._came(first.terms.since_ms)
 
     def pause(self, paused: bool) -> None:
-        """Lease nothing more to it, or do again."""
+        """Pause or resume deliveries."""
         if self.paused is paused:
             return
         self.paused = paused
@@ -112,15 +107,17 @@ class Attending:
             self.session.throttle(self.number, throttled)
 
     def end(self, *, cancelled: bool = False, loss: Loss = CRASHED) -> Promise[None]:
-        """It consumes no more; resolves when what it holds is given back, or somebody is charged with that.
-        `cancelled`: its client has said so."""
+        """Close the consumer. Resolves once its leases are released or the release is queued for retry.
+
+        `cancelled` means that the client asked for this.
+        """
         self.over = True
         self._attendance.remove(self)
         self._leave()
         return self._attendance.depart(self, cancelled, loss)
 
     def take(self, runs: list[LeasedRun]) -> None:
-        """What it was leased, in order; what it has had already is passed over."""
+        """Deliver leased runs in order, skipping duplicates. An empty list signals a lease timeout."""
         if not runs and not self.over:
             self.pause(True)
             self.timed_out()
@@ -131,12 +128,12 @@ class Attending:
                 self._deliver(admitted)
 
     def lost(self, error: PlaitError) -> None:
-        """Whoever served it does not any more."""
+        """Handle the loss of the leader: reattach if the error is transient, otherwise cancel the consumer."""
         self._leave()
         if self.over or self._looking or self._attendance.stopped:
             return
         if passes(error):
-            self._looking = True  # from now on, though its task begins later
+            self._looking = True  # set now, because the task starts later
             self._attendance.tasks.spawn(f"attach {self.consumer_id}", self._look_again)
         else:
             self._attendance.remove(self)
@@ -152,8 +149,6 @@ class Attending:
 
         if not self._attendance.stopped:
             self._attendance.tasks.spawn(f"timer {self.consumer_id}", wait)
-
-    # inside
 
     def _came(self, since_ms: int) -> None:
         self.terms = self.terms._replace(since_ms=since_ms)
@@ -172,7 +167,7 @@ class Attending:
                 self._gone(error)
 
     async def _look(self, search_ms: int) -> None:
-        """Ask until somebody takes it. Raises what they refuse with for good; NotLeader when there is nobody."""
+        """Find the leader and attach. Raises the first permanent error, or NotLeader after `search_ms`."""
         self._looking = True
         try:
             await self._search(search_ms)
@@ -188,7 +183,7 @@ class Attending:
             if isinstance(step, Rest):
                 await clock.sleep_until(clock.monotonic_ns() + step.rest_ms * NS_PER_MS)
                 if self._attendance.is_deleted(self.group):
-                    raise NotFound("the queue was deleted; nothing more comes")
+                    raise NotFound("the queue was deleted; no more messages will be delivered")
                 if clock.monotonic_ns() >= deadline_ns:
                     raise told(error)
                 continue
@@ -205,7 +200,7 @@ class Attending:
                 error = refusal
                 continue
             if self.session is not None or self._here is not None or self.over:
-                return  # otherwise it was lost again in the meantime
+                return  # otherwise the consumer was detached again while attaching
 
     async def _attach_here(self) -> None:
         consumer = self._here = Consumer(
@@ -236,12 +231,12 @@ class Attending:
 
 
 class _Session:
-    """One unbroken time of a link to a node that leads what is consumed here."""
+    """The client side of a consumer session with a remote leader. Ends when the peer link breaks."""
 
     def __init__(self, peers: Peers, node: int, number: int) -> None:
         self.node = node
         self.number = number
-        self.attending: dict[int, Attending] = {}  # by number
+        self.attending: dict[int, Attending] = {}  # by consumer number
         self.over = False
         self.stream: Stream[_Delivery] = Stream()
         self.stream.begin((number, 0))
@@ -249,7 +244,7 @@ class _Session:
         peers.ask(node, CHANNEL, [OPEN, number], timeout_ms=EVER_MS).then(self._ended)
 
     async def attach(self, consumer: Attending) -> int:
-        """Since when it is a consumer there. Raises PlaitError."""
+        """Attach a consumer and return its attach time in ms. Raises PlaitError."""
         head = [
             ATTACH,
             self.number,
@@ -261,21 +256,21 @@ class _Session:
             consumer.paused,
             *consumer.delivered,
         ]
-        if consumer.terms != PLAIN_TERMS:  # else nodes of any version can read it
+        if consumer.terms != PLAIN_TERMS:  # omit the defaults, so older nodes can decode the request
             head.append(list(consumer.terms))
         words, _ = await self._peers.ask(self.node, CHANNEL, head, timeout_ms=ANSWER_MS).wait()
         return int(words[0]) if words else consumer.terms.since_ms
 
     def pause(self, number: int, paused: bool) -> None:
-        """Should it get lost, the session is over anyhow."""
+        """Pause or resume a consumer. No retry is needed, because a lost request means the session has ended."""
         self._peers.ask(self.node, CHANNEL, [PAUSE, self.number, number, paused], timeout_ms=ANSWER_MS)
 
     def throttle(self, number: int, throttled: bool) -> None:
-        """Needs ACCOUNTING_FEATURE."""
+        """Stop or resume new leases to a consumer. Requires ACCOUNTING_FEATURE."""
         self._peers.ask(self.node, CHANNEL, [THROTTLE, self.number, number, throttled], timeout_ms=ANSWER_MS)
 
     def take(self, place: int, delivery: _Delivery) -> None:
-        """A delivery has come."""
+        """Accept a delivery frame and dispatch all frames that are now in sequence."""
         for rows, raw in self.stream.take(place, delivery):
             self._hand_out(rows, raw)
 
@@ -283,7 +278,7 @@ class _Session:
         at = 0
         runs: dict[int, list[LeasedRun]] = {}
         for number, *fields in rows:
-            if len(fields) in (0, 2):  # a lease timed out, or the consumer is over; earlier runs go first
+            if len(fields) in (0, 2):  # lease timeout or detach; deliver the earlier runs first
                 self._give(number, runs.pop(number, []))
                 consumer = self.attending.get(number)
                 if consumer is not None and fields:
@@ -311,7 +306,7 @@ class _Session:
 
 
 class Attendance:
-    """All consumers of this node's clients."""
+    """Peer sessions and leader lookup shared by all consumer proxies on this node."""
 
     def __init__(
         self,
@@ -323,7 +318,7 @@ class Attendance:
         tasks: Tasks,
         clock: Clock,
     ) -> None:
-        """`departed`: see to it that somebody returns what these consumers of a group hold."""
+        """`departed(group, consumer_ids)` queues a failed lease release for retry."""
         self.replicas = replicas
         self.is_deleted = is_deleted
         self.tasks = tasks
@@ -338,11 +333,11 @@ class Attendance:
 
     @property
     def stopped(self) -> bool:
-        """The node ends."""
+        """Whether the node is shutting down."""
         return self._routes.stopped
 
     def candidates(self, group: int) -> tuple[int, list[int]]:
-        """Who is said to lead, and who may be asked besides."""
+        """Return the presumed leader (0 if unknown) and the other nodes that have a replica."""
         leaders = self._routes.leaders
         if self.replicas.leads(group):
             return self.node_id, leaders.replicas(group)
@@ -350,7 +345,7 @@ class Attendance:
         return known if known != self.node_id else 0, leaders.replicas(group)
 
     def session_with(self, node: int) -> _Session:
-        """The session that is open, or a new one."""
+        """Return the session with `node`, opening one if needed."""
         session = self._sessions.get(node)
         if session is None or session.over:
             self._numbers += 1
@@ -358,7 +353,7 @@ class Attendance:
         return session
 
     def refused(self, group: int, node: int, error: PlaitError) -> None:
-        """A node did not take a consumer."""
+        """Update the leader cache after `node` rejected an attach."""
         if node == self.node_id:
             return
         if isinstance(error, NotLeader):
@@ -367,13 +362,13 @@ class Attendance:
             self._routes.leaders.failed(group, node)
 
     def remove(self, consumer: Attending) -> None:
-        """It is over."""
+        """Remove a consumer from its session."""
         session = consumer.session
         if session is not None:
             session.attending.pop(consumer.number, None)
 
     def depart(self, consumer: Attending, cancelled: bool, loss: Loss) -> Promise[None]:
-        """Have what it holds given back, by whoever leads; if nobody is found, later."""
+        """Ask the leader to release a consumer's leases, and queue a retry on failure."""
         done: Promise[None] = Promise()
 
         def answered(asked: Promise[None]) -> None:
@@ -389,11 +384,11 @@ class Attendance:
             case [int(number), int(place), list(rows)]:
                 session = self._sessions.get(node)
                 if session is None or session.over or session.number != number:
-                    return rejected(Unavailable("that session is over; nothing was taken"))
+                    return rejected(Unavailable(f"consumer session {number} is closed; delivery dropped"))
                 if not session.stream.accepts((number, 0), place):
-                    return rejected(Unavailable("that delivery came before; nothing was taken"))
+                    return rejected(Unavailable(f"delivery {place} is a duplicate and was dropped"))
                 session.take(place, (rows, payload))
                 done: Promise[Answer] = Promise()
                 done.resolve(([], ()))
                 return done
-        raise BadRequest(f"channel {DELIVERIES} has no question {head!r:.60}; nothing was done")
+        raise BadRequest(f"unknown request {head!r:.60} on channel {DELIVERIES}; nothing was done")

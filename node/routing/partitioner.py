@@ -1,4 +1,4 @@
-"""Where a publish goes on this node: to the partition that it names, or to one that is chosen for it."""
+"""Choose the partition for a published batch."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from plait.wire.batch import BatchHeader
 from plait.wire.errors import NotFound
 
 CHOSEN_BY_BROKER = -1
-"""The partition number of a publish that names none."""
+"""Partition number with which a producer lets the broker choose."""
 
 
 class Router:
-    """Chooses partitions; one per node. Batches come here whole, so a key's partition is its producer's choice."""
+    """Assigns whole batches to partitions. Partitioning by key is the producer's job."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
         self._choosers: dict[int, PartitionChooser] = {}  # by topic id, for publishes that name no partition
 
     def partition_of(self, topic: Topic, partition: int, header: BatchHeader) -> int:
-        """The partition for a batch. Raises NotFound for one that the topic does not have.
+        """Return the partition for a batch. Raises NotFound if the requested partition does not exist.
 
-        An idempotent producer's batches that name none all go to one: its sequence counts per partition, and what
-        it sends again must meet what it sent before.
+        When the broker chooses, an idempotent producer always gets the same partition, because duplicates are
+        detected per partition.
         """
         count = len(topic.groups)
         if 0 <= partition < count:
@@ -41,5 +41,5 @@ class Router:
         return chooser.choose(None, header.size_bytes)
 
     def forget(self, topic_id: int) -> None:
-        """A topic was deleted."""
+        """Drop the state of a deleted topic."""
         self._choosers.pop(topic_id, None)

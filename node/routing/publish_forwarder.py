@@ -1,12 +1,8 @@
-"""Publishes on their way from a client's node to the partition's leader, wherever that is: one lane a partition.
+"""Forward publishes to the partition leader, local or remote, through one ordered queue per partition.
 
-    offer ──> lane: 7 8 9 ──in order──> leader ──> stored, refused ──> answered
-                    ^                     │
-                    └── leader is gone ───┘ once nothing is under way any more: what is not answered, in order
-
-A publish has its number for good. What may have been stored and was not heard of goes again with the same number,
-to whoever leads by then, and is stored once (node/state/forward_dedup.py). So a producer sees a change of leaders as a delay,
-whether it is idempotent or not. The partition was chosen before, and is not chosen anew.
+When the leader changes, the queue waits for all in-flight attempts to finish and then resends the unacknowledged
+publishes in order. A publish keeps its partition and request number across retries, so the leader can deduplicate
+it (node/state/forward_dedup.py). Even a non-idempotent producer therefore sees a failover only as a delay.
 """
 
 from __future__ import annotations
@@ -34,55 +30,54 @@ from replication.runtime.actor import Actor, Host, Promise, rejected
 from replication.runtime.environment import Buffer
 
 PUBLISH_MS = PUBLISH_WAIT_MS + SEARCH_MS
-"""How long a publish is under way at the most, before its client is told that nobody knows."""
+"""How long a forwarded publish may wait for a response before its outcome counts as unknown."""
 LANE_PUBLISHES_MAX = 8_192
-"""Publishes of one node's clients to one partition that wait or are under way; further ones are refused."""
+"""Maximum queued and in-flight publishes per partition. Further publishes are rejected."""
 LANE_BYTES_UNDER_WAY = 4 << 20
-"""Their bytes that are asked of another node at a time; one larger publish may be alone."""
+"""Maximum bytes in flight to a remote leader per partition. A larger publish is sent alone."""
 LINK_PUBLISHES = 3_072
-"""Publishes of one node's clients that are asked of another node at a time; the link takes more for questions."""
+"""Maximum publishes in flight to one peer. This is below the link's limit, to leave capacity for other RPCs."""
 LINK_BYTES = 48 << 20
-"""Their bytes, likewise; one larger publish may be alone."""
+"""Maximum publish bytes in flight to one peer. A larger publish is sent alone."""
 LANE_LOOK_MS = 250
-"""How often publishes that wait for room in their lane are looked at, whether their time is over."""
+"""Interval between timeout checks of queued publishes."""
 LANE_RETRY_MS = 100
-"""What is told to whoever meets a full lane."""
+"""Retry delay suggested to the client when a publish queue is full."""
 MEMORY_RETRY_MS = 500
-"""What is told to whoever publishes by way of a node that is short of memory."""
+"""Retry delay suggested to the client when this node is low on memory."""
 CLIENT_GONE_MS = 5_000
-"""How long a leader may take to hear that a client is gone; what waits for it there ends by itself later."""
+"""Timeout of CLIENT_GONE and END_STREAM requests. If one is lost, the waiting publishes time out instead."""
 NS_PER_MS = 1_000_000
 
 
 @dataclass(slots=True, eq=False)
 class Parcel:
-    """One publish."""
+    """A publish that has not been acknowledged or rejected yet."""
 
     batch: Buffer
     header: BatchHeader
     client: str
     arrived_ns: int
     wait_ms: int = PUBLISH_WAIT_MS
-    """How long it may wait for admission, from its arrival on."""
+    """Maximum wait for admission, counted from arrival."""
     promise: Promise[Published] = field(default_factory=Promise)
     number: int = 0
     attempt: Promise[Published] | None = None
-    """What it was asked with, while it is under way."""
+    """The attempt in flight, if any."""
     doubtful: bool = False
-    """It may be stored."""
+    """Whether an earlier attempt ended with an unknown outcome."""
 
     @property
     def size_bytes(self) -> int:
-        """Of its batch."""
         return len(self.batch)
 
     def wait_left_ms(self, now_ns: int) -> int:
-        """What is left of the time that it may wait for admission."""
+        """Return how much longer the publish may wait for admission."""
         return max(self.wait_ms - (now_ns - self.arrived_ns) // NS_PER_MS, 0)
 
 
 class Attempt(Promise[Published]):
-    """The answer to one try. Whoever holds it sees whether the client waits for it still."""
+    """The result of one send attempt. It counts as abandoned when the client's promise is abandoned."""
 
     __slots__ = ("_parcel",)
 
@@ -92,16 +87,16 @@ class Attempt(Promise[Published]):
 
     @property
     def abandoned(self) -> bool:
-        """The client does not wait any more."""
+        """Whether the client has stopped waiting."""
         return self._parcel.promise.abandoned
 
     @abandoned.setter
     def abandoned(self, value: bool) -> None:
-        """Nobody but the client says so."""
+        """Ignore the assignment, because only the client can abandon a publish."""
 
 
 class Window:
-    """What all lanes have under way to one other node, and those that stand in line for more room."""
+    """Flow-control window for publishes to one peer, granted to publish queues in FIFO order."""
 
     __slots__ = ("_line", "_publishes", "_size_bytes")
 
@@ -111,7 +106,7 @@ class Window:
         self._line: dict[Lane, None] = {}
 
     def has_room(self, lane: Lane, size_bytes: int) -> bool:
-        """Whether a lane may send a publish of that size; if not, it stands in line, and is posted when it may."""
+        """Return whether `queue` may send `size_bytes` now. If not, register the queue to be woken later."""
         fits = not self._publishes or self._size_bytes + size_bytes <= LINK_BYTES
         if fits and self._publishes < LINK_PUBLISHES and next(iter(self._line), lane) is lane:
             self._line.pop(lane, None)
@@ -120,30 +115,30 @@ class Window:
         return False
 
     def leave(self, lane: Lane) -> None:
-        """It has nothing to send this way any more."""
+        """Remove a queue from the waiters."""
         self._line.pop(lane, None)
         self._call()
 
     def sent(self, size_bytes: int) -> None:
-        """A publish is under way."""
+        """Count a publish as in flight."""
         self._publishes += 1
         self._size_bytes += size_bytes
         self._call()
 
     def ended(self, size_bytes: int) -> None:
-        """It is not any more."""
+        """Release the capacity of a completed publish."""
         self._publishes -= 1
         self._size_bytes -= size_bytes
         self._call()
 
     def _call(self) -> None:
-        """Whoever is first in line looks again. It leaves the line then, unless it still has no room."""
+        """Wake the first waiting queue. The queue stays first until it gets capacity or leaves."""
         if self._line:
             next(iter(self._line)).post(None, always=True)
 
 
 class Lane(Actor):
-    """The publishes of this node's clients to one partition."""
+    """Sends this node's publishes to one partition in order, and resends them after a leader change."""
 
     def __init__(self, lanes: Lanes, group: int, name: str) -> None:
         super().__init__(lanes.host, f"lane/{name}")
@@ -151,19 +146,19 @@ class Lane(Actor):
         self._group = group
         self._partition_name = name
         self._number = 0
-        self._parcels: OrderedDict[int, Parcel] = OrderedDict()  # all that are not answered, by number
-        self._waiting: OrderedDict[int, Parcel] = OrderedDict()  # those of them that are not under way
+        self._parcels: OrderedDict[int, Parcel] = OrderedDict()  # queued or in flight, by number
+        self._waiting: OrderedDict[int, Parcel] = OrderedDict()  # queued only
         self._under_way_bytes = 0
         self._target = 0
-        """The node that all under way were sent to; 0: none."""
+        """The node that all in-flight publishes were sent to, or 0 if none is chosen."""
         self._term = 0
-        """In which it leads, as far as is known."""
+        """The target's last known Raft term."""
         self._stream = 0
         self._place = 0
         self._turning_back = False
-        """Something has come back: nothing more is sent to this target."""
+        """Set after a transient failure. Sending stops until all in-flight attempts have finished."""
         self._in_line: Window | None = None
-        """Where it waits for room."""
+        """The peer window in which this queue waits for capacity."""
         self._search: Search | None = None
         self._seeking_ns = 0
 
@@ -171,7 +166,7 @@ class Lane(Actor):
         return len(self._parcels)
 
     def offer(self, parcel: Parcel) -> None:
-        """Take a publish up; its promise is kept for its client."""
+        """Queue a publish, or reject its promise if the partition is deleted or this node is overloaded."""
         if self.stopped:
             parcel.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
         elif len(self._parcels) >= LANE_PUBLISHES_MAX:
@@ -179,8 +174,8 @@ class Lane(Actor):
         elif self._lanes.is_short_of_memory and not self._lanes.replicas.leads(self._group):
             parcel.promise.reject(
                 Overloaded(
-                    f"this node, which does not lead {self._partition_name}, is short of memory; the batch was "
-                    "not stored; try again, or by way of another node",
+                    "this node is short of memory and cannot forward to the leader of "
+                    f"{self._partition_name}; the batch was not stored; try again or use another node",
                     reason="memory",
                     retry_after_ms=MEMORY_RETRY_MS,
                 )
@@ -192,8 +187,11 @@ class Lane(Actor):
             self._pump()
 
     def client_gone(self, client: str) -> None:
-        """Nobody waits for that client's publishes any more: none of them is sent again. The client itself may do
-        that, by way of another node; a repetition from here could come behind what it sends there next."""
+        """Abandon a disconnected client's publishes.
+
+        The client may resend them through another node, so a retry from here could arrive after its newer
+        publishes.
+        """
         mine = [parcel for parcel in self._parcels.values() if parcel.client == client]
         for parcel in mine:
             parcel.promise.abandon()
@@ -211,7 +209,7 @@ class Lane(Actor):
             self._lanes.peers.ask(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
 
     def handle(self, messages: list[Any]) -> None:
-        """The time for another try has come, there may be room on the link, or somebody's time is over."""
+        """Expire overdue publishes and resume sending, after a timer or a wake-up from the peer window."""
         window, self._in_line = self._in_line, None
         if self._target:
             self._refuse_late()
@@ -220,7 +218,7 @@ class Lane(Actor):
             window.leave(self)
 
     def close(self) -> None:
-        """The partition is deleted, or the node closes."""
+        """Reject all pending publishes because the partition is deleted or the node is shutting down."""
         self.stop()
         if self._in_line is not None:
             self._in_line.leave(self)
@@ -229,10 +227,10 @@ class Lane(Actor):
             self._end(parcel)
             parcel.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
 
-    # sending
+    # Sending
 
     def _pump(self) -> None:
-        """Send what can be sent, in order."""
+        """Send queued publishes in order while there is capacity."""
         if self._turning_back or self.stopped:
             return
         if self._waiting and not self._target and not self._choose():
@@ -260,8 +258,11 @@ class Lane(Actor):
         return self._in_line is None
 
     def _is_in_term(self) -> bool:
-        """Whether all that is under way at this node was sent in the present term. What was sent in another one
-        comes back, but perhaps only when a thread has looked at it: until then nothing may overtake it."""
+        """Return whether all in-flight publishes to the local leader were sent in the current term.
+
+        A publish from an older term will be rejected, but possibly only after validation in a worker thread. No
+        later publish may overtake it before then.
+        """
         group = self._lanes.replicas.group(self._group)
         term = group.term if group is not None else 0
         if not self._under_way:
@@ -281,7 +282,7 @@ class Lane(Actor):
             )
             lanes.replicas.store(self._group, publish)
             return
-        if self._under_way == 1:  # a stream lasts no longer than something is under way
+        if self._under_way == 1:  # start a new stream whenever nothing else is in flight
             self._stream, self._place = self._stream + 1, 0
         place, self._place = self._place, self._place + 1
         head = [PUBLISH, self._group, self._term, incarnation, parcel.number, self._stream, place, parcel.client]
@@ -306,11 +307,11 @@ class Lane(Actor):
         elif not passes(error):
             self._search = None
             self._end(parcel)
-            # a replica whose disk has failed serves nobody, and says nothing of what was sent to it before
+            # A replica with a failed disk cannot tell whether an earlier attempt was stored.
             knows = not isinstance(error, StorageDamaged)
             parcel.promise.reject(error if knows or not parcel.doubtful else self._lost())
         else:
-            assert isinstance(error, PlaitError), "others do not pass"
+            assert isinstance(error, PlaitError), "only a PlaitError can be transient"
             self._came_back(parcel, error)
         if self._turning_back and not self._under_way:
             self._turn_back()
@@ -321,7 +322,7 @@ class Lane(Actor):
         return len(self._parcels) - len(self._waiting)
 
     def _refuse_late(self) -> None:
-        """Those that were not sent within the time that they may wait: so many others of this lane wait."""
+        """Reject queued publishes whose admission wait has expired, unless they may already be stored."""
         now_ns = self._lanes.now_ns()
         late = [each for each in self._waiting.values() if not each.doubtful and not each.wait_left_ms(now_ns)]
         for parcel in late:
@@ -335,10 +336,10 @@ class Lane(Actor):
             retry_after_ms=LANE_RETRY_MS,
         )
 
-    # when the leader is another one
+    # Leader changes
 
     def _came_back(self, parcel: Parcel, error: PlaitError) -> None:
-        """It was not taken, or nobody knows: it goes again when all others have come back or are answered."""
+        """Requeue a publish after a transient failure. It is resent once all other attempts have finished."""
         parcel.doubtful |= error.unknown
         if parcel.promise.abandoned:
             self._end(parcel)
@@ -355,20 +356,19 @@ class Lane(Actor):
             self._lanes.leaders.refused(self._group, target, error)
 
     def _end_stream(self) -> None:
-        """What is under way still may wait there for one that never arrives: it is to come back as well."""
+        """Ask the leader to reject the rest of the stream, which may be waiting for a publish that was lost."""
         if self._under_way and self._target != self._lanes.node_id:
             head = [END_STREAM, self._group, self._lanes.incarnation, self._stream + 1]
             self._lanes.peers.ask(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
             self._stream += 1
 
     def _turn_back(self) -> None:
-        """Nothing is under way any more: line everything up again."""
+        """Reset the target and restore the publish order, now that nothing is in flight."""
         self._turning_back = False
         self.host.call_off(self)
         known = self._lanes.leaders.leader(self._group)
-        elsewhere = (
-            self._target != self._lanes.node_id
-        )  # what is refused here, as while it is handed over, is news
+        # A local rejection, as during a leadership transfer, is never caused by a stale term.
+        elsewhere = self._target != self._lanes.node_id
         newer = known is not None and known.node_id == self._target and known.term > self._term
         if elsewhere and newer and self._search is not None:
             self._search.retract(self._target)
@@ -376,20 +376,20 @@ class Lane(Actor):
         self._waiting = OrderedDict(sorted(self._waiting.items()))
 
     def _choose(self) -> bool:
-        """Find somebody to send to; False: there is nobody now."""
+        """Choose the next node to send to. Return False if there is no candidate yet."""
         lanes, leaders = self._lanes, self._lanes.leaders
         now_ns = lanes.now_ns()
         if self._search is None:
             self._search, self._seeking_ns = Search(), now_ns
         elif self.alarm_ns is not None:
-            return False  # it rests
+            return False  # backing off
         if lanes.replicas.leads(self._group):
             known, term = lanes.node_id, 0
         else:
             leader = leaders.leader(self._group)
             known, term = (leader.node_id, leader.term) if leader is not None else (0, 0)
         others = leaders.replicas(self._group)
-        step = self._search.next(known, others or [lanes.node_id])  # whoever is alone can say why it does not lead
+        step = self._search.next(known, others or [lanes.node_id])  # a sole replica can report its own failure
         here = lanes.replicas.leads(self._group) or not others
         if isinstance(step, Ask) and (step.node != lanes.node_id or here):
             self._target, self._term = step.node, term if step.node == known else 0
@@ -403,7 +403,7 @@ class Lane(Actor):
         return False
 
     def _give_up(self, now_ns: int) -> None:
-        """Tell those whose time is over; all of them, when the partition is deleted."""
+        """Reject publishes whose leader search has timed out, or all publishes if the partition is deleted."""
         deleted = self._lanes.is_deleted(self._group)
         for parcel in list(self._waiting.values()):
             began_ns = max(parcel.arrived_ns, self._seeking_ns)
@@ -418,8 +418,8 @@ class Lane(Actor):
 
     def _lost(self) -> OutcomeUnknown:
         return OutcomeUnknown(
-            f"{self._partition_name} lost its leader while the batch was under way, and no other was found: "
-            "it may or may not be stored; an idempotent producer may send it again"
+            f"{self._partition_name} lost its leader while the batch was in flight, and no new leader "
+            "was found: the batch may or may not be stored; an idempotent producer can safely resend it"
         )
 
     def _end(self, parcel: Parcel) -> None:
@@ -428,7 +428,7 @@ class Lane(Actor):
 
 
 class Lanes:
-    """Of one node."""
+    """Owns this node's publish queues (one per partition) and flow-control windows (one per peer)."""
 
     def __init__(
         self,
@@ -440,7 +440,7 @@ class Lanes:
         incarnation: int,
         pressure: NodePressure,
     ) -> None:
-        """`incarnation`: see node/state/forward_dedup.py."""
+        """`incarnation` identifies this run of the node for deduplication (node/state/forward_dedup.py)."""
         self.host = host
         self.leaders = leaders
         self.replicas = replicas
@@ -461,10 +461,10 @@ class Lanes:
         client: str,
         wait_ms: int = PUBLISH_WAIT_MS,
     ) -> Promise[Published]:
-        """Have a batch stored in a partition; `name` is for people."""
+        """Send a batch to its partition's leader. `name` identifies the partition in error messages."""
         lane = self._lanes.get(group)
         if lane is None:
-            if self.is_deleted(group):  # while the batch was looked at
+            if self.is_deleted(group):  # deleted while the batch was being validated
                 return rejected(NotFound(f"{name} was deleted; the batch was not stored"))
             lane = self._lanes[group] = Lane(self, group, name)
         parcel = Parcel(batch, header, client, self.now_ns(), wait_ms)
@@ -472,19 +472,19 @@ class Lanes:
         return parcel.promise
 
     def client_gone(self, client: str) -> None:
-        """A client's connection has ended."""
+        """Abandon all pending publishes of a disconnected client."""
         for lane in self._lanes.values():
             if len(lane):
                 lane.client_gone(client)
 
     def forget(self, group: int) -> None:
-        """A partition was deleted."""
+        """Close the publish queue of a deleted partition."""
         lane = self._lanes.pop(group, None)
         if lane is not None:
             lane.close()
 
     def window(self, node: int) -> Window:
-        """What is under way to a node."""
+        """Return the flow-control window for a peer."""
         window = self._windows.get(node)
         if window is None:
             window = self._windows[node] = Window()
@@ -492,25 +492,25 @@ class Lanes:
 
     @property
     def is_short_of_memory(self) -> bool:
-        """This node is: it takes nothing on its way to another one. What is led here, admission decides about."""
+        """Whether memory pressure stops forwarding. Publishes to local leaders are left to admission control."""
         return self._pressure.memory_percent >= 100
 
     @property
     def under_way(self) -> int:
-        """Publishes that are not answered."""
+        """The number of publishes that are queued or awaiting a response."""
         return sum(len(lane) for lane in self._lanes.values())
 
     def owner(self, client: str) -> str:
-        """What the client is called at a leader on another node."""
+        """Return the id by which remote leaders know a client of this node."""
         return client_of(self.node_id, self.incarnation & 0xFFFFFFFF, client)
 
     def now_ns(self) -> int:
-        """The time."""
+        """Return the monotonic time."""
         return self.host.clock.monotonic_ns()
 
 
 def _left() -> Closed:
-    return Closed("the client is gone; its publish was not stored, or nobody knows")
+    return Closed("the client disconnected; its publish may or may not be stored")
 
 
 def _read(attempt: Promise[Published], done: Promise[Heard]) -> None:

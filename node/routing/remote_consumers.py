@@ -1,11 +1,8 @@
-"""Consumers of other nodes' clients at the partitions that are led here.
+"""Serve consumers that are connected to other nodes from the partitions this node leads.
 
-    node ──OPEN──> Session ──ATTACH──> consumer of a partition
-         <──────── what is leased in one turn, in frames, in order ── Session
-
-A session is one unbroken time of a link: its OPEN is answered when it is over, and then the other node attaches
-its consumers again, here or wherever they are served by then. Deliveries carry their place; the answer to one is
-its credit. What a consumer holds is in the partition's state, and survives the session.
+A peer opens a session with OPEN and adds consumers with ATTACH. OPEN gets its response only when the session ends,
+which tells the peer to reattach its consumers. Delivery frames carry a sequence number, and each response returns
+flow-control credit. Leases are partition state and outlive the session.
 """
 
 from __future__ import annotations
@@ -27,41 +24,39 @@ from replication.runtime.actor import Actor, Host, Promise, rejected
 from replication.runtime.environment import Buffer
 
 CHANNEL = "consumers"
-"""The channel on which a node speaks for its consumers."""
+"""Peer channel for requests from the consumer's node to the leader."""
 DELIVERIES = "deliveries"
-"""The channel on which it is sent what they are leased."""
+"""Peer channel for deliveries from the leader to the consumer's node."""
 OPEN, ATTACH, PAUSE, THROTTLE = 1, 2, 3, 4
 DELIVERY_RUNS = 500
-"""Runs of records in one delivery to a node: they fit into a head whatever their numbers are."""
+"""Maximum record runs per delivery frame, chosen so that their metadata always fits in the header."""
 DELIVERY_BYTES = 1 << 20
-"""Bytes from which on a delivery is not filled up any more; one large run may be larger."""
+"""Target size of a delivery frame. The last run may exceed it."""
 DELIVERY_BYTES_UNDER_WAY = 8 << 20
-"""Bytes of deliveries that a node has not taken yet; a single larger one may be alone."""
+"""Unacknowledged delivery bytes per peer at which sending pauses."""
 DELIVERY_BYTES_WAITING = 8 << 20
-"""Bytes that wait for it from which on nothing more is leased to that node's consumers."""
+"""Queued delivery bytes per peer above which all of the peer's consumers are paused."""
 DELIVERY_MS = 30_000
-"""How long a node may take to take a delivery, before its consumers must attach again."""
+"""Time for a peer to acknowledge a delivery frame before its session is closed."""
 MESSAGE_CHARACTERS = 1_000
-"""Of the sentence that says why a consumer is over."""
+"""Maximum length of the error message sent when a consumer is detached."""
 HOSTED_LOOKED_AT = 1_024
-"""Consumers of another node after which it is looked at which of them have left."""
+"""Minimum number of consumers in a session before detached ones are pruned."""
 EVER_MS = 1 << 40
-"""Of a question that is answered when something is over."""
+"""An effectively infinite timeout, for the OPEN request."""
 
 Item = tuple[int, list[LeasedRun] | PlaitError]
-"""(number of a consumer, what it is leased, or why it is over)."""
+"""A consumer number with either its leased runs or the error that detached it."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Hosted:
-    """One consumer."""
-
     group: int
     consumer: Consumer
 
 
 class Session(Actor):
-    """All that another node's consumers have here, until the link breaks."""
+    """The leader side of one peer's consumer session. Ends when the peer link breaks."""
 
     def __init__(self, host: Host, peers: Peers, replicas: Replicas, node: int, number: int) -> None:
         super().__init__(host, f"consumers of node {node}")
@@ -70,9 +65,9 @@ class Session(Actor):
         self._peers = peers
         self._replicas = replicas
         self._node = node
-        self._hosted: dict[int, _Hosted] = {}  # by number
+        self._hosted: dict[int, _Hosted] = {}  # by consumer number
         self._hosted_max = HOSTED_LOOKED_AT
-        self._paused: dict[int, None] = {}  # those whose clients do not keep up
+        self._paused: dict[int, None] = {}  # consumers paused individually
         self._crowded = False
         self._items: deque[Item] = deque()
         self._waiting_bytes = 0
@@ -80,7 +75,7 @@ class Session(Actor):
         self._place = 0
 
     def attach(self, fields: list[Any]) -> Promise[Answer]:
-        """Add a consumer to a partition; answered when that has it."""
+        """Attach a remote consumer. Resolves once the partition has accepted it."""
         group, name, subscription, prefetch, lease_ms, paused, lease_id, offset, *terms = fields
         number = int(name.rsplit(".", 1)[1])
         consumer = Consumer(
@@ -100,7 +95,7 @@ class Session(Actor):
         return answer
 
     def pause(self, number: int, paused: bool) -> None:
-        """The client of a consumer does not keep up, or does again."""
+        """Pause or resume deliveries to a consumer."""
         if number not in self._hosted:
             return
         if paused:
@@ -119,7 +114,7 @@ class Session(Actor):
                 partition.post(Look(), always=True)
 
     def close(self) -> None:
-        """The link is broken, or the other node has begun anew: its consumers are none here any more."""
+        """Detach all consumers, because the link broke or the peer opened a new session."""
         self.stop()
         self._items.clear()
         hosted, self._hosted = self._hosted, {}
@@ -128,10 +123,10 @@ class Session(Actor):
             name = each.consumer.consumer_id
             if partition is not None and partition.consumers.find(name) is each.consumer:
                 partition.post(Leave([name]), always=True)
-        self.over.reject(Unavailable("the session is over; attach again"))
+        self.over.reject(Unavailable("the consumer session is closed; attach again"))
 
     def handle(self, messages: list[Any]) -> None:
-        """Send what was leased in this turn."""
+        """Send queued deliveries while there is credit."""
         while self._items and (not self._under_way_bytes or self._under_way_bytes < DELIVERY_BYTES_UNDER_WAY):
             self._send()
         self._look_at_crowd()
@@ -142,11 +137,11 @@ class Session(Actor):
         if done.error is not None:
             answer.reject(done.error)
             return
-        if self.stopped:  # the link broke meanwhile, and `close` did not know of it
+        if self.stopped:  # the session closed during the attach, so `close` missed this consumer
             partition = self._replicas.partition_of(hosted.group)
             if partition is not None:
                 partition.consumers.remove(hosted.consumer)
-            answer.reject(Unavailable("the session is over; attach again"))
+            answer.reject(Unavailable("the consumer session is closed; attach again"))
             return
         if len(self._hosted) >= self._hosted_max:
             self._forget_detached()
@@ -157,7 +152,7 @@ class Session(Actor):
         answer.resolve(([hosted.consumer.terms.since_ms], ()))
 
     def _forget_detached(self) -> None:
-        """Those that have left: nobody says so here."""
+        """Prune detached consumers. The session is not notified when a consumer leaves."""
         self._hosted = {number: each for number, each in self._hosted.items() if not each.consumer.detached}
         self._paused = {number: None for number in self._paused if number in self._hosted}
         self._hosted_max = max(HOSTED_LOOKED_AT, 2 * len(self._hosted))
@@ -168,7 +163,7 @@ class Session(Actor):
         self._waiting_bytes += sum(len(leased.run.body) for leased in runs)
         self._items.append((number, runs))
         if not self._crowded:
-            self._look_at_crowd()  # now: others may be about to be given as much
+            self._look_at_crowd()  # check now, before other consumers are leased more
         self._wake()
 
     def _gone(self, number: int, error: PlaitError) -> None:
@@ -181,7 +176,7 @@ class Session(Actor):
         if not self._scheduled:
             self.post(None, always=True)
 
-    # sending
+    # Sending
 
     def _send(self) -> None:
         rows: list[list[Any]] = []
@@ -219,12 +214,12 @@ class Session(Actor):
         asked.then(partial(self._taken, size_bytes))
 
     def _take(self) -> Iterator[tuple[int, LeasedRun | PlaitError | None]]:
-        """What fits into one delivery, from the front; a rest stays there."""
+        """Dequeue as many items as fit in one delivery frame."""
         runs = size_bytes = 0
         while self._items and runs < DELIVERY_RUNS and size_bytes < DELIVERY_BYTES:
             number, what = self._items.popleft()
             if isinstance(what, PlaitError):
-                runs += 8  # for its message
+                runs += 8  # header space for the error message
                 yield number, what
                 continue
             if not what:
@@ -240,14 +235,14 @@ class Session(Actor):
 
     def _taken(self, size_bytes: int, done: Promise[Heard]) -> None:
         self._under_way_bytes -= size_bytes
-        if done.error is not None:  # what it held is lost on the way: the other side must begin anew
+        if done.error is not None:  # the delivery may be lost, so the peer must reattach
             self.close()
         elif self._items:
             self._wake()
         else:
             self._look_at_crowd()
 
-    # when the node does not keep up
+    # Backpressure
 
     def _look_at_crowd(self) -> None:
         crowded = self._waiting_bytes > (DELIVERY_BYTES_WAITING // 2 if self._crowded else DELIVERY_BYTES_WAITING)
@@ -267,7 +262,7 @@ class Session(Actor):
 
 
 class Hosting:
-    """The sessions of all other nodes with this one."""
+    """Accepts consumer sessions from other nodes and routes their requests."""
 
     def __init__(self, host: Host, peers: Peers, replicas: Replicas) -> None:
         self._host = host
@@ -284,7 +279,7 @@ class Hosting:
                 return self._open(node, number)
             case [2, int(number), *fields]:
                 if session is None or session.number != number or session.stopped:
-                    return rejected(Unavailable("there is no such session; nothing was done: open one"))
+                    return rejected(Unavailable(f"consumer session {number} is not open; open a new one"))
                 answer: Promise[Answer] = Promise()
                 session.attach(fields).then(partial(self._attached, fields[0], answer))
                 return answer
@@ -294,7 +289,7 @@ class Hosting:
                 done: Promise[Answer] = Promise()
                 done.resolve(([], ()))
                 return done
-        raise BadRequest(f"channel {CHANNEL} has no question {head!r:.60}; nothing was done")
+        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
     def _open(self, node: int, number: int) -> Promise[Answer]:
         before = self._sessions.get(node)

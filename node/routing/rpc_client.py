@@ -1,14 +1,7 @@
-"""Questions to whoever leads: answered here, or asked of the node that does, wherever that is by then.
+"""RPC client that finds a Raft group's leader and retries across leader changes.
 
-    Routes.ask(group, question) ──leads here──> this node's replica ──refused──┐
-                                └─known─> the node that leads ──refused, gone──┤
-                                                                               v
-                     answer <── whoever leads by now <── search: hint, leader, replicas in turn, rest, again
-
-    Routes.ask_nearest(group, question) ──> this node's replica, if it may answer ──> answer
-                                            else as above
-
-The first try costs no task; only what has to be looked for gets one, which ends with an answer or after SEARCH_MS.
+The first attempt goes to the local replica if it leads, otherwise to the cached leader, and needs no task. After a
+transient error, a task tries the hinted leader and each replica, with backoff, for up to SEARCH_MS.
 """
 
 from __future__ import annotations
@@ -32,12 +25,12 @@ from replication.runtime.environment import Clock, Tasks
 
 T = TypeVar("T")
 ANSWER_MS = 5_000
-"""How long a node may take to answer a question, beside what it waits for on purpose."""
+"""Timeout of one RPC attempt, in addition to the request's long-poll time."""
 NS_PER_MS = 1_000_000
 
 
 class Elsewhere(Promise[T]):
-    """A promise whose first refusal that says nothing but "not here" is not the end."""
+    """A promise that calls a retry function on its first transient error instead of failing."""
 
     __slots__ = ("_nearest", "_otherwise")
 
@@ -46,13 +39,13 @@ class Elsewhere(Promise[T]):
         otherwise: Callable[[Elsewhere[T], PlaitError], None],
         nearest: Callable[[Elsewhere[T]], None] | None = None,
     ) -> None:
-        """`nearest`: whoever is asked before all others may refuse with anything; that is what is done then."""
+        """`fallback`, if given, handles the first PlaitError of any kind. `retry` then handles the next error."""
         super().__init__()
         self._otherwise: Callable[[Elsewhere[T], PlaitError], None] | None = otherwise
         self._nearest = nearest
 
     def reject(self, error: Exception) -> None:
-        """Give an error as the answer, or look elsewhere."""
+        """Run the fallback or retry function if one applies, otherwise fail the promise."""
         nearest, self._nearest = self._nearest, None
         if nearest is not None and not self.done and isinstance(error, PlaitError):
             nearest(self)
@@ -66,16 +59,16 @@ class Elsewhere(Promise[T]):
 
 
 def passes(error: Exception | None) -> bool:
-    """Whether somebody else, or the same one a little later, may answer what was refused so."""
+    """Return whether a request that failed with `error` may succeed on another node or a little later."""
     if isinstance(error, Overloaded):
-        return error.details.get("reason") == "asks"  # of a link, not of a partition
+        return error.details.get("reason") == "asks"  # the peer link is full, not the partition
     if isinstance(error, OutcomeUnknown):
         return not error.details.get("forgotten")
     return isinstance(error, NotLeader | Unavailable)
 
 
 class Routes:
-    """Of one node."""
+    """Sends RPCs to the leader of a Raft group, local or remote."""
 
     def __init__(
         self,
@@ -97,18 +90,21 @@ class Routes:
         self.stopped = False
 
     def stop(self) -> None:
-        """The node ends: nobody is looked for any more."""
+        """Start no more leader searches, because the node is shutting down."""
         self.stopped = True
 
     def ask(self, group: int, question: Question[T]) -> Promise[T]:
-        """The answer of whoever leads the group; errors are those of the question, and NotLeader or Unavailable
-        when nobody was found in time, OutcomeUnknown when no answer came."""
+        """Send a request to the group's leader.
+
+        The promise fails with the request's own error, with NotLeader or Unavailable if no leader is found in
+        time, or with OutcomeUnknown if the response is lost.
+        """
         promise: Elsewhere[T] = Elsewhere(partial(self._look, group, question))
         self._ask_leader(group, question, promise)
         return promise
 
     def ask_nearest(self, group: int, question: FetchFrom) -> Promise[Fetched]:
-        """As `ask`, but this node's own replica answers as far as it can, also while it follows."""
+        """Fetch from the local replica, even if it is a follower, and fall back to the leader."""
         promise: Elsewhere[Fetched] = Elsewhere(
             partial(self._look, group, question), partial(self._ask_leader, group, question)
         )
@@ -162,7 +158,7 @@ class Routes:
             if isinstance(step, Rest):
                 await clock.sleep_until(clock.monotonic_ns() + step.rest_ms * NS_PER_MS)
                 if self._is_deleted(group):
-                    promise.reject(NotFound("it was deleted; nothing was done"))
+                    promise.reject(NotFound("the topic or queue was deleted; nothing was done"))
                     return
                 if clock.monotonic_ns() >= deadline_ns:
                     promise.reject(doubt or told(error))
@@ -187,26 +183,25 @@ class Routes:
         return self.leaders.node_id if self._leads(group) else self.leaders.node(group)
 
     def _others(self, group: int) -> list[int]:
-        """Who may be asked, though nothing says that they lead: not this node, which knows that it does not;
-        unless it is the only one that could, and can say why it does not."""
+        """Return the other nodes with a replica. If there are none, return this node, which can report the cause."""
         return self.leaders.replicas(group) or [self.leaders.node_id]
 
 
 def _doubt(question: Question[Any], error: PlaitError) -> PlaitError | None:
-    """What is to be said in the end, though later tries were refused: it may have been done at that one."""
+    """Return `error` if the attempt may have changed state. Later rejections must not hide this outcome."""
     return error if error.unknown and not question.READS else None
 
 
 def nobody(group: int) -> NotLeader:
-    """Nobody is known to lead."""
+    """Build the error for a Raft group with no known leader."""
     return NotLeader(f"no leader of group {group} is known; nothing was done; try again", leader=0)
 
 
 def told(error: PlaitError) -> PlaitError:
-    """What a client is told in the end: another node may know more than this one."""
+    """Build the client's error for a leader search that timed out."""
     details: dict[str, Any] = {"leader": 0, "searched_ms": SEARCH_MS}
     return NotLeader(
-        f"nobody was found within {SEARCH_MS / 1_000:g} s who leads what was asked for; nothing was done; "
-        f"ask another node or try again (the last refusal: {error.message})",
+        f"no leader was found within {SEARCH_MS / 1_000:g} s; nothing was done; try again or use another "
+        f"node (last error: {error.message})",
         **details,
     )

@@ -1,10 +1,8 @@
-"""Where other nodes knock: their clients' publishes and questions, for what is led here.
+"""RPC server for requests and publishes forwarded to the partitions this node leads.
 
-    link ──[kind, group, ...]──> question ──> this node's replica ──> answer
-         ──[PUBLISH, group, ...] + batch──> stream of (node, group) ──in order──> replica
-
-A publish names the term that its sender takes this node to lead in: what was sent in an older one is refused, so a
-repetition that was on its way for long meets nobody who takes it. Refusals say who leads, and since when.
+A request header is [kind, group, *fields]. Publishes pass through a reorder buffer per sender and group. Each
+publish names the leader term that its sender expects and is rejected in any other term, so a long-delayed retry
+cannot be stored. NotLeader errors carry the current leader and term.
 """
 
 from __future__ import annotations
@@ -29,23 +27,23 @@ from replication.peers.peers import Peers
 from replication.runtime.actor import Promise, rejected
 
 CHANNEL = "partition"
-"""The channel of these questions."""
+"""Peer channel for forwarded requests."""
 PUBLISH = 0
-"""Kind of a publish; others are in node/rpc/groups.py."""
+"""Request kind of a forwarded publish. The RPC kinds are in node/rpc/registry.py."""
 CLIENT_GONE = 100
-"""Kind of the word that a client of the asking node is gone."""
+"""Request kind that reports a client's disconnect from the calling node."""
 END_STREAM = 101
-"""Kind of the word that nothing more comes of a stream, because a piece of it did not leave."""
+"""Request kind that aborts a publish stream after one of its publishes failed."""
 
 
 def client_of(node: int, incarnation: int, client: str) -> str:
-    """A client as the leader knows it, which is not its own node's."""
+    """Build the cluster-wide id of a client connected to `node`."""
     return f"node {node}.{incarnation}/{client}"
 
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """A publish of a stream."""
+    """A forwarded publish with its stream and the leader term that its sender expects."""
 
     stream: StreamNumber
     term: int
@@ -53,7 +51,7 @@ class _Piece:
 
 
 class Door:
-    """Of one node."""
+    """Passes requests from other nodes to the local replicas."""
 
     def __init__(self, peers: Peers, replicas: Replicas, is_deleted: Callable[[int], bool]) -> None:
         self._replicas = replicas
@@ -63,7 +61,7 @@ class Door:
         peers.on_node.append(self._node_changed)
 
     def forget(self, group: int) -> None:
-        """A partition was deleted: nothing comes for it any more, and what does is refused."""
+        """Drop a deleted partition's streams and reject their buffered publishes."""
         for streams in self._streams.values():
             stream = streams.pop(group, None)
             for left in stream.end() if stream is not None else ():
@@ -71,7 +69,7 @@ class Door:
 
     @property
     def streams(self) -> int:
-        """Streams that are remembered, from all nodes."""
+        """The number of publish streams tracked for all peers."""
         return sum(len(streams) for streams in self._streams.values())
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
@@ -89,7 +87,7 @@ class Door:
                 return self._end_stream(node, group, (incarnation, number))
             case [int(kind), int(group), *words] if kind in QUESTIONS:
                 return self._answer(group, QUESTIONS[kind].read(words, payload))
-        raise BadRequest(f"channel {CHANNEL} has no question {head!r:.60}; nothing was done")
+        raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
     def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Answer]:
         stream = self._streams.get(node, {}).get(group)
@@ -114,7 +112,7 @@ class Door:
         question.here(self._replicas, group, promise)
         return answer
 
-    # publishes
+    # Publishes
 
     def _publish(self, node: int, fields: list[Any], payload: memoryview) -> Promise[Answer]:
         group, term, incarnation, request, number, place, client, wait_ms = fields
@@ -138,14 +136,16 @@ class Door:
 
     def _post(self, group: int, stream: Stream[_Piece], piece: _Piece) -> None:
         publish, partition = piece.publish, self._replicas.partition_of(group)
-        if stream.broken:  # what was before it was refused just now
+        if stream.broken:  # an earlier publish in the stream was just rejected
             publish.promise.reject(_out_of_order())
         elif partition is None:
             publish.promise.reject(not_here(group))
-        elif partition.failure is not None:  # at once: it may lead another term before it would say so
+        elif partition.failure is not None:  # reject now; the actor might handle it in a later term
             publish.promise.reject(partition.refusal())
         elif piece.term != partition.group.term:
-            publish.promise.reject(NotLeader("it was sent in an older term; nothing was done; send it again"))
+            publish.promise.reject(
+                NotLeader("the publish was sent in an older term and was not stored; resend it")
+            )
         else:
             self._replicas.store(group, publish)
 
@@ -159,12 +159,12 @@ class Door:
             answer.resolve(([*words, result.duplicate], ()))
             return
         if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and piece.stream == stream.number:
-            for left in stream.end():  # it will come again: nothing may overtake it
+            for left in stream.end():  # the sender will retry, and later publishes must not overtake
                 left.publish.promise.reject(_out_of_order())
         answer.reject(self._pointing(group, error))
 
     def _pointing(self, group: int, error: Exception) -> Exception:
-        """A refusal with what is known here of the leader."""
+        """Add the known leader and term to a NotLeader error."""
         if not isinstance(error, NotLeader):
             return error
         own = self._replicas.group(group)
@@ -173,10 +173,8 @@ class Door:
         known = Leader(own.leader_node, own.term)
         return NotLeader(error.message, leader=known.node_id, term=known.term)
 
-    # nodes
-
     def _node_changed(self, node: int, up: bool) -> None:
-        """What waits for clients of a node that is gone is dropped; it sends again if it was not."""
+        """Drop the waiting publishes of a peer that went down. If the peer is still alive, it resends them."""
         if up:
             return
         for group in self._streams.pop(node, {}):
@@ -190,9 +188,9 @@ def _release(partition: Partition, node: int) -> None:
 
 
 def _deleted() -> PlaitError:
-    return NotFound("it was deleted; nothing was stored")
+    return NotFound("the topic or queue was deleted; nothing was stored")
 
 
 def _out_of_order() -> PlaitError:
-    """It is known that nothing was done with it."""
-    return Unavailable("a publish before this one is sent again; this one was not stored: send it again behind it")
+    """Build the error for a publish that was rejected to preserve ordering."""
+    return Unavailable("an earlier publish is being retried, so this one was not stored; resend both in order")

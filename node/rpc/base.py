@@ -1,9 +1,13 @@
-"""Base types for RPCs."""
+"""Base types for RPCs to the leader of a partition or coordinator.
+
+An RPC class defines its wire encoding and its handler. The same handler runs for local and remote callers; only
+remote calls are encoded.
+"""
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Sequence
-from dataclasses import fields
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar
 
 from node.coordinator.group_coordinator import Coordinator
@@ -16,60 +20,60 @@ from replication.runtime.environment import Buffer
 
 T = TypeVar("T")
 MAILBOX_RETRY_MS = 100
-"""What is told to whoever meets a full mailbox."""
+"""Retry delay suggested to the client when a partition's mailbox is full."""
 
 
 class Place(Protocol):
-    """Where a question is answered: this node's replicas (node/replicas.py)."""
+    """The replicas on this node, as seen by RPC handlers. Implemented in node/replicas.py."""
 
     @property
     def catalogue_version(self) -> int:
-        """Of the catalogue that the replicas go by."""
+        """The catalogue version that this node has applied."""
 
     def partition_of(self, group: int) -> Partition | None:
-        """This node's replica of a partition."""
+        """Return this node's replica of a partition, if any."""
 
     def coordinator(self, group: int) -> Coordinator | None:
-        """This node's replica of a coordinator partition."""
+        """Return this node's replica of a coordinator partition, if any."""
 
 
 class Question(Protocol[T]):
-    """One kind of question, whose answer is a T."""
+    """A request to a Raft group's leader, with a result of type T."""
 
     KIND: ClassVar[int]
     REPEATS: ClassVar[bool]
-    """Doing it twice is as good as doing it once: it may be asked again when no answer came."""
+    """Whether the RPC is safe to retry after a lost response."""
     READS: ClassVar[bool]
-    """It changes nothing: when no answer came, nothing was done."""
+    """Whether the RPC changes no replicated state, so a lost response leaves no unknown outcome."""
 
     @property
     def wait_ms(self) -> int:
-        """How long the answer may be held back on purpose."""
+        """Long-poll time, which is added to the RPC timeout."""
 
     def here(self, place: Place, group: int, promise: Promise[T]) -> None:
-        """Have it answered by this node's replica of the group; the answer goes into the promise."""
+        """Run the request on this node's replica of `group` and put the result into `promise`."""
 
     def words(self) -> list[Any]:
-        """The question's fields, for the link."""
+        """Return the request fields that go into the frame header."""
 
     def payload(self) -> Sequence[Buffer]:
-        """And what is too large for a head."""
+        """Return the request data that is too large for the frame header."""
 
     @classmethod
     def read(cls, words: list[Any], payload: memoryview) -> Question[T]:
-        """The question that another node asks."""
+        """Decode a request received from another node."""
 
     @staticmethod
     def answer(result: T) -> Answer:
-        """An answer, for the link."""
+        """Encode a result as header fields and payload."""
 
     @staticmethod
     def result(words: list[Any], payload: memoryview) -> T:
-        """The answer that another node gave."""
+        """Decode a response received from another node."""
 
 
 class Plain:
-    """What most of them have in common: the words are the fields, in their order, and the answer is plain data."""
+    """Default RPC encoding: the dataclass fields in order as the header, and the result as a CBOR payload."""
 
     REPEATS: ClassVar[bool] = True
     READS: ClassVar[bool] = False
@@ -79,7 +83,7 @@ class Plain:
         return 0
 
     def words(self) -> list[Any]:
-        return [getattr(self, each.name) for each in fields(self)]  # type: ignore[arg-type]  # all are dataclasses
+        return [getattr(self, each.name) for each in dataclasses.fields(self)]  # type: ignore[arg-type]  # all are dataclasses
 
     def payload(self) -> Sequence[Buffer]:
         return ()
@@ -98,7 +102,7 @@ class Plain:
 
 
 class Done(Plain):
-    """Those whose answer is only that it is done."""
+    """Base class for RPCs with an empty response."""
 
     @staticmethod
     def answer(result: None) -> Answer:
@@ -110,7 +114,7 @@ class Done(Plain):
 
 
 class OfCoordinator(Plain, Generic[T]):
-    """Those that a coordinator answers."""
+    """Base class for RPCs handled by a coordinator partition."""
 
     def here(self, place: Place, group: int, promise: Promise[T]) -> None:
         coordinator = place.coordinator(group)
@@ -119,14 +123,14 @@ class OfCoordinator(Plain, Generic[T]):
             return
         try:
             asked = self.act(coordinator)
-        except PlaitError as error:  # it cannot be written down so
+        except PlaitError as error:  # the command cannot be encoded
             promise.reject(error)
             return
         asked.then(promise.take)
         promise.when_abandoned(asked.abandon)
 
     def act(self, coordinator: Coordinator) -> Promise[T]:
-        """Have it done."""
+        """Run the request on the local coordinator."""
         raise NotImplementedError
 
     @staticmethod
@@ -136,7 +140,7 @@ class OfCoordinator(Plain, Generic[T]):
 
 
 def certain(confirmed: Promise[int], look: Callable[[], T]) -> Promise[T]:
-    """What is found here, once it is confirmed that this is not old."""
+    """Call `read` once ReadIndex has confirmed that the local state is current."""
     found: Promise[T] = Promise()
 
     def heard(done: Promise[int]) -> None:
@@ -145,7 +149,7 @@ def certain(confirmed: Promise[int], look: Callable[[], T]) -> Promise[T]:
             return
         try:
             found.resolve(look())
-        except PlaitError as error:  # it is not known yet
+        except PlaitError as error:  # for example, offsets that an open transaction has staged
             found.reject(error)
 
     confirmed.then(heard)
@@ -153,7 +157,7 @@ def certain(confirmed: Promise[int], look: Callable[[], T]) -> Promise[T]:
 
 
 def post(place: Place, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:
-    """Put a message, which will answer the promise, into the mailbox of this node's replica."""
+    """Post a message to the local partition actor. Reject `promise` if the actor is missing, full or stopped."""
     partition = place.partition_of(group)
     if partition is None:
         promise.reject(not_here(group))
@@ -169,5 +173,5 @@ def post(place: Place, group: int, message: Any, promise: Promise[T], *, always:
 
 
 def not_here(group: int) -> NotLeader:
-    """What is told of a group without a replica on this node."""
-    return NotLeader(f"group {group} has no replica on this node; nothing was done; ask another", leader=0)
+    """Build the error for a Raft group that has no replica on this node."""
+    return NotLeader(f"group {group} has no replica on this node; nothing was done; try another node", leader=0)

@@ -1,4 +1,4 @@
-"""What is asked of a partition's leader by those who only look (node/partition/browse.py)."""
+"""RPCs that inspect a partition's messages without consuming them: peek, pending and trace."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from replication.runtime.environment import Buffer
 
 
 class _Look(Plain):
-    """All of them are one tuple of plain data, and are answered with a plain map."""
+    """Base class for browse RPCs, which send one query tuple and return a dict."""
 
     READS: ClassVar[bool] = True
     wanted: tuple[Any, ...]
 
     def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
-        """Have it answered by a partition that is known to be led here."""
+        """Run the query. The caller has confirmed that this node leads the partition."""
         raise NotImplementedError
 
     def here(self, place: Place, group: int, promise: Promise[dict[str, Any]]) -> None:
@@ -41,7 +41,7 @@ class _Look(Plain):
         if not partition.consumers.soft:
             partition.confirmed().then(heard)
             return
-        first = Submit([Command.DUE])  # any command has the log know all leases
+        first = Submit([Command.DUE])  # any command flushes the soft leases to the log
         first.promise.then(lambda _: partition.confirmed().then(heard))
         post(place, group, first, first.promise)
 
@@ -54,7 +54,7 @@ class _Look(Plain):
 
 @dataclass(frozen=True, slots=True)
 class PeekAt(_Look):
-    """A page of messages."""
+    """Read a page of messages without leasing them."""
 
     KIND: ClassVar[int] = 20
     wanted: Sought
@@ -69,7 +69,7 @@ class PeekAt(_Look):
 
 @dataclass(frozen=True, slots=True)
 class PendingAt(_Look):
-    """A page of what is leased."""
+    """List a page of leased, unacknowledged messages."""
 
     KIND: ClassVar[int] = 21
     wanted: Held
@@ -84,7 +84,7 @@ class PendingAt(_Look):
 
 @dataclass(frozen=True, slots=True)
 class TraceOf(_Look):
-    """What has happened to one message."""
+    """Return the delivery history of one message."""
 
     KIND: ClassVar[int] = 22
     wanted: Traced

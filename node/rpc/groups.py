@@ -1,12 +1,10 @@
-"""What is asked of a coordinator partition, on this node or on another one (see node/rpc/partition.py).
-
-Positions are there too: a subscription's positions and its consumer group fence each other.
-"""
+"""Coordinator RPCs for consumer groups and committed offsets."""
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any, ClassVar, Self
 
 from cluster.consumer_groups.commands import CommitAsMember, JoinGroup, encode_group_command
@@ -21,11 +19,11 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 
 Positions = dict[str, dict[int, int]]
-"""{subscription: {partition: offset}}."""
+"""Committed offsets as {subscription: {partition: offset}}."""
 
 
 class _Assigns(OfCoordinator[Assigned]):
-    """Those that are answered with what a member may read."""
+    """Base class for RPCs that return a group member's partition assignment."""
 
     @staticmethod
     def answer(result: Assigned) -> Answer:
@@ -37,7 +35,7 @@ class _Assigns(OfCoordinator[Assigned]):
 
 
 class WithPositions(OfCoordinator[None]):
-    """Those that bring positions: all other fields are the words."""
+    """Base class for RPCs that send (partition, offset) pairs as the payload and other fields in the header."""
 
     positions: Sequence[tuple[int, int]]
 
@@ -50,12 +48,12 @@ class WithPositions(OfCoordinator[None]):
     @classmethod
     def read(cls, words: list[Any], payload: memoryview) -> Self:
         positions = [(number, offset) for number, offset in decode_plain(bytes(payload))]
-        at = [each.name for each in fields(cls)].index("positions")  # type: ignore[arg-type]  # all are dataclasses
+        at = [each.name for each in dataclasses.fields(cls)].index("positions")  # type: ignore[arg-type]  # all are dataclasses
         return cls(*[*words[:at], positions, *words[at:]])
 
 
 class _Commits(Done, WithPositions):
-    """Those that also say which seek the reader has heard of; not a word about none, as older nodes know none."""
+    """Base class for offset commits. A seek epoch of ANY_SEEK is omitted, because older nodes lack the field."""
 
     sought: int
 
@@ -66,7 +64,7 @@ class _Commits(Done, WithPositions):
 
 @dataclass(frozen=True, slots=True)
 class CommitTo(_Commits):
-    """Positions of a stream subscription. Done twice, it could undo what was committed in between."""
+    """Commit a stream subscription's offsets. Not idempotent: a retry could overwrite a later commit."""
 
     KIND: ClassVar[int] = 6
     REPEATS: ClassVar[bool] = False
@@ -74,7 +72,6 @@ class CommitTo(_Commits):
     topic_id: int
     positions: Sequence[tuple[int, int]]
     sought: int = ANY_SEEK
-    """See node/coordinator/offsets.py."""
 
     def act(self, coordinator: Coordinator) -> Promise[None]:
         command = _commit(coordinator, self.subscription, self.topic_id, self.positions, self.sought)
@@ -83,12 +80,12 @@ class CommitTo(_Commits):
 
 @dataclass(frozen=True, slots=True)
 class PositionsOf(OfCoordinator[Positions]):
-    """The stored positions of a topic's subscriptions."""
+    """Read the committed offsets of a topic's subscriptions."""
 
     KIND: ClassVar[int] = 7
     READS: ClassVar[bool] = True
     subscription: str
-    """"": of all that this coordinator has."""
+    """An empty name selects all subscriptions on this coordinator."""
     topic_id: int
 
     def act(self, coordinator: Coordinator) -> Promise[Positions]:
@@ -113,7 +110,7 @@ class PositionsOf(OfCoordinator[Positions]):
 
 @dataclass(frozen=True, slots=True)
 class JoinTo(_Assigns):
-    """A member comes into a group, or comes again."""
+    """Join or rejoin a consumer group."""
 
     KIND: ClassVar[int] = 8
     group: str
@@ -143,7 +140,7 @@ class JoinTo(_Assigns):
 
 @dataclass(frozen=True, slots=True)
 class HeartbeatTo(_Assigns):
-    """A member is alive, and wants to know what it may read; see Coordinator.heartbeat."""
+    """Renew a group member's session and long-poll for its assignment. See `Coordinator.heartbeat`."""
 
     KIND: ClassVar[int] = 9
     READS: ClassVar[bool] = True
@@ -163,7 +160,7 @@ class HeartbeatTo(_Assigns):
 
 @dataclass(frozen=True, slots=True)
 class LeaveFrom(Done, OfCoordinator[None]):
-    """A member goes."""
+    """Leave a consumer group."""
 
     KIND: ClassVar[int] = 10
     group: str
@@ -175,7 +172,7 @@ class LeaveFrom(Done, OfCoordinator[None]):
 
 @dataclass(frozen=True, slots=True)
 class MemberCommitTo(_Commits):
-    """Positions of a member. Done twice, it could undo what the member has committed in between."""
+    """Commit offsets as a group member. Not idempotent: a retry could overwrite a later commit."""
 
     KIND: ClassVar[int] = 11
     REPEATS: ClassVar[bool] = False
@@ -185,7 +182,6 @@ class MemberCommitTo(_Commits):
     topic_id: int
     positions: Sequence[tuple[int, int]]
     sought: int = ANY_SEEK
-    """As in CommitTo."""
 
     def act(self, coordinator: Coordinator) -> Promise[None]:
         positions = _commit(coordinator, self.group, self.topic_id, self.positions, self.sought)
@@ -195,7 +191,7 @@ class MemberCommitTo(_Commits):
 
 @dataclass(frozen=True, slots=True)
 class GroupsOf(OfCoordinator[list[dict[str, Any]]]):
-    """The groups of a coordinator: rows of `Coordinator.described`, of one group ("": of all, in short)."""
+    """Describe one consumer group, or summarize all of the coordinator's groups if `group` is empty."""
 
     KIND: ClassVar[int] = 12
     READS: ClassVar[bool] = True
@@ -207,7 +203,7 @@ class GroupsOf(OfCoordinator[list[dict[str, Any]]]):
 
 @dataclass(frozen=True, slots=True)
 class PositionOf(OfCoordinator[Position]):
-    """Where a stream subscription is; waits for another seek than the one that is known."""
+    """Read a stream subscription's offsets, long-polling until its seek epoch differs from `known_epoch`."""
 
     KIND: ClassVar[int] = 37
     READS: ClassVar[bool] = True
@@ -234,8 +230,10 @@ class PositionOf(OfCoordinator[Position]):
 
 @dataclass(frozen=True, slots=True)
 class SetPosition(Done, WithPositions):
-    """Sets a stream subscription to another place, whatever its readers commit meanwhile; without offsets: forgets
-    it. Done twice, it would undo what was read in between."""
+    """Seek a stream subscription, overriding concurrent commits. Empty `positions` deletes its offsets.
+
+    Not idempotent: a retry would undo the progress made since the first attempt.
+    """
 
     KIND: ClassVar[int] = 38
     REPEATS: ClassVar[bool] = False

@@ -1,4 +1,8 @@
-"""RPCs handled by a partition's leader."""
+"""RPCs handled by a partition's leader.
+
+A node that does not know a command also rejects the RPC kind that carries it, so it never proposes a command that
+it cannot apply.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ from replication.runtime.environment import Buffer
 
 @dataclass(frozen=True, slots=True)
 class FetchFrom(Plain):
-    """Records from an offset on."""
+    """Fetch record batches, starting at an offset."""
 
     KIND: ClassVar[int] = 1
     READS: ClassVar[bool] = True
@@ -31,7 +35,7 @@ class FetchFrom(Plain):
     max_bytes: int
     for_ms: int
     nearest: bool = False
-    """A replica that only follows may answer; no question for another node."""
+    """Allow a follower to serve the fetch. Only for local calls; never sent to another node."""
 
     @property
     def wait_ms(self) -> int:
@@ -61,7 +65,7 @@ class FetchFrom(Plain):
 
 @dataclass(frozen=True, slots=True)
 class Find(Plain):
-    """Where something is."""
+    """Look up the offset for a named position or a timestamp."""
 
     KIND: ClassVar[int] = 2
     READS: ClassVar[bool] = True
@@ -81,7 +85,7 @@ class Find(Plain):
 
 @dataclass(frozen=True, slots=True)
 class Describe(Plain):
-    """How a partition is doing now; one that nobody can serve is described as such."""
+    """Return a partition's current statistics, even if its storage is damaged."""
 
     KIND: ClassVar[int] = 3
     READS: ClassVar[bool] = True
@@ -112,7 +116,7 @@ class Describe(Plain):
 
 @dataclass(frozen=True, slots=True)
 class ApplyCommand(Plain):
-    """One command (node/records/entries.py) for a partition's state; the answer is its result, as plain data."""
+    """Apply one command (node/records/entries.py) to a partition's state machine and return its result."""
 
     KIND: ClassVar[int] = 13
     REPEATS: ClassVar[bool] = False
@@ -126,7 +130,7 @@ class ApplyCommand(Plain):
 
     def payload(self) -> Sequence[Buffer]:
         kind, *arguments = self.command
-        return [encode_plain([int(kind), *arguments])]  # plain data knows no enumerations
+        return [encode_plain([int(kind), *arguments])]  # the encoder does not accept enums
 
     @classmethod
     def read(cls, words: list[Any], payload: memoryview) -> Self:
@@ -135,7 +139,7 @@ class ApplyCommand(Plain):
 
 @dataclass(frozen=True, slots=True)
 class SettleLeases(ApplyCommand):
-    """What became of leased records. Done twice, it says of the second time that the leases were lost."""
+    """Settle leased records. Not idempotent: a retry reports the leases as lost."""
 
     KIND: ClassVar[int] = 4
 
@@ -150,12 +154,12 @@ class SettleLeases(ApplyCommand):
 
 @dataclass(frozen=True, slots=True)
 class ReturnLeases(Done):
-    """Consumers of the asking node are gone."""
+    """Release the leases of consumers that have disconnected from the calling node."""
 
     KIND: ClassVar[int] = 5
     consumers: list[str]
     cancelled: bool = False
-    """Their clients have said so."""
+    """Whether the clients cancelled the consumers explicitly."""
     loss: Loss = CRASHED
 
     def here(self, place: Place, group: int, promise: Promise[None]) -> None:
@@ -175,7 +179,7 @@ class ReturnLeases(Done):
 
 @dataclass(frozen=True, slots=True)
 class ApplyAgain(ApplyCommand):
-    """As ApplyCommand, for a command that does no harm when it is applied twice."""
+    """Apply an idempotent partition command, which may be retried."""
 
     KIND: ClassVar[int] = 25
     REPEATS: ClassVar[bool] = True
@@ -183,7 +187,7 @@ class ApplyAgain(ApplyCommand):
 
 @dataclass(frozen=True, slots=True)
 class RedriveStatus(Plain):
-    """How far the last redrive of a partition is, as a map; an empty one if there was none."""
+    """Return the progress of a partition's latest redrive, or an empty dict if there was none."""
 
     KIND: ClassVar[int] = 26
     READS: ClassVar[bool] = True
@@ -203,7 +207,7 @@ class RedriveStatus(Plain):
 
 @dataclass(frozen=True, slots=True)
 class Heed(Done):
-    """Answered by the leader as soon as it goes by that version of the catalogue, as all later ones will."""
+    """Wait until a partition's leader, and every later leader, uses the settings of this catalogue version."""
 
     KIND: ClassVar[int] = 30
     version: int
@@ -214,16 +218,21 @@ class Heed(Done):
             promise.reject(not_here(group))
             return
         if place.catalogue_version < self.version:
-            promise.reject(Unavailable("this node has not heard of it yet; nothing was done; ask again"))
+            promise.reject(
+                Unavailable(f"this node has not applied catalogue version {self.version} yet; try again")
+            )
             return
-        behind = Submit([Command.HEED, self.version])  # what was proposed by former settings is applied before
+        behind = Submit([Command.HEED, self.version])  # applied after all proposals made under the old settings
         behind.promise.then(promise.take)
         post(place, group, behind, promise)
 
 
 @dataclass(frozen=True, slots=True)
 class SubscribeTo(Plain):
-    """Has the partition have a subscription, which its leader may not have heard of; whether it is new there."""
+    """Create a shared subscription on a partition and return whether it is new there.
+
+    The request carries the whole subscription because the leader's catalogue may be behind.
+    """
 
     KIND: ClassVar[int] = 35
     subscription: Subscription
@@ -256,7 +265,7 @@ class SubscribeTo(Plain):
 
 @dataclass(frozen=True, slots=True)
 class SeekTo(Plain):
-    """Has a subscription begin anew; the offset. Done twice, it would undo what was acknowledged in between."""
+    """Seek a shared subscription and return its new offset. Not idempotent: a retry would undo later acks."""
 
     KIND: ClassVar[int] = 36
     REPEATS: ClassVar[bool] = False

@@ -1,4 +1,4 @@
-"""What is asked for transactions, of coordinators and of partitions that they come to (see node/rpc/partition.py)."""
+"""RPCs to transaction coordinators and to the partitions that take part in a transaction."""
 
 from __future__ import annotations
 
@@ -22,13 +22,12 @@ from replication.runtime.environment import Buffer
 
 @dataclass(frozen=True, slots=True)
 class BeginAt(OfCoordinator[Begun]):
-    """Begin a transaction. Done twice, the second one ends the first."""
+    """Begin a transaction. Not idempotent: a retry aborts the transaction that the first attempt began."""
 
     KIND: ClassVar[int] = 40
     REPEATS: ClassVar[bool] = False
     name: str
     producer_id: int
-    """See BeginTransaction."""
     timeout_ms: int
 
     def act(self, coordinator: Coordinator) -> Promise[Begun]:
@@ -41,7 +40,7 @@ class BeginAt(OfCoordinator[Begun]):
 
 @dataclass(frozen=True, slots=True)
 class JoinAt(OfCoordinator[int]):
-    """A transaction is about to come to these groups; until when it may."""
+    """Register Raft groups as participants of a transaction and return its write deadline (wall-clock ms)."""
 
     KIND: ClassVar[int] = 41
     name: str
@@ -66,7 +65,7 @@ class JoinAt(OfCoordinator[int]):
 
 @dataclass(frozen=True, slots=True)
 class EndAt(OfCoordinator[Decision]):
-    """Commit a transaction or give it up, unless that is decided; what it comes to."""
+    """Commit or abort a transaction, unless it is already decided, and return the outcome."""
 
     KIND: ClassVar[int] = 42
     name: str
@@ -85,7 +84,7 @@ class EndAt(OfCoordinator[Decision]):
 
 @dataclass(frozen=True, slots=True)
 class TransactionsOf(OfCoordinator[list[dict[str, Any]]]):
-    """The transactions of a coordinator: of one id, or ("") all that have not ended."""
+    """Describe one transaction, or all of the coordinator's unfinished ones if `name` is empty."""
 
     KIND: ClassVar[int] = 43
     READS: ClassVar[bool] = True
@@ -97,7 +96,7 @@ class TransactionsOf(OfCoordinator[list[dict[str, Any]]]):
 
 @dataclass(frozen=True, slots=True)
 class StageAt(WithPositions):
-    """Positions of a subscription that count if the transaction is committed."""
+    """Stage offsets that take effect when the transaction commits."""
 
     KIND: ClassVar[int] = 44
     producer_id: int
@@ -109,11 +108,10 @@ class StageAt(WithPositions):
     topic_id: int
     positions: Sequence[tuple[int, int]]
     sought: int = ANY_SEEK
-    """As in CommitTo."""
 
     def act(self, coordinator: Coordinator) -> Promise[None]:
         now_ms = coordinator.wall_ms()
-        # its time is that of the end: repeated, it is the same commit
+        # The timestamp is set when the transaction ends, so a retry encodes to the same bytes.
         commit = CommitPositions(self.subscription, self.topic_id, tuple(self.positions), 0, self.sought)
         command = StagePositions(
             self.producer_id,
@@ -129,14 +127,14 @@ class StageAt(WithPositions):
 
 @dataclass(frozen=True, slots=True)
 class ApplyInTransaction(ApplyAgain):
-    """As ApplyAgain, for what a transaction does in a partition."""
+    """Apply an idempotent partition command on behalf of a transaction."""
 
     KIND: ClassVar[int] = 45
 
 
 @dataclass(frozen=True, slots=True)
 class EndIn(Done):
-    """What a transaction has come to, for a partition or a coordinator that it may have come to."""
+    """Write a transaction's commit or abort marker to a participating partition or coordinator."""
 
     KIND: ClassVar[int] = 46
     producer_id: int
