@@ -1,4 +1,4 @@
-"""Cache of Raft group leaders, learned from local replicas, NotLeader hints and responses."""
+"""Cache of Raft group leaders, learned from local replicas and NotLeader hints."""
 
 from __future__ import annotations
 
@@ -36,10 +36,6 @@ class Leaders:
     def replicas(self, group: int) -> list[int]:
         """Return the other nodes that have a replica of the group, preferred leader first."""
         return [node for node in self._replicas_of(group) if node != self.node_id]
-
-    def proved(self, group: int, node: int, term: int) -> None:
-        """Record that `node` responded as the leader in `term`."""
-        self._table.proved(group, node, term)
 
     def refused(self, group: int, node: int, error: NotLeader) -> None:
         """Update the cache from a NotLeader error and its leader hint."""

@@ -183,7 +183,7 @@ class Routes:
         return self.leaders.node_id if self._leads(group) else self.leaders.node(group)
 
     def _others(self, group: int) -> list[int]:
-        """Return the other nodes with a replica. If there are none, return this node, which can report the cause."""
+        """Return the other replica nodes, or this node if it is the only one, so it can report its failure."""
         return self.leaders.replicas(group) or [self.leaders.node_id]
 
 

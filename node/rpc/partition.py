@@ -65,7 +65,7 @@ class FetchFrom(Plain):
 
 @dataclass(frozen=True, slots=True)
 class Find(Plain):
-    """Look up the offset for a named position or a timestamp."""
+    """Look up the start offset, the end offset, or the first offset at or after a timestamp (ms)."""
 
     KIND: ClassVar[int] = 2
     READS: ClassVar[bool] = True
