@@ -181,7 +181,7 @@ async def test_a_node_of_another_cluster_is_told_so(tmp_path: Path) -> None:
         while isinstance(error, ExceptionGroup):
             error = error.exceptions[0]
         assert isinstance(error, BadRequest)
-        assert "of another cluster" in error.message
+        assert "belongs to another cluster" in error.message
         assert "empty data directory" in error.message
 
 

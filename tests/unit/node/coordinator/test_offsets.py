@@ -83,8 +83,7 @@ def test_a_position_may_go_back() -> None:
         CommitPositions("audit", 1, ((0, 50), (1, 7)), 100), CommitPositions("audit", 1, ((0, 10),), 200)
     )
     assert positions.positions("audit", 1) == [(0, 10), (1, 7)]
-    assert positions.committed_ms("audit", 1) == 200
-    assert positions.committed_ms("audit", 2) is None
+    assert positions.last_stamp_ms == 200
     assert positions.positions("nobody", 1) == []
 
 
