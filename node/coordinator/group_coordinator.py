@@ -152,7 +152,7 @@ class Coordinator(Actor):
         size_of: Callable[[int], int | None],
         tell: Tell,
     ) -> None:
-        """`size_of` returns a topic's partition count: 0 if it is deleted, None if it is not known here yet."""
+        """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one."""
         super().__init__(host, f"{name}/sessions")
         self.state = CoordinatorState(self._told)
         self.replica = CommandedReplica(host, name, self.state, refusal, self._stands)

@@ -55,7 +55,7 @@ class Coordinators:
     async def fit(self, topic: Topic, drop_gone: Callable[[int], None]) -> None:
         """Open and close coordinator replicas to match the catalogue.
 
-        `drop_gone(group)` deletes the data of the group's unassigned replicas.
+        `drop_removed(group)` deletes the data of the group's unassigned replicas.
         """
         for number, group_id in enumerate(topic.groups):
             assignment = self._catalogue.assignment(group_id)

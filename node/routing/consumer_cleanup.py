@@ -30,7 +30,7 @@ class Departures(Actor):
         consumers_gone: Callable[[int, list[str]], Promise[None]],
         is_deleted: Callable[[int], bool],
     ) -> None:
-        """`consumers_gone(group, consumer_ids)` asks the group's leader to release those consumers' leases."""
+        """`release_leases(group, consumer_ids)` asks the group's leader to release those consumers' leases."""
         super().__init__(host, "departures")
         self._consumers_gone = consumers_gone
         self._is_deleted = is_deleted

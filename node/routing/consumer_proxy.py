@@ -318,7 +318,7 @@ class Attendance:
         tasks: Tasks,
         clock: Clock,
     ) -> None:
-        """`departed(group, consumer_ids)` queues a failed lease release for retry."""
+        """`retry_release(group, consumer_ids)` queues a failed lease release for retry."""
         self.replicas = replicas
         self.is_deleted = is_deleted
         self.tasks = tasks
