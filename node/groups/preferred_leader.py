@@ -42,7 +42,7 @@ class Leading(Actor):
     ) -> None:
         """`may_lead` returns whether a peer can take over leadership now.
 
-        The balancer fills `leaving` with the groups it is about to transfer because of low disk space. `use_preferred`
+        The balancer fills `leaving` with the groups it will transfer for lack of disk space. `use_preferred`
         enables transfers to preferred leaders.
         """
         super().__init__(host, "leading")
