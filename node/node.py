@@ -35,10 +35,13 @@ from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import FEATURES
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
+from node.broker.consumer import Attachments
 from node.broker.dead_letter_drain import LastLetters, Parting
 from node.broker.ephemeral_subscriptions import Vanishing
 from node.broker.exclusive_queues import Exclusives
 from node.broker.facade import Broker
+from node.broker.publisher import publish_dead_letters
+from node.broker.resolver import NameResolver
 from node.groups.controlled_shutdown import Handover
 from node.groups.disk_alarms import Spaces
 from node.groups.leader_cache import Leaders
@@ -434,9 +437,6 @@ class Node:
         self.replicas.placed = self._placed
         metadata.on_change = self._catalogue_changed_here
         self.broker = self._make_broker()
-        self.broker.status = Status(
-            environment, self.health, metadata.catalogue, self.peers, self.groups, self.replicas, self.store
-        )
         await self.replicas.open_all()
         environment.tasks.spawn("catalogue", self.replicas.follow)
         self._placed(METADATA_GROUP)
@@ -460,8 +460,22 @@ class Node:
             routes, replicas, deleted, departures.departed, peers, environment.tasks, environment.clock
         )
         Hosting(self.host, peers, replicas)
-        limits = self._settings.limits
-        return Broker(metadata, replicas, routes, lanes, attendance, limits, environment.tasks, self._exclusives)
+        status = Status(environment, self.health, metadata.catalogue, peers, self.groups, replicas, self.store)
+        self._resolver = NameResolver(metadata, environment.tasks)
+        self._attachments = Attachments(metadata.catalogue)
+        return Broker(
+            metadata,
+            self._resolver,
+            routes,
+            environment.tasks,
+            replicas,
+            lanes,
+            attendance,
+            self._attachments,
+            self._exclusives,
+            status,
+            self._settings.limits,
+        )
 
     def _context(self) -> PartitionContext:
         environment = self._environment
@@ -479,7 +493,9 @@ class Node:
             features=lambda: catalogue.features,
             catalogue_version=lambda: catalogue.version,
             subscriptions=lambda topic_id: (catalogue.version, catalogue.subscriptions.of_topic(topic_id)),
-            send_dead_letters=lambda queue, group, batch: self.broker.publish_dead_letters(queue, group, batch),
+            send_dead_letters=lambda queue, group, batch: publish_dead_letters(
+                self._resolver, self.lanes, queue, group, batch
+            ),
             apply_elsewhere=lambda group, command: self.routes.ask(group, ApplyAgain(command)),
             end_elsewhere=lambda group: self.routes.ask(group, Find("end")),
             standing=self._group_stands,
@@ -526,7 +542,7 @@ class Node:
             self.replicas.go_by_settings(result.value.topic_id)
         self.replicas.changed(result)
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
-            self.broker.catalogue_changed()
+            self._attachments.look()
             self.replicas.coordinators.topics_grew()
         if result is None or isinstance(result.command, ChangeClusterSettings):
             for partition in self.replicas.all_partitions():

@@ -9,10 +9,11 @@ While the outbox is crowded all of them are paused. Whatever ends a consumer ret
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from gateways.native.context import SessionContext
 from gateways.native.limits import FRAME_BYTES_MARGIN
-from node.broker.facade import ConsumerOptions
+from node.broker import Attachment, ConsumerOptions, Settled
 from plait.wire import Buffer, messages
 from plait.wire.batch import RecordRun, positions
 from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, Unavailable
@@ -21,11 +22,6 @@ from plait.wire.kinds import PRIORITY_MAX
 from plait.wire.messages import DELIVER_RUNS_MAX, Delivered, Leased
 from plait.wire.queue_admin import Claim
 from replication.runtime.actor import Promise
-
-if TYPE_CHECKING:
-    from gateways.native.session import Session
-    from node.broker.consumer import Attachment
-    from node.delivery.subscription import Settled
 
 DELIVER_BYTES = 1024 * 1024
 """Bytes of records from which a DELIVER frame is not filled up any more; one large run may exceed it."""
@@ -91,7 +87,7 @@ class Consumers:
 
     __slots__ = ("_by_tag", "_client", "_deliver_bytes_max", "_session", "_stalled", "paused")
 
-    def __init__(self, session: Session, client: str, max_frame_bytes: int) -> None:
+    def __init__(self, session: SessionContext, client: str, max_frame_bytes: int) -> None:
         self._session = session
         self._client = client
         self._deliver_bytes_max = max_frame_bytes - FRAME_BYTES_MARGIN
@@ -115,7 +111,7 @@ class Consumers:
         consumer = _Consumer(self, request.tag)
         options = dict(_options(request.options))
         consumer.probe = options.pop("probe", False)
-        promise = session.broker.attach(
+        promise = session.broker.consumers.attach(
             session.namespace.full(request.name),
             session.namespace.full(request.subscription) if request.subscription else "",
             ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options),
@@ -125,7 +121,7 @@ class Consumers:
         self._by_tag[request.tag] = consumer
         consumer.promise = promise
         promise.then(consumer.attached)
-        session.answer_later(request.correlation, promise, lambda _: messages.ok(request.correlation))
+        session.reply(request.correlation, promise)
 
     def settle(self, request: messages.Settle) -> None:
         """Acknowledge, return or extend leases. Raises NotFound for a tag without a consumer."""
@@ -179,7 +175,7 @@ class Consumers:
         if promise is None:
             self._session.outbox.append(messages.ok(request.correlation))
         else:
-            self._session.answer_later(request.correlation, promise, lambda _: messages.ok(request.correlation))
+            self._session.reply(request.correlation, promise)
 
     def deliver(self, tag: int, partition: int, runs: Sequence[Leased]) -> None:
         """Put leased records into the outbox, not copied; raises nothing."""

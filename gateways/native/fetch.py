@@ -12,13 +12,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
+from gateways.native.context import SessionContext
+from node.broker import Fetched
 from replication.runtime.actor import Promise
-
-if TYPE_CHECKING:
-    from gateways.native.session import Session
-    from node.partition.fetch import Fetched
 
 Ask = Callable[[int, int, int], Promise["Fetched"]]
 """Batches from an offset on, at most so many bytes but one batch at least (0: none, only whether there is one),
@@ -30,7 +27,7 @@ class Fetching:
 
     __slots__ = ("_going_on", "_line", "_session", "asking", "reading", "reads_max")
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SessionContext) -> None:
         self._session = session
         self._line: deque[Callable[[], None]] = deque()
         self._going_on = False

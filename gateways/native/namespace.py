@@ -6,6 +6,7 @@ client's "orders"  <──>  broker's "tests-7.orders"
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Any
 
 from plait.wire.errors import NameInvalid, PlaitError
@@ -18,8 +19,6 @@ NAMES_CACHED = 1_024
 """Names of one connection whose full form is remembered."""
 NAME_SETTINGS = ("dead_letter",)
 """Settings whose value is a name."""
-TEXTS = ("failure", "dead_letters_problem")
-"""Of a partition's description: messages for people."""
 ERROR_MESSAGE_CHARACTERS = 2_000
 """Characters of a message in an ERROR frame; the rest is cut."""
 
@@ -62,17 +61,9 @@ class Namespace:
         """The client's settings with the names in them made full."""
         return self._with_names(settings, self.full) if self.prefix else settings
 
-    def description(self, description: dict[str, Any]) -> dict[str, Any]:
-        """A description as the client should see it."""
-        if not self.prefix:
-            return description
-        seen = dict(description)
-        seen["name"] = self.short(str(seen.get("name", "")))
-        if isinstance(seen.get("settings"), dict):
-            seen["settings"] = self._with_names(seen["settings"], self.short)
-        if "partitions_detail" in seen:
-            seen["partitions_detail"] = [self._with_texts(each) for each in seen["partitions_detail"]]
-        return seen
+    def short_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
+        """Remove the prefix from the names in the broker's settings."""
+        return self._with_names(settings, self.short)
 
     def text(self, text: str) -> str:
         """A message for people, with the names in it as the client knows them."""
@@ -92,11 +83,8 @@ class Namespace:
             return [self._plain(item) for item in value]
         return self.text(str(value))
 
-    def _with_texts(self, partition: dict[str, Any]) -> dict[str, Any]:
-        return partition | {key: self.text(partition[key]) for key in TEXTS if partition.get(key)}
-
     @staticmethod
-    def _with_names(settings: dict[str, Any], translate: Any) -> dict[str, Any]:
+    def _with_names(settings: dict[str, Any], translate: Callable[[str], str]) -> dict[str, Any]:
         changed = dict(settings)
         for key in NAME_SETTINGS:
             if isinstance(changed.get(key), str) and changed[key]:

@@ -11,15 +11,13 @@ lane is that of the partition that was asked for; those that left the choice to 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from gateways.native.context import SessionContext
+from node.broker import Published
 from plait.wire import Buffer, messages
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise, rejected
-
-if TYPE_CHECKING:
-    from gateways.native.session import Session
-    from node.partition.publish import Published
 
 LANES_KEPT = 1_024
 """Lanes of one connection above which the idle ones are dropped."""
@@ -61,10 +59,10 @@ class Publishing:
 
     __slots__ = ("_client", "_lanes", "_publish", "_session", "in_flight_bytes", "pending", "tells_leaders")
 
-    def __init__(self, session: Session, client: str) -> None:
+    def __init__(self, session: SessionContext, client: str) -> None:
         self._session = session
         self._client = client
-        self._publish = session.broker.publish
+        self._publish = session.broker.publisher.publish
         self._lanes: dict[tuple[str, int], _Lane] = {}
         self.in_flight_bytes = 0
         """Bytes of the batches that are not answered."""
@@ -121,7 +119,7 @@ class Publishing:
             self._session.throttle(published.throttle_ms)
         leader: tuple[Any, ...] = ()
         if self.tells_leaders:
-            leader = self._session.broker.leader_elsewhere(name, published.partition)
+            leader = self._session.broker.publisher.leader_elsewhere(name, published.partition)
         return messages.ok(
             correlation,
             published.partition,

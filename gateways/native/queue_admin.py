@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
-
-from node.state.redrive import ANY_NUMBER, Order
+from gateways.native.session import Handler, Session
+from node.broker import ANY_NUMBER, Order
 from plait.wire import Buffer, messages
 from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
-
-if TYPE_CHECKING:
-    from gateways.native.session import Session
 
 
 def claim(session: Session, request: Claim, _: memoryview) -> None:
@@ -25,7 +20,7 @@ def purge(session: Session, request: Purge, _: memoryview) -> None:
     def purged(records: int) -> list[Buffer]:
         return messages.ok(request.correlation, {"records": records})
 
-    promise = session.broker.acting.purge(name, request.leased, dict(request.before), request.topic_id)
+    promise = session.broker.queues.purge(name, request.leased, dict(request.before), request.topic_id)
     session.answer_later(request.correlation, promise, purged)
 
 
@@ -39,36 +34,17 @@ def redrive(session: Session, request: Redrive, _: memoryview) -> None:
         names.prefix,
         request.limit or ANY_NUMBER,
     )
-    promise = session.broker.acting.redrive(names.full(request.name), order)
-    session.answer_later(request.correlation, promise, _redrives(session, request.correlation))
+    promise = session.broker.queues.redrive(names.full(request.name), order)
+    session.reply(request.correlation, promise)
 
 
 def redrives(session: Session, request: Redrives, _: memoryview) -> None:
     """Say how far a redrive is."""
-    promise = session.broker.acting.redrives(session.namespace.full(request.name), request.stop)
-    session.answer_later(request.correlation, promise, _redrives(session, request.correlation))
+    promise = session.broker.queues.redrives(session.namespace.full(request.name), request.stop)
+    session.reply(request.correlation, promise)
 
 
-def _redrives(session: Session, correlation: int) -> Callable[[list[dict[str, Any]]], list[Buffer]]:
-    names = session.namespace
-
-    def answer(found: list[dict[str, Any]]) -> list[Buffer]:
-        seen = [
-            {
-                **each,
-                "to": names.short(each["to"]),
-                "from": names.short(each["from"]),
-                "waiting": {names.short(target): count for target, count in each["waiting"].items()},
-                "problem": names.text(each["problem"]),
-            }
-            for each in found
-        ]
-        return messages.ok(correlation, seen)
-
-    return answer
-
-
-ACTING_HANDLERS: dict[int, Callable[[Session, Any, memoryview], None]] = {
+ACTING_HANDLERS: dict[int, Handler] = {
     Claim.KIND: claim,
     Purge.KIND: purge,
     Redrive.KIND: redrive,

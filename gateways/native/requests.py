@@ -6,12 +6,13 @@ Names are made full on the way in and short on the way out; everything else is t
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
 
 from gateways.native import browse, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.fetch import Fetch
 from gateways.native.queue_admin import ACTING_HANDLERS
+from gateways.native.session import Handler, Session
+from node.broker import Fetched, GroupAssignment, Located
 from plait.wire import Buffer, messages
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, UnsupportedVersion
@@ -19,14 +20,7 @@ from plait.wire.filters import filter_from
 from plait.wire.kinds import FEATURE_SEEN
 from plait.wire.pinning import FEATURE_PINNED, parse_pinned
 from plait.wire.subscribing import FETCH_MATCHING, FetchMatching
-
-if TYPE_CHECKING:
-    from gateways.native.session import Session
-    from node.broker.consumer_groups import GroupAssignment
-    from node.partition.fetch import Fetched, Located
-    from replication.runtime.actor import Promise
-
-Handler = Callable[["Session", Any, memoryview], None]
+from replication.runtime.actor import Promise
 
 
 def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
@@ -76,81 +70,69 @@ def create(session: Session, request: messages.Create, _: memoryview) -> None:
     names, settings = session.namespace, request.settings
     if settings.get("exclusive") is True:
         settings = {**settings, "exclusive": session.belongs_to()}
-    promise = session.broker.create(request.kind, names.full(request.name), names.settings(settings))
-    session.answer_later(request.correlation, promise, _describes(session, request.correlation))
+    promise = session.broker.admin.create(request.kind, names.full(request.name), names.settings(settings))
+    session.reply(request.correlation, promise)
 
 
 def describe(session: Session, request: messages.Describe, _: memoryview) -> None:
     """Describe a topic or queue."""
-    promise = session.broker.describe(session.namespace.full(request.name), request.known)
-    session.answer_later(request.correlation, promise, _describes(session, request.correlation))
+    promise = session.broker.admin.describe(session.namespace.full(request.name), request.known)
+    session.reply(request.correlation, promise)
 
 
 def delete(session: Session, request: messages.Delete, _: memoryview) -> None:
     """Delete a topic or queue."""
-    promise = session.broker.delete(session.namespace.full(request.name), request.topic_id)
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    promise = session.broker.admin.delete(session.namespace.full(request.name), request.topic_id)
+    session.reply(request.correlation, promise)
 
 
 def list_names(session: Session, request: messages.ListNames, _: memoryview) -> None:
     """Describe all topics or queues that the client can see."""
-    names = session.namespace
-
-    def listed(found: list[dict[str, Any]]) -> list[Buffer]:
-        seen = [names.description(each) for each in found if names.has(str(each.get("name", "")))]
-        return messages.ok(request.correlation, seen)
-
-    session.answer_later(request.correlation, session.broker.names(request.kind), listed)
+    session.reply_visible(request.correlation, session.broker.admin.names(request.kind))
 
 
 def cluster_status(session: Session, request: messages.ClusterStatus, _: memoryview) -> None:
     """Say how the nodes are. Names of topics in it are full ones: it is for those who operate the broker."""
 
-    def told(status: dict[str, Any]) -> list[Buffer]:
-        return messages.ok(request.correlation, status)
-
-    session.answer_later(request.correlation, session.broker.cluster_status(), told)
+    session.reply(request.correlation, session.broker.cluster.status())
 
 
 def resize(session: Session, request: messages.Resize, _: memoryview) -> None:
     """Give a topic or queue more partitions, or another number of replicas."""
     name = session.namespace.full(request.name)
-    promise = session.broker.resize(name, request.partitions, request.replicas)
-    session.answer_later(request.correlation, promise, _describes(session, request.correlation))
+    promise = session.broker.admin.resize(name, request.partitions, request.replicas)
+    session.reply(request.correlation, promise)
 
 
 def change(session: Session, request: messages.Change, _: memoryview) -> None:
     """Give settings of a topic or queue other values."""
     names = session.namespace
-    promise = session.broker.change(names.full(request.name), names.settings(request.settings))
-    session.answer_later(request.correlation, promise, _describes(session, request.correlation))
+    promise = session.broker.admin.change(names.full(request.name), names.settings(request.settings))
+    session.reply(request.correlation, promise)
 
 
 def change_node(session: Session, request: messages.ChangeNode, _: memoryview) -> None:
     """Have a node serve, hand over what it has, or leave."""
-    promise = session.broker.change_node(request.node_id, request.state)
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    promise = session.broker.cluster.change_node(request.node_id, request.state)
+    session.reply(request.correlation, promise)
 
 
 def cluster_settings(session: Session, request: messages.ClusterSettings, _: memoryview) -> None:
     """Say what the whole cluster is set to."""
-    session.answer_later(request.correlation, session.broker.cluster_settings(), _lists(request.correlation))
+    session.reply(request.correlation, session.broker.cluster.settings())
 
 
 def change_cluster_settings(session: Session, request: messages.ChangeClusterSettings, _: memoryview) -> None:
     """Have the whole cluster set to something else; say to what it is set then."""
-    promise = session.broker.change_cluster_settings(request.values, request.reset)
-    session.answer_later(request.correlation, promise, _lists(request.correlation))
+    promise = session.broker.cluster.change_settings(request.values, request.reset)
+    session.reply(request.correlation, promise)
 
 
 def subscriptions(session: Session, request: messages.Subscriptions, _: memoryview) -> None:
     """Describe the subscriptions of a topic or queue."""
     names = session.namespace
 
-    def described(found: list[dict[str, Any]]) -> list[Buffer]:
-        return messages.ok(request.correlation, [topic_subscriptions.seen(session, each) for each in found])
-
-    session.answer_later(request.correlation, session.broker.subscriptions(names.full(request.name)), described)
+    session.reply(request.correlation, session.broker.admin.subscriptions(names.full(request.name)))
 
 
 def new_producer(session: Session, request: messages.NewProducer, _: memoryview) -> None:
@@ -159,7 +141,7 @@ def new_producer(session: Session, request: messages.NewProducer, _: memoryview)
     def made(value: tuple[int, int]) -> list[Buffer]:
         return messages.ok(request.correlation, *value)
 
-    session.answer_later(request.correlation, session.broker.new_producer(), made)
+    session.answer_later(request.correlation, session.broker.publisher.new_producer(), made)
 
 
 def publish(session: Session, request: messages.Publish, batch: memoryview) -> None:
@@ -177,12 +159,12 @@ def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryvi
     name = session.namespace.full(request.name)
 
     def ask(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
-        return session.broker.fetch(name, request.partition, offset, max_bytes, wait_ms, request.nearest)
+        return session.broker.reader.fetch(name, request.partition, offset, max_bytes, wait_ms, request.nearest)
 
     fetch_from = Fetch(session.fetching, ask, most)
     if isinstance(request, FetchMatching):
         wanted = filter_from(request.filter)
-        promise = session.broker.shared.fetch(fetch_from, wanted, request.offset, most, wait_ms)
+        promise = session.broker.subscriptions.fetch(fetch_from, wanted, request.offset, most, wait_ms)
     else:
         promise = fetch_from(request.offset, wait_ms)
     session.counters.fetches += 1
@@ -193,7 +175,7 @@ def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryvi
         session.counters.records_fetched += max(0, next_offset - request.offset)
         fields = [value.start_offset, value.end_offset, next_offset]
         if (pinned := parse_pinned(name)) is not None:
-            fields.append(session.broker.partition_count(pinned.topic_id))
+            fields.append(session.broker.reader.partition_count(pinned.topic_id))
         return messages.ok(request.correlation, *fields, payload=batches)
 
     session.answer_later(request.correlation, promise, fetched, waits=True)
@@ -216,15 +198,17 @@ def locate(session: Session, request: messages.Locate, _: memoryview) -> None:
         return messages.ok(request.correlation, value.offset, value.start, value.end)
 
     name = session.namespace.full(request.name)
-    session.answer_later(request.correlation, session.broker.locate(name, request.partition, request.at), located)
+    session.answer_later(
+        request.correlation, session.broker.reader.locate(name, request.partition, request.at), located
+    )
 
 
 def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
     """Store positions of a stream subscription."""
     name = session.namespace.full(request.name)
     subscription = session.namespace.full(request.subscription)
-    promise = session.broker.commit(subscription, name, list(request.positions), request.sought)
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    promise = session.broker.offsets.commit(subscription, name, list(request.positions), request.sought)
+    session.reply(request.correlation, promise)
 
 
 def committed(session: Session, request: messages.Committed, _: memoryview) -> None:
@@ -235,7 +219,9 @@ def committed(session: Session, request: messages.Committed, _: memoryview) -> N
 
     name = session.namespace.full(request.name)
     session.answer_later(
-        request.correlation, session.broker.committed(session.namespace.full(request.subscription), name), found
+        request.correlation,
+        session.broker.offsets.committed(session.namespace.full(request.subscription), name),
+        found,
     )
 
 
@@ -291,7 +277,7 @@ def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> N
 def leave(session: Session, request: messages.Leave, _: memoryview) -> None:
     """Go from a consumer group."""
     promise = session.broker.groups.leave(session.namespace.full(request.subscription), request.member)
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    session.reply(request.correlation, promise)
 
 
 def member_commit(session: Session, request: messages.MemberCommit, _: memoryview) -> None:
@@ -304,34 +290,20 @@ def member_commit(session: Session, request: messages.MemberCommit, _: memoryvie
         list(request.positions),
         request.sought,
     )
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    session.reply(request.correlation, promise)
 
 
 def groups(session: Session, request: messages.Groups, _: memoryview) -> None:
     """List the consumer groups that the client can see."""
-    names = session.namespace
-
-    def listed(found: list[dict[str, Any]]) -> list[Buffer]:
-        seen = [
-            {**each, "name": names.short(each["name"]), "topics": [names.short(one) for one in each["topics"]]}
-            for each in found
-            if names.has(each["name"])
-        ]
-        return messages.ok(request.correlation, seen)
-
-    session.answer_later(request.correlation, session.broker.groups.names(), listed)
+    session.reply_visible(request.correlation, session.broker.groups.names())
 
 
 def describe_group(session: Session, request: messages.DescribeGroup, _: memoryview) -> None:
     """Describe a consumer group."""
     names = session.namespace
 
-    def described(found: dict[str, Any]) -> list[Buffer]:
-        topics = [{**each, "name": names.short(each["name"])} for each in found["topics"]]
-        return messages.ok(request.correlation, {**names.description(found), "topics": topics})
-
     promise = session.broker.groups.describe(names.full(request.subscription))
-    session.answer_later(request.correlation, promise, described)
+    session.reply(request.correlation, promise)
 
 
 def _assigns(session: Session, correlation: int) -> Callable[[GroupAssignment], list[Buffer]]:
@@ -341,18 +313,6 @@ def _assigns(session: Session, correlation: int) -> Callable[[GroupAssignment], 
         return messages.ok(correlation, assigned.generation, shares)
 
     return answer
-
-
-def _nothing(correlation: int) -> Callable[[None], list[Buffer]]:
-    return lambda _: messages.ok(correlation)
-
-
-def _lists(correlation: int) -> Callable[[list[dict[str, Any]]], list[Buffer]]:
-    return lambda found: messages.ok(correlation, found)
-
-
-def _describes(session: Session, correlation: int) -> Callable[[dict[str, Any]], list[Buffer]]:
-    return lambda description: messages.ok(correlation, session.namespace.description(description))
 
 
 HANDLERS: dict[int, Handler] = {

@@ -13,8 +13,9 @@ import trio
 from gateways.native.connection import LAST_WORD_S, Connection
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
+from gateways.native.requests import HANDLERS
 from gateways.native.session import Session, connection_error
-from node.broker.facade import Broker
+from node.broker import Broker
 from plait.wire.errors import LimitReached, TimedOut, Unavailable
 from replication.runtime.environment import Environment
 
@@ -95,7 +96,9 @@ class NativeGateway:
 
     def new_session(self, connection: Connection) -> Session:
         """The session for a connection that has begun to speak."""
-        return Session(self._broker, self.limits, self.counters, f"native/{connection.number}", connection)
+        return Session(
+            self._broker, self.limits, self.counters, f"native/{connection.number}", connection, HANDLERS
+        )
 
     def said_hello(self, connection: Connection) -> None:
         """The handshake is done: its time limit does not matter any more."""

@@ -12,27 +12,26 @@ and the connection ends. The driver (connection.py) moves the bytes and obeys `r
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol, TypeVar
 
-from cluster.model.topic_settings import LEASE_MS_MAX
 from gateways.native.consume import Consumers
 from gateways.native.counters import Counters
 from gateways.native.fetch import Fetching
 from gateways.native.limits import FRAME_BYTES_MARGIN, GatewayLimits
 from gateways.native.namespace import Namespace
 from gateways.native.publish import Publishing
-from gateways.native.requests import HANDLERS
+from gateways.native.results import to_wire
 from gateways.native.write_buffer import Outbox
+from node.broker import LEASE_MS_MAX, Broker, GroupSummary, TopicInfo, TransactionInfo
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
 from plait.wire.frames import FrameReader
 from replication.runtime.actor import Promise
 
-if TYPE_CHECKING:
-    from node.broker.facade import Broker
-
 T = TypeVar("T")
+Named = TypeVar("Named", bound=TopicInfo | GroupSummary | TransactionInfo)
+Handler = Callable[["Session", Any, memoryview], None]
 
 
 class Driver(Protocol):
@@ -59,6 +58,7 @@ class Session:
         "_driver",
         "_finishing",
         "_frames",
+        "_handlers",
         "_has_queues",
         "_numbers",
         "_pending",
@@ -84,7 +84,13 @@ class Session:
     )
 
     def __init__(
-        self, broker: Broker, limits: GatewayLimits, counters: Counters, client: str, driver: Driver
+        self,
+        broker: Broker,
+        limits: GatewayLimits,
+        counters: Counters,
+        client: str,
+        driver: Driver,
+        handlers: Mapping[int, Handler],
     ) -> None:
         self.broker = broker
         self.limits = limits
@@ -120,6 +126,7 @@ class Session:
         self.consumers = Consumers(self, client, self.max_frame_bytes)
         self._client = client
         self._driver = driver
+        self._handlers = handlers
         self._frames = FrameReader(self.max_frame_bytes)
         self._pending: dict[int, Promise[Any]] = {}
         """Everything asked of the broker and not answered, but for publishes, in the order of asking."""
@@ -191,7 +198,7 @@ class Session:
         self.has_requests = False
         self._frames = FrameReader(self.max_frame_bytes)  # what was not looked at will not be: let it go
         if self.publishing.pending:
-            self.broker.client_gone(self._client)
+            self.broker.publisher.client_gone(self._client)
         if self._has_queues:
             self.broker.exclusives.end(self._client)
         self.publishing.abandon()
@@ -211,6 +218,24 @@ class Session:
         """Raise the heartbeat timeout to a lease's length: a worker may block its event loop for that long."""
         if self.heartbeat_timeout_s and lease_ms <= LEASE_MS_MAX:
             self.heartbeat_timeout_s = max(self.heartbeat_timeout_s, lease_ms / 1_000)
+
+    def reply(self, correlation: int, promise: Promise[Any]) -> None:
+        """Send the promise's result when it is done. A result of None gives an empty OK."""
+
+        def encode(result: object) -> list[Buffer]:
+            fields = () if result is None else (to_wire(result, self.namespace),)
+            return messages.ok(correlation, *fields)
+
+        self.answer_later(correlation, promise, encode)
+
+    def reply_visible(self, correlation: int, promise: Promise[list[Named]]) -> None:
+        """Send the items of a listing that are in the client's namespace."""
+
+        def encode(items: list[Named]) -> list[Buffer]:
+            visible = [each for each in items if self.namespace.has(each.name)]
+            return messages.ok(correlation, to_wire(visible, self.namespace))
+
+        self.answer_later(correlation, promise, encode)
 
     def answer_later(
         self,
@@ -314,7 +339,7 @@ class Session:
             if payload and kind != messages.PUBLISH:
                 raise BadRequest(f"a request of kind {kind} has no payload; nothing was done")
             self.consumers.heard(request)
-            HANDLERS[kind](self, request, payload)
+            self._handlers[kind](self, request, payload)
         except PlaitError as error:
             if not self.established:
                 raise

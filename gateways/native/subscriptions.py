@@ -2,35 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
-
+from gateways.native.session import Handler, Session
+from node.broker import Position
 from plait.wire import Buffer, messages, subscribing
-
-if TYPE_CHECKING:
-    from gateways.native.session import Session
-    from node.coordinator.seek_watchers import Position
 
 
 def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -> None:
     """Make a subscription, if there is none of that name."""
     names = session.namespace
 
-    def made(found: dict[str, Any]) -> list[Buffer]:
-        return messages.ok(request.correlation, seen(session, found))
-
-    promise = session.broker.shared.subscribe(
+    promise = session.broker.subscriptions.subscribe(
         names.full(request.name), names.full(request.subscription), names.settings(request.settings)
     )
-    session.answer_later(request.correlation, promise, made)
+    session.reply(request.correlation, promise)
 
 
 def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryview) -> None:
     """Delete a subscription."""
     names = session.namespace
     name, subscription = names.full(request.name), names.full(request.subscription)
-    promise = session.broker.shared.unsubscribe(name, subscription, request.shared)
-    session.answer_later(request.correlation, promise, lambda _: messages.ok(request.correlation))
+    promise = session.broker.subscriptions.unsubscribe(name, subscription, request.shared)
+    session.reply(request.correlation, promise)
 
 
 def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
@@ -40,7 +32,7 @@ def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
     def sought(positions: list[tuple[int, int]]) -> list[Buffer]:
         return messages.ok(request.correlation, [list(position) for position in positions])
 
-    promise = session.broker.shared.seek(
+    promise = session.broker.subscriptions.seek(
         names.full(request.name),
         names.full(request.subscription),
         request.shared,
@@ -59,7 +51,7 @@ def position(session: Session, request: subscribing.Position, _: memoryview) -> 
     def told(found: Position) -> list[Buffer]:
         return messages.ok(request.correlation, found.sought, [list(each) for each in found.offsets])
 
-    promise = session.broker.shared.position(
+    promise = session.broker.subscriptions.position(
         names.full(request.name),
         names.full(request.subscription),
         request.known,
@@ -68,15 +60,7 @@ def position(session: Session, request: subscribing.Position, _: memoryview) -> 
     session.answer_later(request.correlation, promise, told, waits=True)
 
 
-def seen(session: Session, found: dict[str, Any]) -> dict[str, Any]:
-    """A subscription as the client should see it."""
-    short = {**found, "subscription": session.namespace.short(found["subscription"])}
-    if "settings" in short:
-        short["settings"] = session.namespace.description({"name": "", "settings": short["settings"]})["settings"]
-    return short
-
-
-HANDLERS: dict[int, Callable[[Session, Any, memoryview], None]] = {
+HANDLERS: dict[int, Handler] = {
     subscribing.SUBSCRIBE: subscribe,
     subscribing.UNSUBSCRIBE: unsubscribe,
     subscribing.SEEK: seek,

@@ -5,19 +5,13 @@ A transactional id is a name like any other: in a namespace it is another one th
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from cluster.transactions.table import FENCED
-from node.broker.transactions import TransactionKey
+from gateways.native.session import Handler, Session
+from node.broker import FENCED, Begun, Decision, Settled, TransactionKey
 from plait.wire import Buffer, kinds, messages, transactions
 from plait.wire.errors import LimitReached
-
-if TYPE_CHECKING:
-    from cluster.transactions.table import Begun, Decision
-    from gateways.native.session import Session
-    from node.delivery.subscription import Settled
-    from replication.runtime.actor import Promise
+from replication.runtime.actor import Promise
 
 
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:
@@ -51,7 +45,7 @@ def join(session: Session, request: transactions.JoinTransaction, _: memoryview)
     full = session.namespace.full
     places = [(full(name), number) for name, numbers in request.partitions.items() for number in numbers]
     promise = session.broker.transactions.join(_key(session, request), places)
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    session.reply(request.correlation, promise)
 
 
 def take(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
@@ -82,7 +76,7 @@ def commit(session: Session, request: transactions.CommitInTransaction, _: memor
         list(request.positions),
         request.sought,
     )
-    session.answer_later(request.correlation, promise, _nothing(request.correlation))
+    session.reply(request.correlation, promise)
 
 
 def end(session: Session, request: transactions.EndTransaction, _: memoryview) -> None:
@@ -100,38 +94,21 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
 def names(session: Session, request: transactions.Transactions, _: memoryview) -> None:
     """List the transactions that the client can see and that have not ended."""
 
-    def listed(found: list[dict[str, Any]]) -> list[Buffer]:
-        seen = [_seen(session, each) for each in found if session.namespace.has(each["name"])]
-        return messages.ok(request.correlation, seen)
-
-    session.answer_later(request.correlation, session.broker.transactions.names(), listed)
+    session.reply_visible(request.correlation, session.broker.transactions.names())
 
 
 def describe(session: Session, request: transactions.DescribeTransaction, _: memoryview) -> None:
     """Describe the newest transaction of an id."""
 
-    def described(found: dict[str, Any]) -> list[Buffer]:
-        return messages.ok(request.correlation, _seen(session, found))
-
     promise = session.broker.transactions.describe(session.namespace.full(request.transaction))
-    session.answer_later(request.correlation, promise, described)
+    session.reply(request.correlation, promise)
 
 
 def _key(session: Session, request: Any) -> TransactionKey:
     return TransactionKey(session.namespace.full(request.transaction), request.producer_id, request.epoch)
 
 
-def _seen(session: Session, found: dict[str, Any]) -> dict[str, Any]:
-    short = session.namespace.short
-    places = [{**each, "name": short(each["name"])} for each in found["partitions"]]
-    return {**found, "name": short(found["name"]), "partitions": places}
-
-
-def _nothing(correlation: int) -> Callable[[None], list[Buffer]]:
-    return lambda _: messages.ok(correlation)
-
-
-HANDLERS: dict[int, Callable[[Session, Any, memoryview], None]] = {
+HANDLERS: dict[int, Handler] = {
     kinds.BEGIN_TRANSACTION: begin,
     kinds.JOIN_TRANSACTION: join,
     kinds.TAKE_IN_TRANSACTION: take,

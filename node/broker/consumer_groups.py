@@ -5,11 +5,12 @@ gateway ──> ConsumerGroups ──name to topic id──> Routes ──> the 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from cluster.catalogue.topics import Topic
+from msgspec import convert
+
 from cluster.consumer_groups.membership import (
     MEMBER_TOPICS_MAX,
     SESSION_MS_MAX,
@@ -18,6 +19,12 @@ from cluster.consumer_groups.membership import (
 )
 from cluster.model.features import GROUPS_FEATURE, check_features
 from cluster.model.names import check_subscription_name
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.broker.results import (
+    GroupInfo,
+    GroupSummary,
+)
 from node.coordinator.offsets import ANY_SEEK, known_seek
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.metadata.service import Metadata
@@ -30,9 +37,9 @@ from plait.wire.errors import (
     NotFound,
     PlaitError,
     SettingInvalid,
-    WrongKind,
 )
 from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Tasks
 
 T = TypeVar("T")
 MEMBER_CHARACTERS_MAX = 100
@@ -53,16 +60,11 @@ class GroupAssignment:
 class ConsumerGroups:
     """The facade of groups; a part of Broker."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        routes: Routes,
-        soon: Callable[[str, Awaitable[Any]], Promise[Any]],
-    ) -> None:
-        """`soon`: carries out what has to wait, under a name."""
+    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
         self._metadata = metadata
+        self._resolver = resolver
         self._routes = routes
-        self._soon = soon
+        self._tasks = tasks
 
     def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
@@ -73,7 +75,7 @@ class ConsumerGroups:
         `session_ms`: how long the member may be silent. Rejects with NotFound, WrongKind, NameInvalid,
         SettingInvalid, LimitReached, NotLeader.
         """
-        return self._soon("join", self._join(group, member, client, topics, session_ms))
+        return spawn_request(self._tasks, "join", self._join(group, member, client, topics, session_ms))
 
     def heartbeat(
         self, group: str, member: str, acknowledged: int, known: int, wait_ms: int
@@ -106,7 +108,7 @@ class ConsumerGroups:
         """
         try:
             check_subscription_name(group)
-            topic = self._find(name)
+            topic = self._resolver.find(name, "topic")
             for number, offset in positions:
                 if not 0 <= number < len(topic.groups) or offset < 0:
                     raise NotFound(
@@ -117,13 +119,13 @@ class ConsumerGroups:
             return rejected(error)
         return self._ask(group, MemberCommitTo(group, member, generation, topic.topic_id, positions, known))
 
-    def names(self) -> Promise[list[dict[str, Any]]]:
+    def names(self) -> Promise[list[GroupSummary]]:
         """All groups that have members; only whoever leads the coordinators can say so."""
-        return self._soon("groups", self._names())
+        return spawn_request(self._tasks, "groups", self._names())
 
-    def describe(self, group: str) -> Promise[dict[str, Any]]:
+    def describe(self, group: str) -> Promise[GroupInfo]:
         """A group: its members, who has what, and how far they are. Rejects with NotFound if it has no members."""
-        return self._soon("group", self._describe(group))
+        return spawn_request(self._tasks, "group", self._describe(group))
 
     # inside
 
@@ -139,7 +141,7 @@ class ConsumerGroups:
             )
         if any(self._metadata.resolve(name) is None for name in topics):
             await self._metadata.confirm()
-        found = [self._find(name) for name in topics]
+        found = [self._resolver.find(name, "topic") for name in topics]
         sizes = [(topic.topic_id, len(topic.groups)) for topic in found]
         question = JoinTo(group, member, client, sizes, session_ms)
         return self._with_names(await self._ask(group, question).wait())
@@ -149,14 +151,6 @@ class ConsumerGroups:
             return self._routes.ask(coordinator_of(self._metadata.catalogue, group), question)
         except PlaitError as error:
             return rejected(error)
-
-    def _find(self, name: str) -> Topic:
-        topic = self._metadata.resolve(name)
-        if topic is None or topic.internal:
-            raise NotFound(f"there is no topic {name!r}; nothing was done: create it first")
-        if topic.kind != "topic":
-            raise WrongKind(f"{name} is a {topic.kind}; groups read topics; nothing was done")
-        return topic
 
     def _named(self, assigned: Promise[Assigned]) -> Promise[GroupAssignment]:
         promise: Promise[GroupAssignment] = Promise()
@@ -179,14 +173,14 @@ class ConsumerGroups:
                 partitions.setdefault(topic.name, []).append(partition)
         return GroupAssignment(assigned.generation, dict(sorted(partitions.items())))
 
-    async def _names(self) -> list[dict[str, Any]]:
+    async def _names(self) -> list[GroupSummary]:
         asked = [self._routes.ask(each, GroupsOf("")) for each in coordinator_groups(self._metadata.catalogue)]
         found = [row for each in asked for row in await each.wait()]
         for row in found:
             row["topics"] = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
-        return sorted(found, key=lambda row: str(row["name"]))
+        return convert(sorted(found, key=lambda row: str(row["name"])), list[GroupSummary])
 
-    async def _describe(self, name: str) -> dict[str, Any]:
+    async def _describe(self, name: str) -> GroupInfo:
         check_subscription_name(name)
         found = await self._ask(name, GroupsOf(name)).wait()
         if not found:
@@ -194,7 +188,7 @@ class ConsumerGroups:
         topics = [
             {"name": self._name_of(topic), "partitions": partitions} for topic, partitions in found[0]["topics"]
         ]
-        return {**found[0], "topics": sorted(topics, key=lambda topic: str(topic["name"]))}
+        return convert({**found[0], "topics": sorted(topics, key=lambda topic: str(topic["name"]))}, GroupInfo)
 
     def _name_of(self, topic_id: int) -> str:
         """A topic's name; "" for one that this node does not know of."""

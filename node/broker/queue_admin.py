@@ -5,35 +5,37 @@ gateway ──> Acting ──a command for each partition──> Routes ──> 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+
+from msgspec import convert
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import DEPTH_FEATURE, check_features
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.broker.results import (
+    RedriveProgress,
+)
 from node.metadata.service import Metadata
 from node.records.entries import Command
 from node.routing.rpc_client import Routes
 from node.rpc.partition import ApplyAgain, Describe, RedriveStatus
 from node.state.machine import QUEUE_SUBSCRIPTION
 from node.state.redrive import ANY_NUMBER, Order
-from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError, WrongKind
+from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
 from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
 
 
 class Acting:
     """A part of Broker."""
 
-    def __init__(
-        self,
-        metadata: Metadata,
-        routes: Routes,
-        soon: Callable[[str, Awaitable[Any]], Promise[Any]],
-    ) -> None:
-        """`soon`: carries out what has to wait, under a name."""
+    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
         self._metadata = metadata
+        self._resolver = resolver
         self._routes = routes
-        self._soon = soon
+        self._tasks = tasks
 
     def purge(
         self, name: str, leased: bool = False, before: Mapping[int, int] | None = None, topic_id: int = 0
@@ -44,7 +46,7 @@ class Acting:
         no answer came, and none is gone that was published in between. None: all that there is now.
         `topic_id`: only of this queue, not of one that was made later under the same name; 0: whichever has it.
         """
-        return self._soon("purge", self._purge(name, leased, before, topic_id))
+        return spawn_request(self._tasks, "purge", self._purge(name, leased, before, topic_id))
 
     async def _purge(self, name: str, leased: bool, before: Mapping[int, int] | None, topic_id: int) -> int:
         queue = await self._queue(name)
@@ -79,18 +81,18 @@ class Acting:
             raise type(error)(f"{gone:,} messages of other partitions are gone; {error.message}", **error.details)
         raise error
 
-    def redrive(self, name: str, order: Order) -> Promise[list[dict[str, Any]]]:
+    def redrive(self, name: str, order: Order) -> Promise[list[RedriveProgress]]:
         """Begin to take dead letters back; how far each partition is, as `redrives`.
 
         Each goes to its key's partition of its target, exactly once. The same order (by its token) begins once,
         however often it is sent. Rejects with InUse while another one is under way, NotFound for a target that is
         not there.
         """
-        return self._soon("redrive", self._redrive(name, order))
+        return spawn_request(self._tasks, "redrive", self._redrive(name, order))
 
-    async def _redrive(self, name: str, order: Order) -> list[dict[str, Any]]:
+    async def _redrive(self, name: str, order: Order) -> list[RedriveProgress]:
         queue = await self._queue(name)
-        if order.target == name:
+        if order.target == queue.name:
             raise BadRequest(f"{name} cannot take its own messages back; nothing was moved: name another queue")
         target = self._metadata.catalogue.topic(order.target) if order.target else queue
         if target is None or target.internal:
@@ -116,20 +118,20 @@ class Acting:
     async def _see_none(self, queue: Topic, token: str) -> None:
         """Of other orders: one that goes from partition to partition would wait for them. Raises InUse."""
         for each in await self._statuses(queue):
-            if each["state"] == "running" and each["token"] != token:
+            if each.state == "running" and each.token != token:
                 raise InUse(
-                    f"a redrive is under way in partition {each['partition']} of {queue.name}; no other was "
+                    f"a redrive is under way in partition {each.partition} of {queue.name}; no other was "
                     "begun: wait until it is over, or stop it"
                 )
 
-    def redrives(self, name: str, stop: bool = False) -> Promise[list[dict[str, Any]]]:
+    def redrives(self, name: str, stop: bool = False) -> Promise[list[RedriveProgress]]:
         """How far the last redrive of each partition is that has had one; `stop`: it is to take no more."""
-        return self._soon("redrives", self._redrives(name, stop))
+        return spawn_request(self._tasks, "redrives", self._redrives(name, stop))
 
-    async def _redrives(self, name: str, stop: bool) -> list[dict[str, Any]]:
+    async def _redrives(self, name: str, stop: bool) -> list[RedriveProgress]:
         queue = await self._queue(name)
         last = (await self._statuses(queue))[:1] if stop else []
-        nothing = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(Order(last[0]["token"], limit=0))] if last else []
+        nothing = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(Order(last[0].token, limit=0))] if last else []
         for group in queue.groups if stop else ():
             if nothing:  # the partition before may be passing the order on: should it come late, it is known here
                 with suppress(InUse):
@@ -139,22 +141,17 @@ class Acting:
                 over = await self._routes.ask(group, ApplyAgain([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])).wait()
         return await self._statuses(queue)
 
-    async def _statuses(self, queue: Topic) -> list[dict[str, Any]]:
+    async def _statuses(self, queue: Topic) -> list[RedriveProgress]:
         """Of the last order, and what is under way of others. One after the other: what a partition has passed on
         to the next one is seen there, then."""
-        found: list[dict[str, Any]] = []
+        found: list[RedriveProgress] = []
         for number, group in enumerate(queue.groups):
             status = await self._routes.ask(group, RedriveStatus()).wait()
-            if status and (not found or status["state"] == "running" or status["token"] == found[0]["token"]):
-                found.append({"partition": number, **status})
+            if status and (not found or status["state"] == "running" or status["token"] == found[0].token):
+                found.append(convert({**status, "partition": number, "from_": status["from"]}, RedriveProgress))
         return found
 
     async def _queue(self, name: str) -> Topic:
         await self._metadata.confirm()
         check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
-        topic = self._metadata.catalogue.topic(name)
-        if topic is None or topic.internal:
-            raise NotFound(f"there is no queue {name!r}; nothing was done")
-        if topic.kind != "queue":
-            raise WrongKind(f"{name} is a {topic.kind}; this needs a queue; nothing was done")
-        return topic
+        return self._resolver.find(name, "queue")

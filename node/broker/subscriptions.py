@@ -10,13 +10,14 @@ only leaves, and the subscription goes when they are out (node/broker/ephemeral_
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 import trio
+from msgspec import convert
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
@@ -27,6 +28,11 @@ from cluster.model.subscription_settings import settings_as_given, subscription_
 from node.broker.consumer import Attachment
 from node.broker.dead_letter_drain import LastLetters
 from node.broker.filtered_fetch import FetchFrom, fetch_filtered
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver, SubscriptionMissing
+from node.broker.results import (
+    SubscriptionInfo,
+)
 from node.coordinator.offsets import ANY_SEEK, NEVER_SOUGHT, known_seek
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.coordinator.seek_watchers import Position
@@ -50,46 +56,36 @@ DEPART_AGAIN_MS = 250
 """Wait before the catalogue is told again that a consumer is gone."""
 
 
-class SubscriptionMissing(NotFound):
-    """This node's catalogue has no shared subscription of that name."""
-
-
 class TopicSubscriptions:
     """Those of all topics."""
 
     def __init__(
-        self,
-        metadata: Metadata,
-        routes: Routes,
-        clock: Clock,
-        soon: Callable[[str, Awaitable[Any]], Promise[Any]],
-        tasks: Tasks,
+        self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks, clock: Clock
     ) -> None:
-        """`soon`: carries out what has to wait, under a name."""
-        self._tasks = tasks
         self._metadata = metadata
+        self._resolver = resolver
         self._routes = routes
-        self._last_letters = LastLetters(metadata, routes)
+        self._tasks = tasks
         self._clock = clock
-        self._soon = soon
+        self._last_letters = LastLetters(metadata, routes)
 
-    def subscribe(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[dict[str, Any]]:
+    def subscribe(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[SubscriptionInfo]:
         """Have a shared subscription of a topic; what it is. The same again is no error, other settings are.
 
         Everything that is stored when this is answered comes after its beginning "end".
         """
-        return self._soon("subscribe", self._subscribe(topic, name, settings))
+        return spawn_request(self._tasks, "subscribe", self._subscribe(topic, name, settings))
 
     def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
         """Delete one; its consumers are told. Rejects with NotFound."""
-        return self._soon("unsubscribe", self._unsubscribe(topic, name, shared))
+        return spawn_request(self._tasks, "unsubscribe", self._unsubscribe(topic, name, shared))
 
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> Promise[list[tuple[int, int]]]:
         """Have one begin anew, in a partition or (-1) in all: (partition, offset) each. Nobody holds a record of
         those any more; from there on all come again."""
-        return self._soon("seek", self._seek(topic, name, shared, partition, start, start_ms))
+        return spawn_request(self._tasks, "seek", self._seek(topic, name, shared, partition, start, start_ms))
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         """Where a stream subscription is; if its last seek is `known`, as soon as there is another one, or
@@ -159,19 +155,22 @@ class TopicSubscriptions:
                 return await look
             raise Closed("nobody waits for the answer any more; nothing was done")
 
-        promise: Promise[T] = self._soon(name, answer())
+        promise: Promise[T] = spawn_request(self._tasks, name, answer())
         promise.when_abandoned(scope.cancel)
         return promise
 
-    async def _subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+    async def _subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
         subscription_settings_from(settings)
         for left in reversed(range(SUBSCRIBE_TIMES)):
             await self._metadata.ask(Subscribe(name, subscription, dict(settings), 0)).wait()
-            topic = await self._topic(name)
+            topic = await self._resolver.find_or_refresh(name, "topic")
             try:
                 description = await self._subscribed(topic, subscription)
                 target = settings.get("dead_letter")
-                return description | check_dead_letter(self._metadata.catalogue, target, name, subscription)
+                return convert(
+                    description | check_dead_letter(self._metadata.catalogue, target, name, subscription),
+                    SubscriptionInfo,
+                )
             except NotFound:  # its last consumer may have taken it along
                 if not left:
                     raise
@@ -188,7 +187,7 @@ class TopicSubscriptions:
         if shared:
             await self._metadata.ask(Unsubscribe(name, subscription, 0)).wait()
             return
-        topic = await self._topic(name)
+        topic = await self._resolver.find_or_refresh(name, "topic")
         if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
             raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
         await self._set(topic, subscription, [])
@@ -197,7 +196,7 @@ class TopicSubscriptions:
         if known > 0 and self._metadata.resolve(name) is None:
             # retriable, so that a reader without a pinned name is still watching if the topic is recreated
             raise Unavailable(f"there is no topic {name!r} at present; try again")
-        topic = await self._topic(name)
+        topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._metadata.catalogue, subscription)
         if self._metadata.catalogue.features < DEPTH_FEATURE:  # nothing can be sought yet
@@ -226,7 +225,7 @@ class TopicSubscriptions:
         self, name: str, subscription: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> list[tuple[int, int]]:
         await self._metadata.confirm()
-        topic = await self._topic(name)
+        topic = await self._resolver.find_or_refresh(name, "topic")
         if partition >= len(topic.groups):
             raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
         numbers = range(len(topic.groups)) if partition < 0 else [partition]
@@ -245,19 +244,9 @@ class TopicSubscriptions:
         await self._set(topic, subscription, positions)
         return positions
 
-    async def _topic(self, name: str) -> Topic:
-        if self._metadata.resolve(name) is None:
-            await self._metadata.confirm()
-        topic = self._metadata.resolve(name)
-        if topic is None or topic.internal:
-            raise NotFound(f"there is no topic {name!r}; nothing was done: create it first")
-        if topic.kind != "topic":
-            raise WrongKind(f"{name} is a queue, and has no subscriptions; nothing was done")
-        return topic
-
     def _depart(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
         """Resolves when the catalogue knows."""
-        return self._soon("depart", self._tell(Depart(subscription_id, consumer, cancelled, 0)))
+        return spawn_request(self._tasks, "depart", self._tell(Depart(subscription_id, consumer, cancelled, 0)))
 
     async def _tell(self, command: Depart) -> None:
         """Say it until it is heard; if the node ends before, its next start says as much."""

@@ -10,15 +10,21 @@ The coordinator knows of a partition before the transaction comes there, so what
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
-from cluster.catalogue.topics import Topic
+from msgspec import convert
+
 from cluster.model.features import DEPTH_FEATURE, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MAX, TRANSACTION_MS_MIN, Begun, Decision
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.broker.results import (
+    TransactionInfo,
+)
 from node.coordinator.offsets import ANY_SEEK, known_seek
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled
@@ -27,10 +33,9 @@ from node.records.entries import Command
 from node.routing.rpc_client import Routes
 from node.rpc.base import Question
 from node.rpc.transactions import ApplyInTransaction, BeginAt, EndAt, JoinAt, StageAt, TransactionsOf
-from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted, WrongKind
+from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 from replication.runtime.actor import Promise
-
-T = TypeVar("T")
+from replication.runtime.environment import Tasks
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,13 +50,11 @@ class TransactionKey:
 class BrokerTransactions:
     """The facade of transactions; a part of Broker."""
 
-    def __init__(
-        self, metadata: Metadata, routes: Routes, soon: Callable[[str, Awaitable[Any]], Promise[Any]]
-    ) -> None:
-        """`soon`: carries out what has to wait, under a name."""
+    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
         self._metadata = metadata
+        self._resolver = resolver
         self._routes = routes
-        self._soon = soon
+        self._tasks = tasks
 
     def begin(self, name: str, timeout_ms: int) -> Promise[Begun]:
         """Begin a transaction under an id. One that is ongoing under it is given up, and its owner fenced.
@@ -59,14 +62,14 @@ class BrokerTransactions:
         It is given up by itself after `timeout_ms`. Rejects with NameInvalid, SettingInvalid, LimitReached, and
         with Overloaded while the one before it is being ended.
         """
-        return self._soon("begin", self._begin(name, timeout_ms))
+        return spawn_request(self._tasks, "begin", self._begin(name, timeout_ms))
 
     def join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> Promise[None]:
         """Bring a transaction to partitions, (name, number) each, before anything is done in it there.
 
         Rejects with TransactionAborted or ProducerFenced if it is over, NotFound, BadRequest, Overloaded.
         """
-        return self._soon("join", self._join(key, places))
+        return spawn_request(self._tasks, "join", self._join(key, places))
 
     def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
@@ -76,7 +79,9 @@ class BrokerTransactions:
         All of them, or none if a lease was lost. Rejects with TransactionAborted if it is over, or was not brought
         there.
         """
-        return self._soon("acknowledge", self._acknowledge(key, name, partition, subscription, items))
+        return spawn_request(
+            self._tasks, "acknowledge", self._acknowledge(key, name, partition, subscription, items)
+        )
 
     def commit(
         self,
@@ -94,7 +99,9 @@ class BrokerTransactions:
         `member`, `generation`: see ConsumerGroups.commit; "": it is read by no group. Rejects as that does, and
         as `join` does.
         """
-        return self._soon("commit", self._commit(key, subscription, member, generation, name, positions, sought))
+        return spawn_request(
+            self._tasks, "commit", self._commit(key, subscription, member, generation, name, positions, sought)
+        )
 
     def end(self, key: TransactionKey, committed: bool, why: str = "") -> Promise[Decision]:
         """Commit a transaction or give it up. Whatever was decided first stays, and is the answer.
@@ -102,15 +109,15 @@ class BrokerTransactions:
         May be asked again until there is an answer. Rejects with TransactionAborted or ProducerFenced if it was to
         be committed and was given up before, and with OutcomeUnknown if nobody knows any more.
         """
-        return self._soon("end", self._end(key, committed, why))
+        return spawn_request(self._tasks, "end", self._end(key, committed, why))
 
-    def names(self) -> Promise[list[dict[str, Any]]]:
+    def names(self) -> Promise[list[TransactionInfo]]:
         """All transactions that have not ended."""
-        return self._soon("transactions", self._names())
+        return spawn_request(self._tasks, "transactions", self._names())
 
-    def describe(self, name: str) -> Promise[dict[str, Any]]:
+    def describe(self, name: str) -> Promise[TransactionInfo]:
         """The newest transaction of an id. Rejects with NotFound."""
-        return self._soon("transaction", self._describe(name))
+        return spawn_request(self._tasks, "transaction", self._describe(name))
 
     # inside
 
@@ -128,7 +135,7 @@ class BrokerTransactions:
     async def _join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> None:
         groups = []
         for name, number in places:
-            topic = await self._find(name)
+            topic = await self._resolver.find_or_refresh(name)
             if not 0 <= number < len(topic.groups):
                 raise NotFound(f"{name} has no partition {number}; nothing was done")
             groups.append(topic.groups[number])
@@ -168,7 +175,7 @@ class BrokerTransactions:
     async def _acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Settled:
-        topic = await self._find(name)
+        topic = await self._resolver.find_or_refresh(name)
         if not 0 <= partition < len(topic.groups):
             raise NotFound(f"{name} has no partition {partition}; nothing was done")
         ranges = [list(item) for item in items]
@@ -187,9 +194,7 @@ class BrokerTransactions:
         sought: int,
     ) -> None:
         check_subscription_name(subscription)
-        topic = await self._find(name)
-        if topic.kind != "topic":
-            raise WrongKind(f"{name} is a {topic.kind}; positions are in topics; nothing was done")
+        topic = await self._resolver.find_or_refresh(name, "topic")
         if any(not 0 <= number < len(topic.groups) or offset < 0 for number, offset in positions):
             raise NotFound(f"{name} has no such partition or offset; no position was committed")
         sought = known_seek(sought, topic.topic_id, self._metadata.catalogue.features)
@@ -214,20 +219,20 @@ class BrokerTransactions:
             )
         return decision
 
-    async def _names(self) -> list[dict[str, Any]]:
+    async def _names(self) -> list[TransactionInfo]:
         groups = coordinator_groups(self._metadata.catalogue)
         asked = [self._routes.ask(group, TransactionsOf("")) for group in groups]
         rows = [self._with_names(row) for each in asked for row in await each.wait()]
-        return sorted(rows, key=lambda row: str(row["name"]))
+        return sorted(rows, key=lambda row: row.name)
 
-    async def _describe(self, name: str) -> dict[str, Any]:
+    async def _describe(self, name: str) -> TransactionInfo:
         check_transaction_name(name)
         found = await self._routes.ask(self._coordinator(name), TransactionsOf(name)).wait()
         if not found:
             raise NotFound(f"there was no transaction with the id {name!r}, or it is long ago; nothing was done")
         return self._with_names(found[0])
 
-    def _with_names(self, row: dict[str, Any]) -> dict[str, Any]:
+    def _with_names(self, row: dict[str, Any]) -> TransactionInfo:
         """With the partitions that it may have been in, instead of their groups."""
         catalogue = self._metadata.catalogue
         places = []
@@ -236,16 +241,7 @@ class BrokerTransactions:
             if found is not None:
                 topic, number = found
                 places.append({"name": topic.name, "partition": number})
-        return {**row, "partitions": places}
+        return convert({**row, "partitions": places}, TransactionInfo)
 
     def _coordinator(self, name: str) -> int:
         return coordinator_of(self._metadata.catalogue, name)
-
-    async def _find(self, name: str) -> Topic:
-        topic = self._metadata.resolve(name)
-        if topic is None:  # this node may be behind
-            await self._metadata.confirm()
-            topic = self._metadata.resolve(name)
-        if topic is None or topic.internal:
-            raise NotFound(f"there is no topic or queue {name!r}; nothing was done: create it first")
-        return topic

@@ -10,17 +10,25 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import chain
+from typing import Protocol
 
 import trio
 
+from cluster.admission.limits import NodePressure
 from node.delivery.discard_counts import DISCARD_REASONS
+from node.groups.registry import Groups
+from node.metadata.service import Metadata
 from node.monitoring import metrics
 from node.monitoring.health import Health
 from node.monitoring.prometheus import Page, Source
+from node.monitoring.resource_monitor import Watch
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
-from node.node import Node
+from node.replicas import Replicas
 from plait.version import __version__
+from replication.peers.peers import Peers
+from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
+from replication.storage.store import Store
 
 METRICS_TOPICS_MAX = 200
 """Topics and queues with figures of their own, the oldest first; the others are summed up as OTHER."""
@@ -32,11 +40,24 @@ OTHER = "(other)"
 PRESSURES = {"none": 0, "busy": 1, "low": 2, "critical": 3}
 
 
+class MonitoredNode(Protocol):
+    """The parts of a node that the collector reads."""
+
+    host: Host
+    pressure: NodePressure
+    groups: Groups
+    metadata: Metadata
+    watch: Watch
+    store: Store
+    replicas: Replicas
+    peers: Peers
+
+
 class Metrics:
     """One per process, from its start on; `node` is told when it is open."""
 
     def __init__(self, environment: Environment, health: Health) -> None:
-        self.node: Node | None = None
+        self.node: MonitoredNode | None = None
         self.sources: list[Source] = []
         """Those who have figures of their own, such as gateways."""
         self._clock = environment.clock
@@ -83,7 +104,7 @@ class Metrics:
         page.put(metrics.UPTIME, (self._clock.monotonic_ns() - self._began_ns) / NS_PER_S)
         page.put(metrics.MEMORY, self._memory().used_bytes)
 
-    def _put_node(self, page: Page, node: Node) -> None:
+    def _put_node(self, page: Page, node: MonitoredNode) -> None:
         host, pressure, standings = node.host, node.pressure, node.groups.standings
         metadata = node.metadata
         page.put(metrics.INFO, 1, metadata.cluster_id, str(metadata.node_id), __version__)
@@ -102,7 +123,7 @@ class Metrics:
         page.put(metrics.GAINED, standings.gained)
         page.put(metrics.LOST, standings.lost)
 
-    def _put_storage(self, page: Page, node: Node) -> None:
+    def _put_storage(self, page: Page, node: MonitoredNode) -> None:
         found = node.store.figures(self._clock.monotonic_ns())
         page.put(metrics.DISK_FREE, found.free_bytes)
         page.put(metrics.DISK_PRESSURE, PRESSURES[node.store.pressure])
@@ -125,7 +146,7 @@ class Metrics:
 
     # in slices
 
-    async def _count_groups(self, page: Page, node: Node) -> ReplicaSum:
+    async def _count_groups(self, page: Page, node: MonitoredNode) -> ReplicaSum:
         found = ReplicaSum()
         async for group in in_slices(self._clock, list(node.groups.opened.values())):
             found.count(group, self._clock.monotonic_ns())
@@ -138,7 +159,7 @@ class Metrics:
         page.put(metrics.APPLY_LAG, found.apply_lag)
         return found
 
-    async def _count_partitions(self, page: Page, node: Node, replicas: ReplicaSum) -> None:
+    async def _count_partitions(self, page: Page, node: MonitoredNode, replicas: ReplicaSum) -> None:
         total, other, kinds = PartitionSum(), PartitionSum(), {"queue": 0, "topic": 0}
         shown: dict[str, PartitionSum] = {}
         every = chain.from_iterable(node.replicas.by_topic())
@@ -190,7 +211,7 @@ def _put_total(page: Page, found: PartitionSum, replicas: ReplicaSum) -> None:
     page.put(metrics.MAILBOX_MAX, max(found.waiting_max, replicas.waiting_max))
 
 
-def _put_peers(page: Page, node: Node) -> None:
+def _put_peers(page: Page, node: MonitoredNode) -> None:
     peers = node.peers
     known: Iterable[int] = peers.nodes_known()
     for count, other in enumerate(known, 1):

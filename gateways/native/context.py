@@ -1,0 +1,51 @@
+"""The part of a session that its publishes, fetches and consumers use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol, TypeVar
+
+from gateways.native.counters import Counters
+from gateways.native.limits import GatewayLimits
+from gateways.native.namespace import Namespace
+from gateways.native.write_buffer import Outbox
+from node.broker import Broker
+from plait.wire import Buffer
+from replication.runtime.actor import Promise
+
+T = TypeVar("T")
+
+
+class SessionContext(Protocol):
+    """Shared connection state and the ways to respond. Implemented by `Session`."""
+
+    broker: Broker
+    limits: GatewayLimits
+    counters: Counters
+    namespace: Namespace
+    outbox: Outbox
+    closing: bool
+
+    def reply(self, correlation: int, promise: Promise[Any]) -> None:
+        """Send the promise's result when it is done."""
+
+    def answer_later(
+        self,
+        correlation: int,
+        promise: Promise[T],
+        encode: Callable[[T], Sequence[Buffer]],
+        waits: bool = False,
+    ) -> None:
+        """Send the frame that `encode` builds from the promise's result."""
+
+    def answer_error(self, correlation: int, error: Exception) -> None:
+        """Send an ERROR response."""
+
+    def answered(self) -> None:
+        """Re-evaluate backpressure and shutdown after a response."""
+
+    def throttle(self, throttle_ms: int) -> None:
+        """Stop reading requests for `throttle_ms`."""
+
+    def fail(self, error: Exception) -> None:
+        """Close the connection after an unexpected exception."""

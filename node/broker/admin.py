@@ -1,0 +1,212 @@
+"""Topic and queue administration: create, describe, resize, configure, list and delete."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import convert
+
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import (
+    QueueSettings,
+    settings_from,
+)
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.broker.results import (
+    SubscriptionInfo,
+    TopicInfo,
+)
+from node.broker.subscriptions import TopicSubscriptions
+from node.coordinator.registry import coordinator_groups
+from node.metadata.service import Metadata
+from node.partition.describe import Figures, describe_subscriptions, describe_topic, figures_of, figures_unknown
+from node.partition.discard_log import check_dead_letter
+from node.records.entries import Command
+from node.replicas import Replicas
+from node.routing.partitioner import Router
+from node.routing.rpc_client import Routes
+from node.rpc.groups import PositionsOf
+from node.rpc.partition import ApplyAgain, Describe, Heed
+from plait.wire.batch import BatchLimits
+from plait.wire.errors import (
+    AlreadyExists,
+    NotFound,
+    OutcomeUnknown,
+    PlaitError,
+    Unavailable,
+)
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Clock, Tasks
+
+OWNER_GONE_MS = 1_000
+"""How long `create` waits for another connection's exclusive queue of the same name to be deleted."""
+OWNER_LOOK_MS = 20
+"""Interval between attempts during that wait."""
+
+
+class TopicAdmin:
+    """Manages topics and queues (`Broker.admin`)."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        resolver: NameResolver,
+        routes: Routes,
+        tasks: Tasks,
+        clock: Clock,
+        replicas: Replicas,
+        router: Router,
+        limits: BatchLimits,
+        shared: TopicSubscriptions,
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._routes = routes
+        self._tasks = tasks
+        self._clock = clock
+        self._replicas = replicas
+        self._router = router
+        self._limits = limits
+        self._shared = shared
+
+    def create(self, kind: str, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+        """Create a topic or queue. Repeating the call is an error only if the settings differ."""
+        return spawn_request(self._tasks, "create", self._create(kind, name, settings))
+
+    def describe(self, name: str, known: bool = False) -> Promise[TopicInfo]:
+        """Describe a topic or queue with stats from its leaders, or from this node's replicas if `local` is set."""
+        return spawn_request(self._tasks, "describe", self._describe(name, known))
+
+    def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
+        """Add partitions or change the replication factor; 0 keeps a value. Replicas move in the background."""
+        return spawn_request(self._tasks, "resize", self._resize(name, partitions, replicas))
+
+    def change(self, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
+        """Change settings, and resolve once every partition has applied them.
+
+        Rejects with OutcomeUnknown if a partition does not confirm the change.
+        """
+        return spawn_request(self._tasks, "change", self._change(name, settings))
+
+    def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
+        """Delete a topic or queue and its messages. A nonzero `topic_id` must match."""
+        return spawn_request(self._tasks, "delete", self._delete(name, topic_id))
+
+    def names(self, kind: str) -> Promise[list[TopicInfo]]:
+        """List topics ("topic"), queues ("queue") or both (""), except internal ones.
+
+        The list is linearizable. The stats come from this node's replicas and may be stale.
+        """
+        return spawn_request(self._tasks, "list", self._names(kind))
+
+    def subscriptions(self, name: str) -> Promise[list[SubscriptionInfo]]:
+        """List the subscriptions of a topic or queue, with lag or backlog from the leaders."""
+        return spawn_request(self._tasks, "subscriptions", self._subscriptions(name))
+
+    async def _subscriptions(self, name: str) -> list[SubscriptionInfo]:
+        await self._metadata.confirm()
+        topic = self._resolver.find(name)
+        figures = await self._asked_of_all(topic)
+        stored: dict[str, dict[int, int]] = {}
+        question = PositionsOf("", topic.topic_id)
+        for asked in [self._routes.ask(each, question) for each in coordinator_groups(self._metadata.catalogue)]:
+            stored |= await asked.wait()
+        shared = self._metadata.catalogue.subscriptions.of_topic(topic.topic_id)
+        return convert(describe_subscriptions(figures, stored, shared), list[SubscriptionInfo])
+
+    async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
+        topic = await self._make(kind, name, settings)
+        if self._metadata.catalogue.topic_by_id(topic.topic_id) is None:
+            raise NotFound(f"{name} was deleted while it was being created; create it again")
+        await self._replicas.opened(topic)
+        queue = topic.settings
+        if isinstance(queue, QueueSettings) and (queue.auto_delete or queue.expires_ms is not None):
+            await self._touch(topic)
+        warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
+        return convert(describe_topic(topic, self._figures(topic)) | warning, TopicInfo)
+
+    async def _make(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
+        """Add the topic or queue to the catalogue.
+
+        Retries briefly if another connection's exclusive queue has the name: a reconnecting client recreates its
+        queues before the old ones are deleted.
+        """
+        clock = self._clock
+        until_ns = clock.monotonic_ns() + OWNER_GONE_MS * 1_000_000
+        while True:
+            try:
+                return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes)
+            except AlreadyExists:
+                there = self._metadata.catalogue.topic(name)
+                owner = getattr(there.settings, "exclusive", None) if there is not None else ""
+                if owner in (None, settings.get("exclusive")) or clock.monotonic_ns() >= until_ns:
+                    raise
+            await clock.sleep_until(clock.monotonic_ns() + OWNER_LOOK_MS * 1_000_000)
+
+    async def _touch(self, topic: Topic) -> None:
+        """Mark an auto-delete or expiring queue as used. Raises Unavailable if its deletion has begun."""
+        if not await self._routes.ask(topic.groups[0], ApplyAgain([Command.TOUCH])).wait():
+            raise Unavailable(f"{topic.name} is being deleted because it was unused; try again")
+
+    async def _resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
+        await self._metadata.confirm()
+        topic = self._resolver.find(name)
+        if topic.kind == "topic" and partitions > len(topic.groups):
+            settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
+            await self._shared.prepare_partitions(topic, partitions)
+        topic = await self._metadata.resize(name, partitions, replicas)
+        await self._replicas.opened(topic)
+        return convert(describe_topic(topic, self._figures(topic)), TopicInfo)
+
+    async def _change(self, name: str, settings: dict[str, Any]) -> TopicInfo:
+        topic = await self._metadata.change(name, settings, self._limits.max_record_bytes)
+        heed = Heed(self._metadata.catalogue.version)
+        for number, asked in enumerate([self._routes.ask(group, heed) for group in topic.groups]):
+            try:
+                await asked.wait()
+            except NotFound:
+                raise
+            except PlaitError as error:
+                raise OutcomeUnknown(
+                    f"the settings of {name} are changed, but partition {number} has not confirmed it "
+                    f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
+                ) from error
+        warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
+        return convert(describe_topic(topic, self._figures(topic)) | warning, TopicInfo)
+
+    async def _delete(self, name: str, topic_id: int) -> None:
+        topic = await self._metadata.delete(name, topic_id)
+        self._router.forget(topic.topic_id)
+        await self._replicas.closed(topic)
+
+    async def _describe(self, name: str, known: bool) -> TopicInfo:
+        await self._metadata.confirm()
+        topic = self._resolver.find(name)
+        return convert(
+            describe_topic(topic, self._figures(topic) if known else await self._asked_of_all(topic)), TopicInfo
+        )
+
+    async def _names(self, kind: str) -> list[TopicInfo]:
+        await self._metadata.confirm()
+        return [
+            convert(describe_topic(topic, self._figures(topic)), TopicInfo)
+            for topic in self._metadata.catalogue.topics()
+            if not topic.internal and kind in ("", topic.kind)
+        ]
+
+    async def _asked_of_all(self, topic: Topic) -> list[Figures]:
+        """Read each partition's stats from its leader (linearizable)."""
+        asked = [self._routes.ask(group, Describe()) for group in topic.groups]
+        return [await each.wait() for each in asked]
+
+    def _figures(self, topic: Topic) -> list[Figures]:
+        """Read each partition's stats from this node's replica, if there is one."""
+        found = []
+        for number, group in enumerate(topic.groups):
+            partition = self._replicas.partition_of(group)
+            if partition is not None:
+                found.append(figures_of(partition))
+            else:
+                found.append(figures_unknown(number, self._routes.leaders.node(group)))
+        return found

@@ -1,0 +1,58 @@
+"""Cluster administration: status, node states and cluster-wide settings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from msgspec import convert
+
+from node.broker.requests import map_result, spawn_request
+from node.broker.results import (
+    ClusterStatus,
+    SettingInfo,
+)
+from node.metadata.service import Metadata
+from node.monitoring.status import Status
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
+
+
+class ClusterAdmin:
+    """Manages the cluster (`Broker.cluster`)."""
+
+    def __init__(self, metadata: Metadata, tasks: Tasks, status: Status) -> None:
+        self._metadata = metadata
+        self._tasks = tasks
+        self._status = status
+
+    def status(self) -> Promise[ClusterStatus]:
+        """Collect the status of all nodes."""
+        collected = spawn_request(self._tasks, "status", self._status.cluster())
+        return map_result(collected, lambda fields: convert(fields, ClusterStatus))
+
+    def change_node(self, node_id: int, state: str) -> Promise[None]:
+        """Set a node's state: "active", "draining" (hand over its replicas) or "leaving" (drain, then remove)."""
+        return spawn_request(self._tasks, "change node", self._change_node(node_id, state))
+
+    def settings(self) -> Promise[list[SettingInfo]]:
+        """List the cluster-wide settings."""
+        return spawn_request(self._tasks, "settings", self._settings())
+
+    def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:
+        """Set `values`, restore the defaults of `reset`, and return all settings.
+
+        Rejects with SettingInvalid without changing any.
+        """
+        return spawn_request(self._tasks, "change settings", self._change_settings(values, reset))
+
+    async def _change_node(self, node_id: int, state: str) -> None:
+        await self._metadata.change_node(node_id, state)
+
+    async def _settings(self) -> list[SettingInfo]:
+        await self._metadata.confirm()
+        return convert(self._metadata.catalogue.shared_settings.describe(), list[SettingInfo])
+
+    async def _change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> list[SettingInfo]:
+        await self._metadata.change_settings(values, reset)
+        return convert(self._metadata.catalogue.shared_settings.describe(), list[SettingInfo])

@@ -1,0 +1,152 @@
+"""Attaches consumers to queues and shared subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from cluster.catalogue.topics import Topic
+from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.topic_settings import (
+    LEASE_MS_MAX,
+    LEASE_MS_MIN,
+    QueueSettings,
+)
+from node.broker.consumer import Attachment, Attachments
+from node.broker.exclusive_queues import Exclusives
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.broker.subscriptions import TopicSubscriptions
+from node.dispatch.dispatcher import PLAIN_TERMS, UNPLACED, LeasedRun, Terms
+from node.metadata.service import Metadata
+from node.routing.consumer_proxy import Attendance, Attending
+from node.routing.rpc_client import Routes
+from node.state.machine import QUEUE_SUBSCRIPTION
+from plait.wire.errors import (
+    BadRequest,
+    InUse,
+    PlaitError,
+    SettingInvalid,
+)
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Tasks
+
+PREFETCH_RECORDS_MAX = 100_000
+"""Maximum unacknowledged records per consumer."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerOptions:
+    """Options that a gateway passes when it attaches a consumer."""
+
+    prefetch: int
+    """Maximum unacknowledged records, divided among the partitions. With 0, the consumer gets only what it claims.
+    """
+    lease_ms: int
+    """Lease duration, or 0 for the queue's default."""
+    client: str
+    priority: int = 0
+    """A consumer gets messages only while all consumers of higher priority are at their prefetch limit."""
+    exclusive: bool = False
+    """Whether this must be the queue's only consumer."""
+
+
+class ConsumerService:
+    """Validates consumer options and creates attachments (`Broker.consumers`)."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        resolver: NameResolver,
+        routes: Routes,
+        tasks: Tasks,
+        attendance: Attendance,
+        attachments: Attachments,
+        shared: TopicSubscriptions,
+        exclusives: Exclusives,
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._routes = routes
+        self._tasks = tasks
+        self._attendance = attendance
+        self._attachments = attachments
+        self._shared = shared
+        self._exclusives = exclusives
+        self._consumer_number = 0
+
+    def attach(
+        self,
+        name: str,
+        subscription: str,
+        options: ConsumerOptions,
+        deliver: Callable[[int, list[LeasedRun]], None],
+        gone: Callable[[PlaitError], None],
+    ) -> Promise[Attachment]:
+        """Attach a consumer to a queue (subscription "") or to a topic's shared subscription.
+
+        `deliver(partition, runs)` receives leased records, across leader changes. `on_closed(error)` is called if
+        the broker ends the consumer because its source was deleted or stayed unavailable.
+        """
+        return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, deliver, gone))
+
+    def _attach(
+        self,
+        name: str,
+        subscription: str,
+        options: ConsumerOptions,
+        deliver: Callable[[int, list[LeasedRun]], None],
+        gone: Callable[[PlaitError], None],
+    ) -> Promise[Attachment]:
+        try:
+            _check_lease(options.lease_ms)
+            topic = self._resolver.find(name, kind="queue" if subscription == QUEUE_SUBSCRIPTION else "")
+            shared = self._shared.find(topic, subscription) if subscription != QUEUE_SUBSCRIPTION else None
+            self._check_terms(topic, options)
+        except PlaitError as error:
+            return rejected(error)
+        prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
+        lease_ms, terms = options.lease_ms or topic.settings.lease_ms, PLAIN_TERMS
+        if self._metadata.catalogue.features >= DEPTH_FEATURE:
+            lease_ms, terms = options.lease_ms, Terms(options.priority, UNPLACED, options.exclusive)
+
+        def consumer(number: int, group: int, count: int) -> Attending:
+            return Attending(
+                self._attendance,
+                group,
+                self._new_consumer_id(),
+                subscription,
+                max(1, prefetch // count) if prefetch else 0,
+                lease_ms,
+                partial(deliver, number),
+                attachment.ended,
+                terms,
+            )
+
+        attachment = Attachment(self._routes, self._attachments, topic.topic_id, subscription, consumer, gone)
+        if shared is not None:
+            own = self._new_consumer_id()
+            return spawn_request(self._tasks, "attach", self._shared.attach(shared, attachment, own, topic.groups))
+        return spawn_request(self._tasks, "attach", attachment.attach(topic.groups))
+
+    def _check_terms(self, topic: Topic, options: ConsumerOptions) -> None:
+        """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
+        if options.priority or options.exclusive:
+            check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+        if isinstance(topic.settings, QueueSettings):
+            if topic.settings.exclusive not in (None, self._exclusives.name_of(options.client)):
+                raise InUse(f"{topic.name} is an exclusive queue that belongs to another connection")
+        elif options.exclusive:
+            raise BadRequest(f"{topic.name} is a topic; only a queue can have an exclusive consumer")
+
+    def _new_consumer_id(self) -> str:
+        self._consumer_number += 1
+        return f"{self._metadata.node_id}.{self._metadata.incarnation}.{self._consumer_number}"
+
+
+def _check_lease(lease_ms: int) -> None:
+    if lease_ms and not LEASE_MS_MIN <= lease_ms <= LEASE_MS_MAX:
+        raise SettingInvalid(
+            f"a lease lasts from {LEASE_MS_MIN:,} to {LEASE_MS_MAX:,} ms, not {lease_ms:,}; nothing was attached"
+        )

@@ -1,0 +1,155 @@
+"""The publish path: validate a batch, choose its partition and forward it to the leader."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from cluster.catalogue.topics import Topic
+from cluster.model.topic_settings import (
+    record_limit_bytes,
+)
+from node.broker.requests import spawn_request
+from node.broker.resolver import NameResolver
+from node.metadata.service import Metadata
+from node.partition.publish import PUBLISH_WAIT_MS, Published
+from node.records.validation import Inspection, check_batch
+from node.replicas import Replicas
+from node.routing.partitioner import Router
+from node.routing.publish_forwarder import Lanes
+from node.routing.rpc_client import Routes
+from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
+from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
+from plait.wire.errors import (
+    BatchInvalid,
+    NotFound,
+    PlaitError,
+)
+from replication.runtime.actor import Promise, rejected
+from replication.runtime.environment import Buffer, Tasks
+
+REDRIVE_WAIT_MS = 200
+"""How long a redriven batch waits for admission. The wait is short so that other targets are not held up."""
+
+
+class Publisher:
+    """Publishes clients' record batches (`Broker.publisher`)."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        resolver: NameResolver,
+        routes: Routes,
+        tasks: Tasks,
+        replicas: Replicas,
+        lanes: Lanes,
+        router: Router,
+        limits: BatchLimits,
+    ) -> None:
+        self._metadata = metadata
+        self._resolver = resolver
+        self._routes = routes
+        self._tasks = tasks
+        self._replicas = replicas
+        self._lanes = lanes
+        self._router = router
+        self._limits = limits
+        self._inspection = Inspection(tasks)
+
+    def new_producer(self) -> Promise[tuple[int, int]]:
+        """Allocate (producer id, epoch) for an idempotent producer. Ids are never reused."""
+        return spawn_request(self._tasks, "producer", self._metadata.new_producer())
+
+    def publish(
+        self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int = -1
+    ) -> Promise[Published]:
+        """Store a record batch, and resolve once a majority has synced it.
+
+        With partition -1 the broker chooses. The batch counts toward the fair share of `client`. `wait_ms` limits
+        the wait for admission; PUBLISH_WAIT_MS is both the maximum and the meaning of -1.
+        """
+        wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
+        return self._resolver.retry_if_stale(lambda: self._publish(name, partition, batch, client, wait_ms))
+
+    def leader_elsewhere(self, name: str, partition: int) -> tuple[int, str]:
+        """Return (node id, client address) of the partition's leader, or (0, "") if it is local or unknown."""
+        topic = self._metadata.catalogue.topic(name)
+        if topic is None or partition >= len(topic.groups) or self._replicas.leads(topic.groups[partition]):
+            return 0, ""
+        leader = self._routes.leaders.node(topic.groups[partition])
+        node = self._metadata.catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
+        return (leader, node.native) if node is not None and node.native else (0, "")
+
+    def client_gone(self, client: str) -> None:
+        """Drop the waiting publishes of a closed connection."""
+        self._lanes.client_gone(client)
+
+    def _publish(self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int) -> Promise[Published]:
+        try:
+            topic = self._resolver.find(name)
+            limits = self._batch_limits(topic)
+            header = validate(batch, limits)
+            if header.is_control or (header.is_transactional and header.producer_id < 0):
+                raise BatchInvalid(
+                    "cannot publish a control batch, or a transactional batch without a producer id"
+                )
+            if header.producer_id >= OUTBOX_PRODUCERS:
+                raise BatchInvalid(f"producer id {header.producer_id} is reserved; request an id from the broker")
+        except PlaitError as error:
+            return rejected(error)
+        check = partial(check_batch, batch, header, limits, self._metadata.catalogue.features)
+        checked = self._inspection.look(client, len(batch), header.count, check)
+        if checked.error is not None:
+            return rejected(checked.error)
+        if checked.done:
+            return self._offer(topic, partition, batch, header, client, wait_ms)
+        promise: Promise[Published] = Promise()
+
+        def go_on(checked: Promise[BatchHeader]) -> None:
+            if checked.error is not None:
+                promise.reject(checked.error)
+                return
+            if promise.abandoned:  # the client may have retried through another node and sent later batches
+                return
+            published = self._offer(topic, partition, batch, header, client, wait_ms)
+            published.then(promise.take)
+            promise.when_abandoned(published.abandon)
+
+        checked.then(go_on)
+        promise.when_abandoned(checked.abandon)
+        return promise
+
+    def _offer(
+        self, topic: Topic, partition: int, batch: Buffer, header: BatchHeader, client: str, wait_ms: int
+    ) -> Promise[Published]:
+        try:
+            number = self._router.partition_of(topic, partition, header)
+        except PlaitError as error:
+            return rejected(error)
+        return self._lanes.offer(topic.groups[number], f"{topic.name}/{number}", batch, header, client, wait_ms)
+
+    def _batch_limits(self, topic: Topic) -> BatchLimits:
+        if topic.settings.max_record_bytes is None:
+            return self._limits
+        return BatchLimits(
+            record_limit_bytes(topic.settings, self._limits.max_record_bytes), self._limits.max_batch_bytes
+        )
+
+
+def publish_dead_letters(
+    resolver: NameResolver, lanes: Lanes, name: str, group: int, batch: bytes
+) -> Promise[Published]:
+    """Publish dead letters or redriven messages on behalf of Raft group `group`.
+
+    `name` is "orders", "orders/3" or "orders/3/17". The partition defaults to 0, so that a retry is
+    deduplicated even after a resize. A redrive adds the target's Raft group, which excludes a recreated queue.
+    """
+    name, *numbers = name.split("/")
+    partition = int(numbers[0]) if numbers else 0
+    try:
+        target = resolver.raft_group(name, partition, "")
+        if numbers[1:] and int(numbers[1]) != target:
+            raise NotFound(f"{name} was deleted and recreated; nothing was stored in the new one")
+    except PlaitError as error:
+        return rejected(error)
+    client, wait_ms = f"dead-letters/{group}", REDRIVE_WAIT_MS if numbers[1:] else PUBLISH_WAIT_MS
+    return lanes.offer(target, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)

@@ -1,0 +1,70 @@
+"""Resolves topic and queue names for all parts of the broker facade."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from cluster.catalogue.topics import Topic
+from node.broker.requests import spawn_request
+from node.metadata.service import Metadata
+from plait.wire.errors import (
+    NotFound,
+    WrongKind,
+)
+from replication.runtime.actor import Promise
+from replication.runtime.environment import Tasks
+
+T = TypeVar("T")
+
+
+class TopicMissing(NotFound):
+    """This node's catalogue lacks the topic, queue or partition, possibly because it is behind."""
+
+
+class SubscriptionMissing(NotFound):
+    """This node's catalogue lacks the shared subscription, possibly because it is behind."""
+
+
+class NameResolver:
+    """Looks up plain and pinned names in this node's catalogue. Internal topics are hidden."""
+
+    def __init__(self, metadata: Metadata, tasks: Tasks) -> None:
+        self._metadata = metadata
+        self._tasks = tasks
+
+    def find(self, name: str, kind: str = "") -> Topic:
+        """Look up a name locally. Raises NotFound, or WrongKind if `kind` is given and differs."""
+        topic = self._metadata.resolve(name)
+        if topic is None or topic.internal:
+            raise TopicMissing(f"there is no topic or queue {name!r}; nothing was done: create it first")
+        if kind and topic.kind != kind:
+            raise WrongKind(f"{topic.name} is a {topic.kind}; this needs a {kind}; nothing was done")
+        return topic
+
+    async def find_or_refresh(self, name: str, kind: str = "") -> Topic:
+        """Look up a name like `find`, but bring the local catalogue up to date if the name is unknown."""
+        if self._metadata.resolve(name) is None:
+            await self._metadata.confirm()
+        return self.find(name, kind)
+
+    def raft_group(self, name: str, partition: int, kind: str) -> int:
+        """Return the Raft group of a partition. Raises NotFound or WrongKind."""
+        topic = self.find(name, kind)
+        count = len(topic.groups)
+        if not 0 <= partition < count:
+            # a reader with a pinned name may have learned of the partition from a node that is ahead of this one
+            error = NotFound if name == topic.name else TopicMissing
+            raise error(f"{topic.name} has the partitions 0 to {count - 1}, not {partition}; nothing was done")
+        return topic.groups[partition]
+
+    def retry_if_stale(self, request: Callable[[], Promise[T]]) -> Promise[T]:
+        """Call `request`. If a name is unknown, bring the local catalogue up to date and call it once more."""
+        promise = request()
+        if isinstance(promise.error, TopicMissing | SubscriptionMissing):
+            return spawn_request(self._tasks, "retry", self._retry(request))
+        return promise
+
+    async def _retry(self, request: Callable[[], Promise[T]]) -> T:
+        await self._metadata.confirm()
+        return await request().wait()

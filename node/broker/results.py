@@ -1,0 +1,287 @@
+"""Typed results of the broker facade.
+
+The native protocol sends each result as a map, so field names and field order are part of the wire format.
+A field that does not apply is UNSET, which is falsy and is omitted from the map.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from msgspec import UNSET, UnsetType
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionInfo:
+    """Stats of one partition of a topic or queue."""
+
+    partition: int
+    start: int
+    end: int
+    backlog_records: int
+    backlog_bytes: int
+    leased: int
+    consumers: int
+    leader: int
+    replicas: list[int]
+    caught_up: list[int]
+    failure: str
+    subscriptions: dict[str, list[int]] | UnsetType = UNSET
+    subscription_dead_letters: dict[str, int] | UnsetType = UNSET
+    dead_letters: int | UnsetType = UNSET
+    dead_letters_problem: str | UnsetType = UNSET
+    discarded: dict[str, int] | UnsetType = UNSET
+    subscription_discarded: dict[str, dict[str, int]] | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class TopicInfo:
+    """A topic or queue with its settings and partitions."""
+
+    name: str
+    kind: str
+    id: int
+    partitions: int
+    settings: dict[str, Any]
+    partitions_detail: list[PartitionInfo]
+    discarded: dict[str, int] | UnsetType = UNSET
+    dead_letter_missing: bool | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class SubscriptionInfo:
+    """A stream subscription with its lag, or a shared subscription with its backlog and settings."""
+
+    subscription: str
+    kind: str
+    lag_records: int | UnsetType = UNSET
+    backlog_records: int | UnsetType = UNSET
+    leased: int | UnsetType = UNSET
+    consumers: int | UnsetType = UNSET
+    positions: list[list[int]] | UnsetType = UNSET
+    trimmed_records: int | UnsetType = UNSET
+    discarded: dict[str, int] | UnsetType = UNSET
+    durable: bool | UnsetType = UNSET
+    settings: dict[str, Any] | UnsetType = UNSET
+    dead_letter_missing: bool | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class SettingInfo:
+    """A cluster-wide setting. `over` says what overrides it."""
+
+    name: str
+    value: Any
+    default: Any
+    changed: bool
+    unit: str
+    description: str
+    over: str
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaLag:
+    """A follower that has not caught up with its leader."""
+
+    partition: str
+    node: int
+    lag_entries: int
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """One node. The optional fields are set only if the node responded (`heard`)."""
+
+    node: int
+    name: str
+    native: str
+    peer: str
+    rack: str
+    state: str
+    incarnation: int
+    heard: bool
+    version: str | UnsetType = UNSET
+    stage: str | UnsetType = UNSET
+    not_ready: list[str] | UnsetType = UNSET
+    uptime_s: int | UnsetType = UNSET
+    hears: list[int] | UnsetType = UNSET
+    replicas: int | UnsetType = UNSET
+    leads: int | UnsetType = UNSET
+    fenced: int | UnsetType = UNSET
+    under_replicated: int | UnsetType = UNSET
+    lagging: list[ReplicaLag] | UnsetType = UNSET
+    backlog_records: int | UnsetType = UNSET
+    backlog_bytes: int | UnsetType = UNSET
+    leased_records: int | UnsetType = UNSET
+    memory_bytes: int | UnsetType = UNSET
+    disk_free_bytes: int | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterStatus:
+    """All nodes, as seen from `asked_node`."""
+
+    cluster_id: str
+    catalogue_leader: int
+    asked_node: int
+    nodes: list[NodeStatus]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupSummary:
+    """A consumer group in a listing."""
+
+    name: str
+    members: int
+    topics: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMember:
+    """A member of a consumer group."""
+
+    member: str
+    client: str
+    session_ms: int
+    joined_ms: int
+    generation: int
+
+
+@dataclass(frozen=True, slots=True)
+class GroupPartition:
+    """A partition's current owner, its owner after the rebalance, and its committed offset (-1 if none)."""
+
+    partition: int
+    member: str
+    meant_for: str
+    position: int
+
+
+@dataclass(frozen=True, slots=True)
+class GroupTopic:
+    """A topic that a consumer group reads."""
+
+    name: str
+    partitions: list[GroupPartition]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupInfo:
+    """A consumer group with its members and assignments."""
+
+    name: str
+    members: list[GroupMember]
+    topics: list[GroupTopic]
+
+
+@dataclass(frozen=True, slots=True)
+class TopicPartition:
+    """A partition of a named topic or queue."""
+
+    name: str
+    partition: int
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionInfo:
+    """A transaction and the partitions it has joined. `why` is the abort reason."""
+
+    name: str
+    state: str
+    producer_id: int
+    epoch: int
+    began_ms: int
+    timeout_ms: int
+    why: str
+    partitions: list[TopicPartition]
+
+
+@dataclass(frozen=True, slots=True)
+class RedriveProgress:
+    """Progress of a redrive in one partition."""
+
+    partition: int
+    token: str
+    state: str
+    to: str
+    from_: str
+    moved: int
+    waiting: dict[str, int]
+    stayed: dict[str, int]
+    left: int
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class PeekedMessage:
+    """A message and its delivery state. `headers` is still encoded."""
+
+    offset: int
+    timestamp_ms: int
+    key: bytes | None
+    value: bytes | None
+    headers: bytes
+    state: str
+    deliveries: int
+    first_delivery_ms: int | UnsetType = UNSET
+    consumer: str | UnsetType = UNSET
+    lease_id: int | UnsetType = UNSET
+    leased_ms: int | UnsetType = UNSET
+    until_ms: int | UnsetType = UNSET
+    expires_at_ms: int | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class PeekPage:
+    """A page of messages. `after` is the next page's (priority, offset), or None at the end."""
+
+    messages: list[PeekedMessage]
+    after: tuple[int, int] | None
+    records_read: int
+
+
+@dataclass(frozen=True, slots=True)
+class PendingRange:
+    """Consecutive records under one lease."""
+
+    first: int
+    last: int
+    consumer: str
+    lease_id: int
+    deliveries: int
+    idle_ms: int
+    first_delivery_ms: int
+    deadline_ms: int | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class PendingPage:
+    """A page of leased ranges. `after` is the next page's (0, offset), or None at the end."""
+
+    ranges: list[PendingRange]
+    after: tuple[int, int] | None
+
+
+@dataclass(frozen=True, slots=True)
+class TraceEvent:
+    """One event in a message's delivery history."""
+
+    at_ms: int
+    what: str
+    consumer: str | UnsetType = UNSET
+    deliveries: int | UnsetType = UNSET
+    until_ms: int | UnsetType = UNSET
+    why: str | UnsetType = UNSET
+    queue: str | UnsetType = UNSET
+
+
+@dataclass(frozen=True, slots=True)
+class MessageTrace:
+    """A message's state and history. Events are complete from `known_since_ms`, acks from `acks_since_ms`."""
+
+    state: str
+    events: list[TraceEvent]
+    known_since_ms: int
+    acks_since_ms: int
+    published_ms: int | None
