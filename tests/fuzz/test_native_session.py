@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.broker.consumer_groups import GroupAssignment
+from node.broker import GroupAssignment, GroupSummary, PendingPage
 from plait.wire import browse, messages
 from plait.wire.errors import NotFound, Overloaded
 from plait.wire.frames import encode_frame
@@ -23,6 +23,7 @@ from tests.unit.gateways.native.scripted import (
     batch,
     frame,
     give,
+    queue_info,
 )
 from tests.unit.gateways.native.test_consume import leased
 
@@ -83,12 +84,12 @@ class Careless(ScriptedBroker):
         super().__init__()
         self._data = data
         self.attached: list[ScriptedAttachment] = []
-        self.consumers: list[tuple[Any, Any]] = []
+        self.callbacks: list[tuple[Any, Any]] = []
 
     def ask(self, method: str, *arguments: Any) -> Any:
         promise = super().ask(method, *arguments)
         if method == "attach":
-            self.consumers.append(arguments[3:])
+            self.callbacks.append(arguments[3:])
         if self._data.draw(st.booleans(), label=f"{method} now"):
             self.answer(-1)
         return promise
@@ -99,24 +100,24 @@ class Careless(ScriptedBroker):
         if asked.promise.done:
             return
         values: dict[str, Any] = {
-            "create": {"name": "orders"},
-            "describe": {"name": "orders", "settings": {"dead_letter": ""}},
+            "create": queue_info("orders"),
+            "describe": queue_info("orders", dead_letter=""),
             "delete": None,
-            "names": [{"name": "orders"}],
+            "names": [queue_info("orders")],
             "new_producer": (1, 0),
             "subscriptions": [{"subscription": ""}],
-            "look": {"messages": [], "after": None},
-            "cluster_status": {"nodes": []},
-            "change_node": None,
-            "cluster_settings": [{"name": "moves"}],
-            "change_cluster_settings": [{"name": "moves"}],
-            "resize": {"name": "orders"},
+            "pending": PendingPage([], None),
+            "cluster.status": {"nodes": []},
+            "cluster.change_node": None,
+            "cluster.settings": [{"name": "moves"}],
+            "cluster.change_settings": [{"name": "moves"}],
+            "resize": queue_info("orders"),
             "publish": Published(),
             "fetch": Fetched(0, 1, 1, [batch()]),
             "locate": Located(0, 0, 1),
             "commit": None,
             "committed": [(0, 1)],
-            "groups.names": [{"name": "orders", "topics": ["jobs"]}],
+            "groups.names": [GroupSummary("orders", 1, ["jobs"])],
             "groups.describe": {"name": "orders", "topics": [{"name": "jobs"}]},
             "groups.join": GroupAssignment(1, {"jobs": [0]}),
             "groups.heartbeat": GroupAssignment(2, {"jobs": [0]}),
@@ -135,8 +136,8 @@ class Careless(ScriptedBroker):
 
     def interrupt(self) -> None:
         """Deliver to, or end, somebody."""
-        if self.consumers:
-            deliver, gone = self._data.draw(st.sampled_from(self.consumers), label="consumer")
+        if self.callbacks:
+            deliver, gone = self._data.draw(st.sampled_from(self.callbacks), label="consumer")
             if self._data.draw(st.booleans(), label="deliver"):
                 deliver(0, [leased(b"one", b"two")])
             else:

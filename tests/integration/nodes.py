@@ -8,8 +8,8 @@ from pathlib import Path
 
 import trio
 
+from node.broker import Broker, ConsumerOptions
 from node.broker.consumer import Attachment
-from node.broker.facade import Broker, ConsumerOptions
 from node.dispatch.dispatcher import LeasedRun
 from node.node import Node, NodeSettings
 from plait.wire.batch import BatchBuilder, encode_batch, iterate_run
@@ -88,5 +88,5 @@ async def consume(broker: Broker, name: str, prefetch: int = 100, lease_ms: int 
     """A consumer of a queue."""
     inbox = Inbox()
     options = ConsumerOptions(prefetch, lease_ms, "test")
-    attachment = await broker.attach(name, "", options, inbox.deliver, inbox.gone).wait()
+    attachment = await broker.consumers.attach(name, "", options, inbox.deliver, inbox.gone).wait()
     return inbox, attachment

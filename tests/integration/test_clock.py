@@ -21,5 +21,5 @@ async def test_stalled_event_loop_causes_no_election_and_no_timeout(tmp_path: Pa
         with trio.fail_after(stall_s / 2):
             time.sleep(stall_s)  # noqa: ASYNC251 - the stall under test
             await trio.sleep(0.01)
-        await leader.broker.create("topic", "events", {}).wait()
+        await leader.broker.admin.create("topic", "events", {}).wait()
         assert (group.ready, group.term) == (True, term)

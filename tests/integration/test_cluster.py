@@ -20,42 +20,42 @@ from tests.integration.test_node import read_all
 async def test_any_node_takes_a_creation_and_all_of_them_have_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for node_id in NODES:
-            made = await patiently(lambda n=node_id: cluster.node(n).broker.create("queue", f"q{n}", {}))  # type: ignore[misc]
-            assert made["name"] == f"q{node_id}"
+            made = await patiently(lambda n=node_id: cluster.node(n).broker.admin.create("queue", f"q{n}", {}))  # type: ignore[misc]
+            assert made.name == f"q{node_id}"
         for node in cluster.nodes:
-            names = await patiently(lambda node=node: node.broker.names("queue"))  # type: ignore[misc]
-            assert [each["name"] for each in names] == ["q1", "q2", "q3"]
+            names = await patiently(lambda node=node: node.broker.admin.names("queue"))  # type: ignore[misc]
+            assert [each.name for each in names] == ["q1", "q2", "q3"]
         assert len({node.broker.cluster_id for node in cluster.nodes}) == 1
-        first = await patiently(lambda: cluster.node(1).broker.new_producer())
-        assert await patiently(lambda: cluster.node(2).broker.new_producer()) != first
+        first = await patiently(lambda: cluster.node(1).broker.publisher.new_producer())
+        assert await patiently(lambda: cluster.node(2).broker.publisher.new_producer()) != first
 
 
 async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
-        producer = await patiently(lambda: cluster.node(1).broker.new_producer())
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        producer = await patiently(lambda: cluster.node(1).broker.publisher.new_producer())
         stored = 0
         for _ in range(3):
             leader = await cluster.leader("events")
             for _ in range(20):
                 batch = idempotent(producer, stored, b"%d" % stored)
-                await leader.broker.publish("events", 0, batch, "c").wait()
+                await leader.broker.publisher.publish("events", 0, batch, "c").wait()
                 stored += 1
             await cluster.kill(_id(leader))
             follower = await cluster.leader("events")
             again = await patiently(lambda b=follower.broker, d=batch: b.publish("events", 0, d, "c"))  # type: ignore[misc]
             assert (again.base_offset, again.duplicate) == (stored - 1, True)
             assert await read_all(follower.broker, "events") == [b"%d" % number for number in range(stored)]
-            assert (await follower.broker.locate("events", 0, "end").wait()).offset == stored
+            assert (await follower.broker.reader.locate("events", 0, "end").wait()).offset == stored
             await cluster.start(_id(leader))
         await cluster.agreed("events")
 
 
 async def test_leases_of_a_dead_node_stand_until_it_starts_again(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {"lease_ms": 3_600_000}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
         leader = await cluster.leader("jobs")
-        await leader.broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await leader.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         inbox, _ = await consume(leader.broker, "jobs")
         await inbox.wait_for(1)
         await cluster.kill(_id(leader))
@@ -71,9 +71,9 @@ async def test_leases_of_a_dead_node_stand_until_it_starts_again(tmp_path: Path)
 
 async def test_deadlines_hold_over_a_change_of_leader(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {"lease_ms": 4_000}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 4_000}))
         leader = await cluster.leader("jobs")
-        await leader.broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await leader.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         inbox, _ = await consume(leader.broker, "jobs")
         await inbox.wait_for(1)
         await cluster.kill(_id(leader))
@@ -84,7 +84,7 @@ async def test_deadlines_hold_over_a_change_of_leader(tmp_path: Path) -> None:
 
 async def test_a_node_that_was_away_finds_what_was_created_and_loses_what_was_deleted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "old", {"partitions": 2}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "old", {"partitions": 2}))
         await until(lambda: all(node.metadata.catalogue.topic("old") is not None for node in cluster.nodes))
         groups = cluster.node(1).metadata.catalogue.topic("old").groups  # type: ignore[union-attr]
         away = next(node for node in cluster.nodes if not node.metadata.replica.ready)
@@ -92,8 +92,8 @@ async def test_a_node_that_was_away_finds_what_was_created_and_loses_what_was_de
         await until(lambda: all(away.groups.replicas_of(group) for group in groups))
         await cluster.kill(away_id)
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.create("topic", "new", {}))
-        await patiently(lambda: leader.broker.delete("old"))
+        await patiently(lambda: leader.broker.admin.create("topic", "new", {}))
+        await patiently(lambda: leader.broker.admin.delete("old"))
         await cluster.start(away_id)
         back = cluster.node(away_id)
         await until(lambda: back.metadata.catalogue.topic("new") is not None)
@@ -104,7 +104,7 @@ async def test_a_node_that_was_away_finds_what_was_created_and_loses_what_was_de
 async def test_a_node_that_was_away_for_long_is_given_a_snapshot(tmp_path: Path) -> None:
     small = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
     async with running_cluster(tmp_path, small) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         leader = await cluster.leader("jobs")
         away_id = next(_id(node) for node in cluster.nodes if node is not leader)
         await until(
@@ -115,7 +115,7 @@ async def test_a_node_that_was_away_for_long_is_given_a_snapshot(tmp_path: Path)
         inbox, attachment = await consume(leader.broker, "jobs")
         for number in range(40):
             value = b"%d " % number + bytes(100_000)
-            await leader.broker.publish("jobs", 0, batch_of(value), "c").wait()
+            await leader.broker.publisher.publish("jobs", 0, batch_of(value), "c").wait()
             await inbox.wait_for(number + 1)
             if number % 10:
                 item = inbox.items[-1]
@@ -136,12 +136,12 @@ async def test_a_node_that_was_away_for_long_is_given_a_snapshot(tmp_path: Path)
 
 async def test_a_cluster_starts_again_when_all_nodes_were_down(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 3}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 3}))
         leader = await cluster.leader("events")
         for number in range(30):
-            publish = partial(leader.broker.publish, "events", number % 3, batch_of(b"%d" % number), "c")
+            publish = partial(leader.broker.publisher.publish, "events", number % 3, batch_of(b"%d" % number), "c")
             await patiently(publish)
-        await patiently(lambda: leader.broker.commit("billing", "events", [(0, 4)]))
+        await patiently(lambda: leader.broker.offsets.commit("billing", "events", [(0, 4)]))
         cluster_id = leader.broker.cluster_id
         for node_id in NODES:
             await cluster.kill(node_id)
@@ -150,25 +150,27 @@ async def test_a_cluster_starts_again_when_all_nodes_were_down(tmp_path: Path) -
         assert leader.broker.cluster_id == cluster_id
         assert leader.broker.incarnation == 2
         for partition in range(3):
-            end = await patiently(partial(leader.broker.locate, "events", partition, "end"))
+            end = await patiently(partial(leader.broker.reader.locate, "events", partition, "end"))
             assert end.offset == 10
-        assert await patiently(lambda: leader.broker.committed("billing", "events")) == [(0, 4)]
-        assert (await leader.broker.publish("events", 0, batch_of(b"more"), "c").wait()).base_offset == 10
+        assert await patiently(lambda: leader.broker.offsets.committed("billing", "events")) == [(0, 4)]
+        assert (
+            await leader.broker.publisher.publish("events", 0, batch_of(b"more"), "c").wait()
+        ).base_offset == 10
 
 
 async def test_a_minority_serves_nothing_and_says_so(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         leader = await cluster.leader("events")
-        await leader.broker.publish("events", 0, batch_of(b"a"), "c").wait()
+        await leader.broker.publisher.publish("events", 0, batch_of(b"a"), "c").wait()
         for node in cluster.nodes:
             if node is not leader:
                 await cluster.kill(_id(node))
         asked = [
-            leader.broker.publish("events", 0, batch_of(b"b"), "c"),
-            leader.broker.locate("events", 0, "end"),
-            leader.broker.fetch("events", 0, 1, 1000, 0),
-            leader.broker.describe("events"),
+            leader.broker.publisher.publish("events", 0, batch_of(b"b"), "c"),
+            leader.broker.reader.locate("events", 0, "end"),
+            leader.broker.reader.fetch("events", 0, 1, 1000, 0),
+            leader.broker.admin.describe("events"),
         ]
         with trio.fail_after(20):
             for promise in asked:

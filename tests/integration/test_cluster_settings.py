@@ -29,38 +29,38 @@ def brokers(tmp_path: Path) -> Iterator[Brokers]:
 
 
 async def value(node: Node, name: str) -> Any:
-    found = await node.broker.cluster_settings().wait()
-    return next(each["value"] for each in found if each["name"] == name)
+    found = await node.broker.cluster.settings().wait()
+    return next(each.value for each in found if each.name == name)
 
 
 async def test_a_limit_that_the_cluster_has_counts_for_queues_that_are_there_at_once(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "orders", {}).wait()
-        await broker.create("queue", "large", {"max_backlog_records": 10}).wait()
-        await broker.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
-        await broker.publish("large", 0, batch_of(b"a", b"b"), "test").wait()
-        await broker.change_cluster_settings({"max_backlog_records": 2}, []).wait()
+        await broker.admin.create("queue", "orders", {}).wait()
+        await broker.admin.create("queue", "large", {"max_backlog_records": 10}).wait()
+        await broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
+        await broker.publisher.publish("large", 0, batch_of(b"a", b"b"), "test").wait()
+        await broker.cluster.change_settings({"max_backlog_records": 2}, []).wait()
         with pytest.raises(Overloaded, match="full backlog"):
-            await broker.publish("orders", 0, batch_of(b"c"), "test").wait()
-        await broker.publish("large", 0, batch_of(b"c"), "test").wait()
+            await broker.publisher.publish("orders", 0, batch_of(b"c"), "test").wait()
+        await broker.publisher.publish("large", 0, batch_of(b"c"), "test").wait()
         with pytest.raises(SettingInvalid):
-            await broker.change_cluster_settings({"max_backlog_records": 0, "moves": 3}, []).wait()
+            await broker.cluster.change_settings({"max_backlog_records": 0, "moves": 3}, []).wait()
         assert await value(node, "moves") == 32
-        await broker.change_cluster_settings({}, ["max_backlog_records"]).wait()
-        await broker.publish("orders", 0, batch_of(b"c"), "test").wait()
+        await broker.cluster.change_settings({}, ["max_backlog_records"]).wait()
+        await broker.publisher.publish("orders", 0, batch_of(b"c"), "test").wait()
 
 
 async def test_a_publish_that_waits_goes_ahead_when_the_cluster_allows_more(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "orders", {"overflow": "block"}).wait()
-        await broker.change_cluster_settings({"max_backlog_records": 1}, []).wait()
-        await broker.publish("orders", 0, batch_of(b"a"), "test").wait()
-        waiting = broker.publish("orders", 0, batch_of(b"b"), "test")
+        await broker.admin.create("queue", "orders", {"overflow": "block"}).wait()
+        await broker.cluster.change_settings({"max_backlog_records": 1}, []).wait()
+        await broker.publisher.publish("orders", 0, batch_of(b"a"), "test").wait()
+        waiting = broker.publisher.publish("orders", 0, batch_of(b"b"), "test")
         (partition,) = [each for each in node.replicas.all_partitions() if each.topic.name == "orders"]
         await until(lambda: partition.admission.waiting > 0)
-        await broker.change_cluster_settings({"max_backlog_records": None}, []).wait()
+        await broker.cluster.change_settings({"max_backlog_records": None}, []).wait()
         await waiting.wait()
 
 
@@ -69,15 +69,15 @@ async def test_they_are_the_same_on_all_nodes_whoever_is_asked_to_change_them(tm
         await cluster.leader()
         for number, node in enumerate(cluster.nodes, start=3):
             change = {"moves": number, "move_bytes_per_s": None}
-            await patiently(lambda node=node, change=change: node.broker.change_cluster_settings(change, []))  # type: ignore[misc]  # bound
+            await patiently(lambda node=node, change=change: node.broker.cluster.change_settings(change, []))  # type: ignore[misc]  # bound
             for other in cluster.nodes:
                 assert await value(other, "moves") == number
         gone = next(node for node in cluster.nodes if not node.metadata.replica.ready)
         await cluster.kill(gone.node_id)
-        await patiently(lambda: cluster.nodes[0].broker.change_cluster_settings({"moves": 9}, []))
+        await patiently(lambda: cluster.nodes[0].broker.cluster.change_settings({"moves": 9}, []))
         await cluster.start(gone.node_id)
         back = cluster.node(gone.node_id)
-        assert await patiently(lambda: back.broker.cluster_settings())
+        assert await patiently(lambda: back.broker.cluster.settings())
         assert back.metadata.catalogue.settings.moves == 9
 
 
@@ -85,7 +85,7 @@ async def test_what_is_defined_is_on_all_nodes_and_comes_back_after_a_restart(tm
     secret = hashed("open sesame", b"salt", 1_000)
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.create("queue", "shop.orders", {}))
+        await patiently(lambda: leader.broker.admin.create("queue", "shop.orders", {}))
         follower = next(node for node in cluster.nodes if node is not leader)
         for command in (
             CreateVirtualHost("shop", "shop", 1),
@@ -116,13 +116,13 @@ async def test_nothing_of_it_is_proposed_while_a_node_is_older(
     async with running_node(tmp_path) as node:
         index = node.metadata.catalogue.applied_index
         with pytest.raises(Unavailable, match="upgrade the others"):
-            await node.broker.change_cluster_settings({"moves": 3}, []).wait()
+            await node.broker.cluster.change_settings({"moves": 3}, []).wait()
         with pytest.raises(Unavailable, match="upgrade the others"):
             await node.metadata.submit(CreateVirtualHost("shop", "shop", 1))
         assert node.metadata.catalogue.applied_index == index
     monkeypatch.undo()
     async with running_node(tmp_path) as node:
-        await node.broker.change_cluster_settings({"moves": 3}, []).wait()
+        await node.broker.cluster.change_settings({"moves": 3}, []).wait()
         assert await value(node, "moves") == 3
 
 

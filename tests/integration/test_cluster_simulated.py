@@ -165,18 +165,18 @@ async def _ask_a_stale_leader(world: World) -> None:
         world.cut_off(old)
         broker = world.nodes[old].broker
         asked = [
-            broker.locate("events", 0, "end"),
-            broker.locate("events", 0, 0),
-            broker.fetch("events", 0, 1, 1000, 0),
-            broker.fetch("events", 0, 2, 1000, 0),
-            broker.fetch("events", 0, 1, 1000, 300),
-            broker.describe("events"),
-            broker.names(""),
-            broker.committed("billing", "events"),
-            broker.subscriptions("events"),
-            broker.publish("events", 0, batch_of(b"in vain"), "c"),
+            broker.reader.locate("events", 0, "end"),
+            broker.reader.locate("events", 0, 0),
+            broker.reader.fetch("events", 0, 1, 1000, 0),
+            broker.reader.fetch("events", 0, 2, 1000, 0),
+            broker.reader.fetch("events", 0, 1, 1000, 300),
+            broker.admin.describe("events"),
+            broker.admin.names(""),
+            broker.offsets.committed("billing", "events"),
+            broker.admin.subscriptions("events"),
+            broker.publisher.publish("events", 0, batch_of(b"in vain"), "c"),
         ]
-        fetched = await broker.fetch("events", 0, 0, 1000, 0).wait()
+        fetched = await broker.reader.fetch("events", 0, 0, 1000, 0).wait()
         assert fetched.next_offset == 1, "what is committed is committed"
         await topic.publish(b"after")
         await queue.publish(b"job")
@@ -188,7 +188,7 @@ async def _ask_a_stale_leader(world: World) -> None:
         new = world.leader("events")
         assert new != old
         with pytest.raises(NotLeader):
-            await broker.locate("events", 0, "end").wait()
+            await broker.reader.locate("events", 0, "end").wait()
         world.internet.heal()
         found = [message.value async for message in topic.read(to_end=True)]
         assert found in ([b"before", b"after"], [b"before", b"in vain", b"after"])

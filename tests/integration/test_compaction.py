@@ -79,11 +79,11 @@ async def test_one_old_message_does_not_pin_the_disk_of_what_came_behind_it(tmp_
     """In batches of fifty, of which the first record and every thousandth are not acknowledged."""
     async with crashing_node(tmp_path, SMALL) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {"lease_ms": 3_600_000}).wait()
+        await broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}).wait()
         inbox, attachment = await consume(broker, "jobs", prefetch=100_000)
         for at in range(0, 20_000, 50):
             values = (b"%05d" % number * 100 for number in range(at, at + 50))
-            await broker.publish("jobs", 0, batch_of(*values), "test").wait()
+            await broker.publisher.publish("jobs", 0, batch_of(*values), "test").wait()
         await inbox.wait_for(20_000)
         done = [(lease_id, offset, offset) for _, lease_id, offset, *_ in inbox.items if offset % 1_000]
         for at in range(0, len(done), 1_000):

@@ -26,10 +26,10 @@ def value_of(number: int) -> bytes:
 
 async def fill(cluster: Cluster, kind: str = "topic") -> int:
     """Publish until every node has segments and a snapshot; a node that does not lead."""
-    await patiently(lambda: cluster.node(1).broker.create(kind, "events", {}))
+    await patiently(lambda: cluster.node(1).broker.admin.create(kind, "events", {}))
     leader = await cluster.leader("events")
     for number in range(RECORDS):
-        await leader.broker.publish("events", 0, batch_of(value_of(number)), "c").wait()
+        await leader.broker.publisher.publish("events", 0, batch_of(value_of(number)), "c").wait()
     follower_id = next(node_id for node_id in NODES if cluster.node(node_id) is not leader)
     await cluster.agreed("events")
     await until(lambda: log_of(cluster, follower_id).snapshot_index > RECORDS // 2)
@@ -117,7 +117,7 @@ async def test_nearest_read_on_a_damaged_follower_goes_to_the_leader(tmp_path: P
     async with running_cluster(tmp_path, SMALL) as cluster:
         node_id = await fill(cluster)
         await corrupt_first_record(cluster, node_id)
-        fetched = await cluster.node(node_id).broker.fetch("events", 0, 0, 1, 0, nearest=True).wait()
+        fetched = await cluster.node(node_id).broker.reader.fetch("events", 0, 0, 1, 0, nearest=True).wait()
         assert value_of(0) in bytes(fetched.batches[0])
         await mended(cluster, node_id)
 
@@ -128,7 +128,7 @@ async def test_damage_on_every_replica_is_reported(tmp_path: Path) -> None:
         for node_id in NODES:
             await corrupt_first_record(cluster, node_id)
         with pytest.raises(StorageDamaged):
-            await patiently(lambda: cluster.node(1).broker.fetch("events", 0, 0, 1, 0))
+            await patiently(lambda: cluster.node(1).broker.reader.fetch("events", 0, 0, 1, 0))
 
 
 async def mended(cluster: Cluster, node_id: int) -> None:

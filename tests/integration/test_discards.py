@@ -109,10 +109,10 @@ async def test_log_sums_repeated_discards(tmp_path: Path, monkeypatch: pytest.Mo
 
     with capture_logs() as lines:
         async with running_node(tmp_path) as node:
-            await node.broker.create("queue", "jobs", KEEP_ONE).wait()
+            await node.broker.admin.create("queue", "jobs", KEEP_ONE).wait()
             for _ in range(6):
-                await node.broker.publish("jobs", 0, batch_of(b"a"), "test").wait()
-            await node.broker.delete("jobs").wait()
+                await node.broker.publisher.publish("jobs", 0, batch_of(b"a"), "test").wait()
+            await node.broker.admin.delete("jobs").wait()
             assert logged() == [("overflow", 1), ("deleted", 1)]
             log = node.replicas._context.discard_log
             assert log.alarm_ns is not None
@@ -124,12 +124,12 @@ async def test_log_sums_repeated_discards(tmp_path: Path, monkeypatch: pytest.Mo
 
 async def test_log_replay_restores_counts_without_adding_to_metrics(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create("queue", "jobs", {}).wait()
-        await node.broker.publish("jobs", 0, batch_of(b"a", b"b"), "test").wait()
-        await node.broker.acting.purge("jobs").wait()
+        await node.broker.admin.create("queue", "jobs", {}).wait()
+        await node.broker.publisher.publish("jobs", 0, batch_of(b"a", b"b"), "test").wait()
+        await node.broker.queues.purge("jobs").wait()
         assert (await figures_of(metrics_of(node).scrape))["topic_discarded_records_total", "jobs", "purged"] == 2
     async with running_node(tmp_path) as node:
-        assert (await node.broker.describe("jobs").wait())["discarded"] == {"purged": 2}
+        assert (await node.broker.admin.describe("jobs").wait()).discarded == {"purged": 2}
         assert (await figures_of(metrics_of(node).scrape))["discarded_records_total", "purged"] == 0
 
 
@@ -137,10 +137,10 @@ async def test_counts_survive_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
         broker = cluster.node(1).broker
-        await patiently(lambda: broker.create("queue", "jobs", {}))
-        await patiently(lambda: broker.publish("jobs", 0, batch_of(b"a", b"b"), "test"))
-        await patiently(lambda: broker.acting.purge("jobs"))
+        await patiently(lambda: broker.admin.create("queue", "jobs", {}))
+        await patiently(lambda: broker.publisher.publish("jobs", 0, batch_of(b"a", b"b"), "test"))
+        await patiently(lambda: broker.queues.purge("jobs"))
         leader = (await cluster.leader("jobs")).metadata.node_id
         await cluster.kill(leader)
         survivor = cluster.node(next(node_id for node_id in NODES if node_id != leader))
-        assert (await patiently(lambda: survivor.broker.describe("jobs")))["discarded"] == {"purged": 2}
+        assert (await patiently(lambda: survivor.broker.admin.describe("jobs"))).discarded == {"purged": 2}

@@ -68,7 +68,7 @@ async def all_have(fleet: Fleet, name: str, end: int, nodes: list[int]) -> None:
 async def test_a_broker_that_ran_alone_grows_into_a_cluster_with_its_data(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
-        await first.broker.create("topic", "events", {}).wait()
+        await first.broker.admin.create("topic", "events", {}).wait()
         await publish(fleet, "events", 5)
         group = group_of(first, "events")
         assert fleet.members(group) == ([1], [])
@@ -92,7 +92,7 @@ async def test_a_broker_that_ran_alone_grows_into_a_cluster_with_its_data(tmp_pa
 async def test_a_node_that_joined_comes_back_as_it_was(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
-        await first.broker.create("topic", "events", {}).wait()
+        await first.broker.admin.create("topic", "events", {}).wait()
         await fleet.start(2, join=1)
         await fleet.start(3, join=1)
         await fleet.has_members(group_of(first, "events"), [1, 2, 3], [])
@@ -115,7 +115,7 @@ async def test_new_topics_are_spread_over_nodes_and_leaders_are_even(tmp_path: P
             fleet.begin(number, initial=(1, 2, 3, 4))
         await until(lambda: len(fleet.nodes) == 4)
         node = fleet.node(1)
-        await patiently(lambda: node.broker.create("topic", "events", {"partitions": 8}))
+        await patiently(lambda: node.broker.admin.create("topic", "events", {"partitions": 8}))
         catalogue = node.metadata.catalogue
         topic = catalogue.topic("events")
         assert topic is not None
@@ -135,7 +135,7 @@ async def test_a_dead_node_is_replaced_and_what_it_had_is_elsewhere(tmp_path: Pa
         for number in (1, 2, 3):
             fleet.begin(number, initial=(1, 2, 3))
         await until(lambda: len(fleet.nodes) == 3)
-        await patiently(lambda: fleet.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: fleet.node(1).broker.admin.create("topic", "events", {}))
         group = group_of(fleet.node(1), "events")
         await publish(fleet, "events", 4)
         await fleet.kill(2)
@@ -154,7 +154,7 @@ async def test_a_node_that_is_to_leave_hands_over_what_it_has_and_is_removed(tmp
         for number in (1, 2, 3, 4):
             fleet.begin(number, initial=(1, 2, 3, 4))
         await until(lambda: len(fleet.nodes) == 4)
-        await patiently(lambda: fleet.node(1).broker.create("topic", "events", {"partitions": 4}))
+        await patiently(lambda: fleet.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
         await publish(fleet, "events", 3)
         await fleet.node(1).metadata.change_node(2, "leaving")
         await until(lambda: fleet.node(1).metadata.catalogue.node_was_removed(2))
@@ -191,7 +191,7 @@ async def test_partitions_are_added_and_replicas_changed(tmp_path: Path) -> None
             fleet.begin(number, initial=(1, 2, 3))
         await until(lambda: len(fleet.nodes) == 3)
         node = fleet.node(1)
-        await patiently(lambda: node.broker.create("topic", "events", {"replicas": 1}))
+        await patiently(lambda: node.broker.admin.create("topic", "events", {"replicas": 1}))
         group = group_of(node, "events")
         with trio.fail_after(20):
             topic = await node.metadata.resize("events", 3, 3)

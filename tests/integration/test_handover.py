@@ -36,7 +36,7 @@ def is_balanced(cluster: Cluster) -> bool:
 
 async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 12}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 12}))
         await until(lambda: is_balanced(cluster))
         leader = await cluster.leader()
         assert METADATA_GROUP in led(leader)
@@ -52,13 +52,13 @@ async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
         with pytest.raises(Unavailable):  # it does not take over even what it is handed
             await given.transfer(leader.groups.opened[groups[-1]].replica).wait()
         assert led(leader) == []
-        await patiently(lambda: others[0].broker.publish("events", 7, batch_of(b"x"), "test"))
+        await patiently(lambda: others[0].broker.publisher.publish("events", 7, batch_of(b"x"), "test"))
 
 
 async def test_a_node_that_came_back_is_given_leadership_again(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.create("topic", "events", {"partitions": 12}))
+        await patiently(lambda: leader.broker.admin.create("topic", "events", {"partitions": 12}))
         await until(lambda: all(led(node) for node in cluster.nodes))
         node_id = leader.node_id
         await leader.hand_over()
@@ -69,16 +69,16 @@ async def test_a_node_that_came_back_is_given_leadership_again(tmp_path: Path) -
 
 async def test_whoever_is_alone_has_nobody_to_hand_over_to(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create("topic", "events", {}).wait()
+        await node.broker.admin.create("topic", "events", {}).wait()
         await node.hand_over()
         assert len(led(node)) == len(node.groups.opened)
-        await node.broker.publish("events", 0, batch_of(b"x"), "test").wait()
+        await node.broker.publisher.publish("events", 0, batch_of(b"x"), "test").wait()
 
 
 async def test_what_nobody_can_take_over_is_led_on(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.create("topic", "events", {}))
+        await patiently(lambda: leader.broker.admin.create("topic", "events", {}))
         for node in [node for node in cluster.nodes if node is not leader]:
             await cluster.kill(node.node_id)
         await until(lambda: not leader.peers.nodes_up())

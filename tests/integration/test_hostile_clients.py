@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from gateways.native.limits import OUTBOX_BYTES_HIGH
-from node.broker.facade import Broker
+from node.broker import Broker
 from node.broker.transactions import TransactionKey
 from node.coordinator.group_coordinator import Coordinator
 from node.coordinator.registry import coordinator_groups
@@ -33,7 +33,7 @@ async def test_commits_of_no_position_leave_nothing_behind(tmp_path: Path) -> No
     """Each would be kept by every replica until its transaction ends, and counts for nothing in any limit."""
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {}).wait()
+        await broker.admin.create("topic", "events", {}).wait()
         begun = await broker.transactions.begin("mine", 60_000).wait()
         key = TransactionKey("mine", *begun)
         for sought in range(20):
@@ -43,9 +43,9 @@ async def test_commits_of_no_position_leave_nothing_behind(tmp_path: Path) -> No
 
 def fetch_matching(broker: Broker) -> Promise[Any]:
     def fetch(offset: int, wait_ms: int) -> Promise[Any]:
-        return broker.fetch("events", 0, offset, 1_000, wait_ms)
+        return broker.reader.fetch("events", 0, offset, 1_000, wait_ms)
 
-    return broker.shared.fetch(fetch, Filter(pattern="eu"), 0, 1_000, 60_000)
+    return broker.subscriptions.fetch(fetch, Filter(pattern="eu"), 0, 1_000, 60_000)
 
 
 def fetches_waiting(node: Node) -> int:
@@ -64,7 +64,7 @@ def positions_waiting(node: Node) -> int:
     ("ask", "count"),
     [
         (fetch_matching, fetches_waiting),
-        (lambda broker: broker.shared.position("events", "billing", 0, 60_000), positions_waiting),
+        (lambda broker: broker.subscriptions.position("events", "billing", 0, 60_000), positions_waiting),
     ],
 )
 async def test_what_clients_that_are_gone_waited_for_takes_no_room_of_others(
@@ -72,7 +72,7 @@ async def test_what_clients_that_are_gone_waited_for_takes_no_room_of_others(
 ) -> None:
     """Else whoever connects again and again, each time with all that a connection may ask, shuts out everybody."""
     async with running_node(tmp_path) as node:
-        await node.broker.create("topic", "events", {}).wait()
+        await node.broker.admin.create("topic", "events", {}).wait()
         waiting = [ask(node.broker) for _ in range(3)]
         with trio.fail_after(20):
             while count(node) < 3:  # noqa: ASYNC110

@@ -55,14 +55,14 @@ async def figures_of(scrape: Callable[[], Awaitable[bytes]]) -> Figures:
 async def test_figures_agree_with_what_was_done(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "dead", {}).wait()
-        await broker.create("queue", "orders", {"max_backlog_records": 5}).wait()
-        await broker.create("topic", "events", {"partitions": 3}).wait()
+        await broker.admin.create("queue", "dead", {}).wait()
+        await broker.admin.create("queue", "orders", {"max_backlog_records": 5}).wait()
+        await broker.admin.create("topic", "events", {"partitions": 3}).wait()
         for _ in range(2):
-            await broker.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
-        await broker.publish("events", 1, batch_of(b"x"), "test").wait()
+            await broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
+        await broker.publisher.publish("events", 1, batch_of(b"x"), "test").wait()
         with pytest.raises(Overloaded):
-            await broker.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
+            await broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
         inbox, attachment = await consume(broker, "orders", prefetch=3)
         await inbox.wait_for(3)
         _, lease_id, offset, *_ = inbox.items[0]
@@ -92,11 +92,11 @@ async def test_figures_agree_with_what_was_done(tmp_path: Path) -> None:
 async def test_dead_letters_are_counted(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "dead", {}).wait()
+        await broker.admin.create("queue", "dead", {}).wait()
         settings = {"dead_letter": "dead", "max_backlog_records": 1, "overflow": "dead-letter"}
-        await broker.create("queue", "orders", settings).wait()
+        await broker.admin.create("queue", "orders", settings).wait()
         for _ in range(3):
-            await broker.publish("orders", 0, batch_of(b"a"), "test").wait()
+            await broker.publisher.publish("orders", 0, batch_of(b"a"), "test").wait()
         inbox, _ = await consume(broker, "dead")
         await inbox.wait_for(2)
         metrics = metrics_of(node, EagerClock())
@@ -111,9 +111,9 @@ async def test_totals_keep_what_went_through_topics_that_are_gone(tmp_path: Path
     async with running_node(tmp_path) as node:
         broker = node.broker
         for name in ("one", "two"):
-            await broker.create("topic", name, {}).wait()
-            await broker.publish(name, 0, batch_of(b"a"), "test").wait()
-        await broker.delete("one").wait()
+            await broker.admin.create("topic", name, {}).wait()
+            await broker.publisher.publish(name, 0, batch_of(b"a"), "test").wait()
+        await broker.admin.delete("one").wait()
         found = await figures_of(metrics_of(node).scrape)
         assert found[("published_records_total",)] == 2
         assert found[("topic_published_records_total", "two")] == 1
@@ -127,8 +127,8 @@ async def test_only_so_many_topics_have_figures_of_their_own(
     async with running_node(tmp_path) as node:
         broker = node.broker
         for name in ("a", "b", "c", "d"):
-            await broker.create("topic", name, {}).wait()
-            await broker.publish(name, 0, batch_of(b"1"), "test").wait()
+            await broker.admin.create("topic", name, {}).wait()
+            await broker.publisher.publish(name, 0, batch_of(b"1"), "test").wait()
         found = await figures_of(metrics_of(node).scrape)
         shown = {key[1]: value for key, value in found.items() if key[0] == "topic_published_records_total"}
         assert shown == {"a": 1, "b": 1, OTHER: 2}
@@ -136,7 +136,7 @@ async def test_only_so_many_topics_have_figures_of_their_own(
 
 async def test_collecting_lets_others_have_their_turn(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create("topic", "wide", {"partitions": 1_000}).wait()
+        await node.broker.admin.create("topic", "wide", {"partitions": 1_000}).wait()
         metrics = metrics_of(node, EagerClock())
         turns = 0
 
@@ -178,7 +178,7 @@ async def test_before_the_node_is_open_there_is_a_page_already(tmp_path: Path) -
 
 async def test_a_replica_that_is_down_shows_and_comes_back(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "orders", {"partitions": 4}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {"partitions": 4}))
         other = 3
         staying = [cluster.node(1), cluster.node(2)]
         metrics = [metrics_of(node, EagerClock()) for node in staying]
@@ -210,6 +210,6 @@ async def test_a_replica_that_is_down_shows_and_comes_back(tmp_path: Path) -> No
 async def test_nothing_is_told_that_is_not_in_the_documentation(tmp_path: Path) -> None:
     known = {metric.name for metric in all_metrics()}
     async with running_node(tmp_path) as node:
-        await node.broker.create("queue", "orders", {}).wait()
+        await node.broker.admin.create("queue", "orders", {}).wait()
         found = await figures_of(metrics_of(node).scrape)
         assert {key[0] for key in found} <= known

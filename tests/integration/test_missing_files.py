@@ -33,11 +33,11 @@ async def fill(folder: Path, stop: str) -> None:
     for values in (VALUES[:-2], VALUES[-2:]):
         async with (running_node if stop == "clean" else crashing_node)(folder, SETTINGS) as node:
             if first := values[0] == VALUES[0]:
-                await node.broker.create("queue", "jobs", {}).wait()
-                await node.broker.create("topic", "events", {}).wait()
+                await node.broker.admin.create("queue", "jobs", {}).wait()
+                await node.broker.admin.create("topic", "events", {}).wait()
             for value in values:
                 for name in ("jobs", "events"):
-                    await node.broker.publish(name, 0, batch_of(value), "c").wait()
+                    await node.broker.publisher.publish(name, 0, batch_of(value), "c").wait()
             if first:
                 await node.store.flush()
 

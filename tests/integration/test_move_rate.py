@@ -22,7 +22,7 @@ MANY = 1_000
 async def fill(node: Node, name: str, records: int = RECORDS) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(records):
-            nursery.start_soon(patiently, lambda: node.broker.publish(name, 0, batch_of(RECORD), "test"))
+            nursery.start_soon(patiently, lambda: node.broker.publisher.publish(name, 0, batch_of(RECORD), "test"))
 
 
 def paced_bytes(fleet: Fleet) -> int:
@@ -37,7 +37,7 @@ async def test_what_new_replicas_lack_is_sent_at_the_rate_of_moves_and_what_a_la
 ) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
-        await first.broker.create("topic", "events", {}).wait()
+        await first.broker.admin.create("topic", "events", {}).wait()
         await fill(first, "events")
         assert paced_bytes(fleet) == 0
         await fleet.start(2, join=1)
@@ -56,9 +56,9 @@ async def test_what_new_replicas_lack_is_sent_at_the_rate_of_moves_and_what_a_la
 async def test_a_move_that_is_slow_stops_nothing_and_ends_when_the_cluster_allows_more(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
-        await first.broker.create("topic", "events", {}).wait()
+        await first.broker.admin.create("topic", "events", {}).wait()
         await fill(first, "events", MANY)
-        await first.broker.change_cluster_settings({"move_bytes_per_s": MOVE_BYTES_PER_S_MIN}, []).wait()
+        await first.broker.cluster.change_settings({"move_bytes_per_s": MOVE_BYTES_PER_S_MIN}, []).wait()
         second, third = await fleet.start(2, join=1), await fleet.start(3, join=1)
         group = group_of(first, "events")
         await until(lambda: group in second.groups.opened and group in third.groups.opened)
@@ -66,6 +66,6 @@ async def test_a_move_that_is_slow_stops_nothing_and_ends_when_the_cluster_allow
         await fill(first, "events", 5)  # nobody waits for the newcomers
         await until(lambda: fleet.members(group) == ([1], [2, 3]))
         assert second.groups.opened[group].applied_index < MANY, "twice 4 MB take two minutes at that rate"
-        await first.broker.change_cluster_settings({"move_bytes_per_s": None}, []).wait()
+        await first.broker.cluster.change_settings({"move_bytes_per_s": None}, []).wait()
         await all_have(fleet, "events", MANY + 5, [1, 2, 3])
         await fleet.has_members(group, [1, 2, 3], [])

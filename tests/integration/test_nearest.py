@@ -50,7 +50,7 @@ async def client_of(node: Node, wires: Wires) -> AsyncIterator[plait.Client]:
 
 async def with_topic(cluster: Cluster) -> tuple[Node, Node]:
     """A topic that all nodes have: its leader, and another node."""
-    await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+    await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
     other = await follower(cluster, "events")
     await until(lambda: all(cluster.has(node.node_id, "events") for node in cluster.nodes))
     return await cluster.leader("events"), other
@@ -59,32 +59,32 @@ async def with_topic(cluster: Cluster) -> tuple[Node, Node]:
 async def test_a_nearest_fetch_is_answered_by_the_own_replica_and_waits_there(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
-        await leader.broker.publish("events", 0, batch_of(b"x"), "c").wait()
+        await leader.broker.publisher.publish("events", 0, batch_of(b"x"), "c").wait()
         await cluster.agreed("events")
-        asked = leader.broker.fetch("events", 0, 1, 1_000, 20_000)
-        here = other.broker.fetch("events", 0, 1, 1_000, 20_000, True)
+        asked = leader.broker.reader.fetch("events", 0, 1, 1_000, 20_000)
+        here = other.broker.reader.fetch("events", 0, 1, 1_000, 20_000, True)
         replica = cluster.replica(other.node_id, "events")
         await until(lambda: replica.readers.next_deadline_ns is not None)
-        await leader.broker.publish("events", 0, batch_of(b"y"), "c").wait()
+        await leader.broker.publisher.publish("events", 0, batch_of(b"y"), "c").wait()
         assert (await here.wait()).next_offset == (await asked.wait()).next_offset == 2
-        again = await other.broker.fetch("events", 0, 0, 1_000, 0, True).wait()
+        again = await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()
         assert (again.start_offset, again.next_offset, len(again.batches)) == (0, 2, 2)
-        empty = await other.broker.fetch("events", 0, 2, 1_000, 20, True).wait()
+        empty = await other.broker.reader.fetch("events", 0, 2, 1_000, 20, True).wait()
         assert (empty.next_offset, len(empty.batches)) == (2, 0)
 
 
 async def test_what_the_own_replica_does_not_have_the_leader_is_asked_for(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
-        await leader.broker.publish("events", 0, batch_of(b"x", b"y", b"z"), "c").wait()
+        await leader.broker.publisher.publish("events", 0, batch_of(b"x", b"y", b"z"), "c").wait()
         await cluster.agreed("events")
         replica = cluster.replica(other.node_id, "events")
         replica.state.next_offset = 1  # as if it were far behind
-        found = await other.broker.fetch("events", 0, 2, 1_000, 0, True).wait()
+        found = await other.broker.reader.fetch("events", 0, 2, 1_000, 0, True).wait()
         assert found.next_offset == 3
         replica.state.next_offset = 3
         replica._follows = False  # as if it were fenced
-        assert (await other.broker.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 3
+        assert (await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 3
 
 
 async def test_a_replica_that_was_just_made_is_read_of_a_compacted_topic_once_it_has_everything(
@@ -92,19 +92,19 @@ async def test_a_replica_that_was_just_made_is_read_of_a_compacted_topic_once_it
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
-        await leader.broker.change("events", {"cleanup": "compact"}).wait()
+        await leader.broker.admin.change("events", {"cleanup": "compact"}).wait()
         replica = cluster.replica(other.node_id, "events")
         await until(lambda: replica.publishing.needs_keys)
         for value in (b"x", b"y"):
             batch = BatchBuilder()
             batch.append(value, b"key", timestamp_ms=1_000)
-            await leader.broker.publish("events", 0, batch.build(), "c").wait()
+            await leader.broker.publisher.publish("events", 0, batch.build(), "c").wait()
         await cluster.agreed("events")
         replica.state.next_offset = 1  # as if it were behind
         for _ in range(3):
-            assert (await other.broker.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 2
+            assert (await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 2
         replica.state.next_offset = 2
-        waiting = other.broker.fetch("events", 0, 2, 1_000, 20_000, True)
+        waiting = other.broker.reader.fetch("events", 0, 2, 1_000, 20_000, True)
         await until(lambda: replica.readers.next_deadline_ns is not None)  # it is read here now
         waiting.abandon()
 
@@ -170,7 +170,7 @@ async def test_fetches_of_a_client_that_goes_are_called_off_at_the_leader(
 ) -> None:
     monkeypatch.setattr(fetcher, "FETCH_WAIT_MS", FETCH_WAIT_MS_MAX)
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         via, leader = await follower(cluster, "events"), await cluster.leader("events")
         waiting = leader.peers.link(via.node_id)
         async with client_of(via, Wires()) as client:

@@ -19,7 +19,7 @@ from tests.integration.test_routing import follower
 
 async def test_publishes_of_clients_elsewhere_go_to_the_next_leader_and_are_stored_once(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         via = await follower(cluster, "events")
         leader = await cluster.leader("events")
         values = [b"%d" % number for number in range(400)]
@@ -27,12 +27,12 @@ async def test_publishes_of_clients_elsewhere_go_to_the_next_leader_and_are_stor
 
         async def publish(value: bytes) -> None:
             async with limiter:
-                await via.broker.publish("events", 0, batch_of(value), "c").wait()
+                await via.broker.publisher.publish("events", 0, batch_of(value), "c").wait()
 
         async with trio.open_nursery() as nursery:
             for value in values[:200]:
                 nursery.start_soon(publish, value)
-            await via.broker.publish("events", 0, batch_of(b"begun"), "c").wait()
+            await via.broker.publisher.publish("events", 0, batch_of(b"begun"), "c").wait()
             for value in values[200:]:
                 nursery.start_soon(publish, value)
             await leader.close()
@@ -43,7 +43,7 @@ async def test_publishes_of_clients_elsewhere_go_to_the_next_leader_and_are_stor
 async def test_what_a_node_has_not_begun_when_it_ends_is_for_the_next_leader(tmp_path: Path) -> None:
     """Another code would be the last word for whoever has sent it, though an earlier try may be stored."""
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         leader = await cluster.leader("events")
         batch = batch_of(b"x")
         message = Publish(batch, read_header(batch), "client elsewhere")

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from node.broker.facade import Broker, ConsumerOptions
+from node.broker import Broker, ConsumerOptions, PartitionInfo
 from node.dispatch.dispatcher import LeasedRun
 from node.partition.actor import Partition
 from node.records.entries import KIND_COMMANDS, Command, decode_commands
@@ -27,8 +27,8 @@ def partition_of(node: object, name: str, number: int = 0) -> Partition:
     return node.replicas.partitions(topic.topic_id)[number]  # type: ignore[attr-defined, no-any-return]
 
 
-async def detail(broker: Broker, name: str) -> dict[str, int]:
-    return (await broker.describe(name).wait())["partitions_detail"][0]  # type: ignore[no-any-return]
+async def detail(broker: Broker, name: str) -> PartitionInfo:
+    return (await broker.admin.describe(name).wait()).partitions_detail[0]
 
 
 async def test_a_consumer_whose_callbacks_fail_harms_no_other_and_not_the_queue(tmp_path: Path) -> None:
@@ -37,20 +37,20 @@ async def test_a_consumer_whose_callbacks_fail_harms_no_other_and_not_the_queue(
 
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
-        bad = await broker.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
-        await broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
+        bad = await broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
+        await broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         with trio.fail_after(60):
-            while (await detail(broker, "jobs"))["leased"] == 0:
+            while (await detail(broker, "jobs")).leased == 0:
                 await trio.lowlevel.checkpoint()
         good, _ = await consume(broker, "jobs")
-        await broker.publish("jobs", 0, batch_of(b"b"), "c").wait()
+        await broker.publisher.publish("jobs", 0, batch_of(b"b"), "c").wait()
         await good.wait_for(1)
         await bad.detach().wait()
         await good.wait_for(2)
         assert good.values == [b"b", b"a"]
-        await broker.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
-        await broker.delete("jobs").wait()
+        await broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "bad"), fails, fails).wait()
+        await broker.admin.delete("jobs").wait()
         assert isinstance(good.error, NotFound)
 
 
@@ -60,15 +60,15 @@ async def test_a_publisher_whose_callback_fails_is_the_only_one_that_notices(tmp
 
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {}).wait()
-        waiting = [broker.fetch("events", 0, 0, 1000, 10_000) for _ in range(3)]
+        await broker.admin.create("topic", "events", {}).wait()
+        waiting = [broker.reader.fetch("events", 0, 0, 1000, 10_000) for _ in range(3)]
         waiting[0].then(fails)
-        bad = broker.publish("events", 0, batch_of(b"a"), "c")
+        bad = broker.publisher.publish("events", 0, batch_of(b"a"), "c")
         bad.then(fails)
         with trio.fail_after(60):
             for each in waiting:
                 assert (await each.wait()).next_offset == 1
-            assert (await broker.publish("events", 0, batch_of(b"b"), "c").wait()).base_offset == 1
+            assert (await broker.publisher.publish("events", 0, batch_of(b"b"), "c").wait()).base_offset == 1
         assert partition_of(node, "events").admission.permits_held == 0
 
 
@@ -76,21 +76,21 @@ async def test_a_consumer_of_many_partitions_is_told_once_that_it_is_over(tmp_pa
     ends: list[PlaitError] = []
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {"partitions": 3}).wait()
-        await broker.attach("jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, ends.append).wait()
+        await broker.admin.create("queue", "jobs", {"partitions": 3}).wait()
+        await broker.consumers.attach("jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, ends.append).wait()
         partition_of(node, "jobs", 1).group.fence("for the test")
         assert len(ends) == 1
         with trio.fail_after(60):  # it has left the partitions that go on, too
             while partition_of(node, "jobs", 0).consumers or partition_of(node, "jobs", 2).consumers:
                 await trio.lowlevel.checkpoint()
-        await broker.delete("jobs").wait()
+        await broker.admin.delete("jobs").wait()
         assert len(ends) == 1
 
 
 async def test_a_consumer_that_cannot_have_every_partition_has_none(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {"partitions": 3}).wait()
+        await broker.admin.create("queue", "jobs", {"partitions": 3}).wait()
         partition_of(node, "jobs", 2).group.fence("for the test")
         with pytest.raises(PlaitError):
             await consume(broker, "jobs")
@@ -102,19 +102,19 @@ async def test_a_consumer_that_cannot_have_every_partition_has_none(tmp_path: Pa
 async def test_who_detaches_when_told_of_the_end_is_answered(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
         answers = []
-        attachment = await broker.attach(
+        attachment = await broker.consumers.attach(
             "jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, lambda _: answers.append(attachment.detach())
         ).wait()
-        await broker.delete("jobs").wait()
+        await broker.admin.delete("jobs").wait()
         with trio.fail_after(60):
             await answers[0].wait()
 
 
 async def test_leases_have_a_shortest_and_a_longest_time(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create("queue", "jobs", {}).wait()
+        await node.broker.admin.create("queue", "jobs", {}).wait()
         for lease_ms in (-1, 1, 1 << 40):
             with pytest.raises(SettingInvalid):
                 await consume(node.broker, "jobs", lease_ms=lease_ms)
@@ -123,8 +123,8 @@ async def test_leases_have_a_shortest_and_a_longest_time(tmp_path: Path) -> None
 async def test_delayed_records_come_back_one_after_the_other_though_nobody_consumes(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
-        await broker.publish("jobs", 0, batch_of(b"a", b"b", b"c"), "c").wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
+        await broker.publisher.publish("jobs", 0, batch_of(b"a", b"b", b"c"), "c").wait()
         inbox, attachment = await consume(broker, "jobs")
         await inbox.wait_for(3)
         attachment.pause()
@@ -143,18 +143,21 @@ async def test_a_turn_that_fails_in_the_middle_leaves_nobody_waiting(
 ) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
         partition = partition_of(node, "jobs")
 
         def fails(_: object) -> None:
             raise ValueError("a defect of ours")
 
         monkeypatch.setattr(partition, "_attach", fails)
-        promises = [broker.publish("jobs", 0, batch_of(b"a"), "c"), broker.locate("jobs", 0, "end")]
-        broken = broker.attach("jobs", "", ConsumerOptions(1, 0, "c"), lambda *_: None, lambda _: None)
+        promises = [
+            broker.publisher.publish("jobs", 0, batch_of(b"a"), "c"),
+            broker.reader.locate("jobs", 0, "end"),
+        ]
+        broken = broker.consumers.attach("jobs", "", ConsumerOptions(1, 0, "c"), lambda *_: None, lambda _: None)
         with pytest.raises(InternalError), trio.fail_after(60):
             await broken.wait()
-        late = [broker.publish("jobs", 0, batch_of(b"a"), "c"), broker.locate("jobs", 0, "end")]
+        late = [broker.publisher.publish("jobs", 0, batch_of(b"a"), "c"), broker.reader.locate("jobs", 0, "end")]
         with trio.fail_after(60):
             for promise in (*promises, *late):
                 try:
@@ -166,9 +169,9 @@ async def test_a_turn_that_fails_in_the_middle_leaves_nobody_waiting(
 async def test_what_a_queue_has_delivered_keeps_no_memory(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
         inbox, attachment = await consume(broker, "jobs")
-        await broker.publish("jobs", 0, batch_of(b"a" * 10_000), "c").wait()
+        await broker.publisher.publish("jobs", 0, batch_of(b"a" * 10_000), "c").wait()
         await inbox.wait_for(1)
         consumers = partition_of(node, "jobs").consumers
         assert consumers._source._open
@@ -181,16 +184,16 @@ async def test_what_a_queue_has_delivered_keeps_no_memory(tmp_path: Path) -> Non
 async def test_a_consumer_that_is_paused_gets_nothing_and_starves_nobody(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
         paused, attachment = await consume(broker, "jobs")
         attachment.pause()
         active, _ = await consume(broker, "jobs")
-        await broker.publish("jobs", 0, batch_of(*(b"%d" % number for number in range(10))), "c").wait()
+        await broker.publisher.publish("jobs", 0, batch_of(*(b"%d" % number for number in range(10))), "c").wait()
         await active.wait_for(10)
         assert paused.items == []
-        await broker.publish("jobs", 0, batch_of(*([b"x"] * 90)), "c").wait()
+        await broker.publisher.publish("jobs", 0, batch_of(*([b"x"] * 90)), "c").wait()
         await active.wait_for(100)
-        await broker.publish("jobs", 0, batch_of(b"more"), "c").wait()
+        await broker.publisher.publish("jobs", 0, batch_of(b"more"), "c").wait()
         attachment.resume()
         await paused.wait_for(1)
         assert paused.values == [b"more"]
@@ -207,14 +210,16 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
 
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {}).wait()
+        await broker.admin.create("queue", "jobs", {}).wait()
         members = []
         for _ in range(3):
             inbox = Counting()
             options = ConsumerOptions(7, 0, "test")
-            members.append((inbox, await broker.attach("jobs", "", options, inbox.deliver, inbox.gone).wait()))
+            members.append(
+                (inbox, await broker.consumers.attach("jobs", "", options, inbox.deliver, inbox.gone).wait())
+            )
         for _ in range(20):
-            broker.publish("jobs", 0, batch_of(*([b"x"] * 10)), "c")
+            broker.publisher.publish("jobs", 0, batch_of(*([b"x"] * 10)), "c")
         done = 0
         with trio.fail_after(60):
             while done < 200:
@@ -226,17 +231,17 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
                     inbox.items.clear()
                 await trio.lowlevel.checkpoint()
         assert max(inbox.most for inbox, _ in members) <= 7
-        assert (await detail(broker, "jobs"))["backlog_records"] == 0
+        assert (await detail(broker, "jobs")).backlog_records == 0
 
 
 async def test_what_is_claimed_is_held_for_as_long_as_the_queue_says(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {"lease_ms": 600_000}).wait()
-        await broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await broker.admin.create("queue", "jobs", {"lease_ms": 600_000}).wait()
+        await broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         slow, _ = await consume(broker, "jobs")
         await slow.wait_for(1)
-        rescuer = await broker.attach(
+        rescuer = await broker.consumers.attach(
             "jobs", "", ConsumerOptions(0, 0, "r"), lambda *_: None, lambda _: None
         ).wait()
         _, runs = await rescuer.claim(0, [], 0, 10, True).wait()
@@ -263,12 +268,12 @@ async def test_no_clock_makes_a_newcomer_the_single_active_consumer(
 ) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "jobs", {"single_active_consumer": True, "partitions": 3}).wait()
+        await broker.admin.create("queue", "jobs", {"single_active_consumer": True, "partitions": 3}).wait()
         first, _ = await consume(broker, "jobs")
-        monkeypatch.setattr(broker._attendance, "clock", Behind(broker._attendance.clock))
+        monkeypatch.setattr(broker.consumers._attendance, "clock", Behind(broker.consumers._attendance.clock))
         newcomer, _ = await consume(broker, "jobs")
         for number in range(3):
-            await broker.publish("jobs", number, batch_of(b"%d" % number), "c").wait()
+            await broker.publisher.publish("jobs", number, batch_of(b"%d" % number), "c").wait()
         await first.wait_for(3)
         assert newcomer.values == []
 
@@ -277,8 +282,8 @@ async def test_leases_of_a_former_life_come_back_though_too_much_was_under_way_a
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with crashing_node(tmp_path) as node:
-        await node.broker.create("queue", "jobs", {}).wait()
-        await node.broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await node.broker.admin.create("queue", "jobs", {}).wait()
+        await node.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         held, _ = await consume(node.broker, "jobs", lease_ms=3_600_000)
         await held.wait_for(1)
     refused: list[str] = []
@@ -301,12 +306,12 @@ async def test_leases_of_a_former_life_come_back_though_too_much_was_under_way_a
 
 async def test_word_of_a_subscription_that_comes_when_it_is_deleted_changes_nothing(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create("topic", "events", {}).wait()
-        await node.broker.shared.subscribe("events", "billing", {}).wait()
+        await node.broker.admin.create("topic", "events", {}).wait()
+        await node.broker.subscriptions.subscribe("events", "billing", {}).wait()
         topic = node.metadata.catalogue.topic("events")
         assert topic is not None
-        found = node.broker.shared.find(topic, "billing")
-        await node.broker.shared.unsubscribe("events", "billing", True).wait()
+        found = node.broker.subscriptions.find(topic, "billing")
+        await node.broker.subscriptions.unsubscribe("events", "billing", True).wait()
         partition = partition_of(node, "events")
         with trio.fail_after(60):
             while partition.state.subscribed:  # noqa: ASYNC110 - nothing would set an event
@@ -320,11 +325,11 @@ async def test_who_has_lost_its_connection_makes_its_queue_again_before_that_is_
     async with running_node(tmp_path) as node:
         broker = node.broker
         lost, again = (broker.exclusives.begin(client) for client in ("1", "2"))
-        first = await broker.create("queue", "answers", {"exclusive": lost}).wait()
-        asked = broker.create("queue", "answers", {"exclusive": again})
+        first = await broker.admin.create("queue", "answers", {"exclusive": lost}).wait()
+        asked = broker.admin.create("queue", "answers", {"exclusive": again})
         await trio.testing.wait_all_tasks_blocked()
         broker.exclusives.end("1")
-        assert (await asked.wait())["id"] != first["id"]
+        assert (await asked.wait()).id != first.id
 
 
 def _commands_in(proposal: Proposal) -> list[int]:

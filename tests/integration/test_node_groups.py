@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from node.broker import Broker, GroupSummary
 from node.broker.consumer_groups import GroupAssignment
-from node.broker.facade import Broker
 from node.coordinator.registry import coordinator_of
 from node.node import Node
 from plait.wire.errors import (
@@ -45,7 +45,7 @@ async def hear(broker: Broker, member: str, acknowledged: int = 0, known: int = 
 async def test_a_second_member_gets_its_share_when_the_first_has_let_go(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {"partitions": 4}).wait()
+        await broker.admin.create("topic", "events", {"partitions": 4}).wait()
         first = await join(broker, "ann")
         assert first.partitions == {"events": [0, 1, 2, 3]}
         waiting = broker.groups.heartbeat("billing", "ann", first.generation, first.generation, WAIT_MS)
@@ -62,20 +62,20 @@ async def test_a_second_member_gets_its_share_when_the_first_has_let_go(tmp_path
 async def test_commits_are_fenced_and_outlive_the_node(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {"partitions": 2}).wait()
+        await broker.admin.create("topic", "events", {"partitions": 2}).wait()
         ann = await join(broker, "ann")
         await broker.groups.commit("billing", "ann", ann.generation, "events", [(0, 3), (1, 4)]).wait()
         ben = await join(broker, "ben")
         with pytest.raises(StaleGeneration):
             await broker.groups.commit("billing", "ben", ben.generation, "events", [(0, 9)]).wait()
         with pytest.raises(StaleGeneration):
-            await broker.commit("billing", "events", [(0, 9)]).wait()
+            await broker.offsets.commit("billing", "events", [(0, 9)]).wait()
         with pytest.raises(NotFound):
             await broker.groups.commit("billing", "ann", ann.generation, "events", [(2, 0)]).wait()
-        await broker.commit("search", "events", [(0, 9)]).wait()
-        assert await broker.committed("billing", "events").wait() == [(0, 3), (1, 4)]
+        await broker.offsets.commit("search", "events", [(0, 9)]).wait()
+        assert await broker.offsets.committed("billing", "events").wait() == [(0, 3), (1, 4)]
     async with running_node(tmp_path) as node:
-        assert await node.broker.committed("billing", "events").wait() == [(0, 3), (1, 4)]
+        assert await node.broker.offsets.committed("billing", "events").wait() == [(0, 3), (1, 4)]
         told = await node.broker.groups.heartbeat("billing", "ann", 0, 0, 0).wait()
         assert len(told.partitions["events"]) == 1
         await node.broker.groups.leave("billing", "ann").wait()
@@ -88,7 +88,7 @@ async def test_commits_are_fenced_and_outlive_the_node(tmp_path: Path) -> None:
 async def test_whoever_is_silent_is_out_and_whoever_speaks_is_not(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {"partitions": 2}).wait()
+        await broker.admin.create("topic", "events", {"partitions": 2}).wait()
         await join(broker, "silent", SHORT_MS)
         ben = await join(broker, "ben")
         told = await hear(broker, "ben", known=ben.generation)
@@ -99,7 +99,7 @@ async def test_whoever_is_silent_is_out_and_whoever_speaks_is_not(tmp_path: Path
 
 async def test_a_node_that_starts_again_gives_everybody_a_session_and_then_no_more(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
-        await node.broker.create("topic", "events", {"partitions": 2}).wait()
+        await node.broker.admin.create("topic", "events", {"partitions": 2}).wait()
         await join(node.broker, "ann", SHORT_MS)
     async with running_node(tmp_path) as node:
         broker = node.broker
@@ -107,43 +107,45 @@ async def test_a_node_that_starts_again_gives_everybody_a_session_and_then_no_mo
         told = await hear(broker, "ben", known=ben.generation)
         assert told.partitions == {"events": [0, 1]}
         described = await broker.groups.describe("billing").wait()
-        assert [each["member"] for each in described["members"]] == ["ben"]
+        assert [each.member for each in described.members] == ["ben"]
 
 
 async def test_a_topic_that_is_deleted_leaves_its_groups(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {"partitions": 2}).wait()
+        await broker.admin.create("topic", "events", {"partitions": 2}).wait()
         ann = await join(broker, "ann")
         await broker.groups.commit("billing", "ann", ann.generation, "events", [(0, 3)]).wait()
-        await broker.delete("events").wait()
-        await broker.create("topic", "events", {"partitions": 3}).wait()
-        await broker.commit("billing", "events", []).wait()  # the coordinator applies the deletion before this
+        await broker.admin.delete("events").wait()
+        await broker.admin.create("topic", "events", {"partitions": 3}).wait()
+        await broker.offsets.commit(
+            "billing", "events", []
+        ).wait()  # the coordinator applies the deletion before this
         with pytest.raises(NotFound, match="was deleted"):
             await hear(broker, "ann", known=ann.generation)
-        assert await broker.committed("billing", "events").wait() == []
+        assert await broker.offsets.committed("billing", "events").wait() == []
         assert (await join(broker, "ann")).partitions == {"events": [0, 1, 2]}
 
 
 async def test_groups_are_listed_and_described(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {"partitions": 2}).wait()
+        await broker.admin.create("topic", "events", {"partitions": 2}).wait()
         assert await broker.groups.names().wait() == []
         ann = await join(broker, "ann")
         await join(broker, "ben")
         await broker.groups.commit("billing", "ann", ann.generation, "events", [(1, 7)]).wait()
         listed = await broker.groups.names().wait()
-        assert listed == [{"name": "billing", "members": 2, "topics": ["events"]}]
+        assert listed == [GroupSummary("billing", 2, ["events"])]
         described = await broker.groups.describe("billing").wait()
-        assert [(each["member"], each["client"]) for each in described["members"]] == [
+        assert [(each.member, each.client) for each in described.members] == [
             ("ann", "test"),
             ("ben", "test"),
         ]
-        (topic,) = described["topics"]
-        assert [each["member"] for each in topic["partitions"]] == ["ann", "ann"]
-        assert {each["meant_for"] for each in topic["partitions"]} == {"ann", "ben"}
-        assert [each["position"] for each in topic["partitions"]] == [-1, 7]
+        (topic,) = described.topics
+        assert [each.member for each in topic.partitions] == ["ann", "ann"]
+        assert {each.meant_for for each in topic.partitions} == {"ann", "ben"}
+        assert [each.position for each in topic.partitions] == [-1, 7]
         with pytest.raises(NotFound):
             await broker.groups.describe("nobody").wait()
 
@@ -151,8 +153,8 @@ async def test_groups_are_listed_and_described(tmp_path: Path) -> None:
 async def test_bad_joins_are_refused(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         groups = node.broker.groups
-        await node.broker.create("topic", "events", {}).wait()
-        await node.broker.create("queue", "jobs", {}).wait()
+        await node.broker.admin.create("topic", "events", {}).wait()
+        await node.broker.admin.create("queue", "jobs", {}).wait()
         for error, arguments in (
             (NotFound, ("billing", "ann", "", ["nothing"], SESSION_MS)),
             (NotFound, ("billing", "ann", "", ["plait.subscriptions"], SESSION_MS)),
@@ -181,7 +183,7 @@ async def coordinating(cluster: Cluster) -> Node:
 
 async def test_a_group_outlives_the_leader_of_its_coordinator(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 4}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
         leader = await coordinating(cluster)
         one, two = (node.broker for node in cluster.nodes if node is not leader)
         ann, ben = await join(one, "ann"), await join(two, "ben")  # whichever node they are connected to
@@ -205,7 +207,7 @@ async def test_a_group_outlives_the_leader_of_its_coordinator(tmp_path: Path) ->
 
 async def test_a_new_leader_ends_the_sessions_of_those_who_are_silent(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 2}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         leader = await coordinating(cluster)
         other = next(node for node in cluster.nodes if node is not leader)
         group = leader.replicas.group(coordinator_of(leader.metadata.catalogue, "billing"))
@@ -220,7 +222,7 @@ async def test_a_new_leader_ends_the_sessions_of_those_who_are_silent(tmp_path: 
 
 async def test_a_coordinator_whose_replica_has_failed_is_asked_elsewhere(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 2}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         leader = await coordinating(cluster)
         ann = await join(leader.broker, "ann")
         group = leader.replicas.group(coordinator_of(leader.metadata.catalogue, "billing"))
@@ -232,7 +234,7 @@ async def test_a_coordinator_whose_replica_has_failed_is_asked_elsewhere(tmp_pat
 
 async def test_a_lone_coordinator_that_has_failed_says_so(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create("topic", "events", {}).wait()
+        await node.broker.admin.create("topic", "events", {}).wait()
         await join(node.broker, "ann")
         group = node.replicas.group(coordinator_of(node.metadata.catalogue, "billing"))
         assert group is not None
@@ -243,10 +245,10 @@ async def test_a_lone_coordinator_that_has_failed_says_so(tmp_path: Path) -> Non
 
 async def test_partitions_that_are_added_are_given_out(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 2}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         broker = cluster.node(2).broker
         ann = await join(broker, "ann")
         assert ann.partitions == {"events": [0, 1]}
-        await patiently(lambda: cluster.node(3).broker.resize("events", 4, 0))
+        await patiently(lambda: cluster.node(3).broker.admin.resize("events", 4, 0))
         told = await hear(broker, "ann", acknowledged=ann.generation, known=ann.generation)
         assert told.partitions == {"events": [0, 1, 2, 3]}

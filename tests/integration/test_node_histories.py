@@ -8,8 +8,8 @@ from random import Random
 import pytest
 import trio
 
+from node.broker import Broker
 from node.broker.consumer import Attachment
-from node.broker.facade import Broker
 from node.node import Node
 from node.partition.actor import Partition
 from plait.wire.errors import PlaitError
@@ -54,7 +54,7 @@ class History:
         values = [b"%d" % (self.number + each) for each in range(self.random.randrange(1, 12))]
         self.number += len(values)
         compression = self.random.choice(["none", "none", "gzip", "lz4"])
-        promise = broker.publish("jobs", -1, batch_of(*values, compression=compression), "c")
+        promise = broker.publisher.publish("jobs", -1, batch_of(*values, compression=compression), "c")
         if self.random.random() < 0.7:
             published = await promise.wait()
             for place, value in enumerate(values):
@@ -116,8 +116,8 @@ class History:
                     left.add(value)
                     await attachment.settle(partition, "ack", 0, [(lease, offset, offset)]).wait()
                 inbox.items.clear()
-                description = await broker.describe("jobs").wait()
-                if not any(each["backlog_records"] for each in description["partitions_detail"]):
+                description = await broker.admin.describe("jobs").wait()
+                if not any(each.backlog_records for each in description.partitions_detail):
                     return left
                 await trio.lowlevel.checkpoint()
 
@@ -126,7 +126,7 @@ class History:
 async def test_a_queue_keeps_its_word_through_crashes(tmp_path: Path, seed: int) -> None:
     history = History(seed)
     async with crashing_node(tmp_path) as node:
-        await node.broker.create("queue", "jobs", {"partitions": seed % 3 + 1, "lease_ms": 60_000}).wait()
+        await node.broker.admin.create("queue", "jobs", {"partitions": seed % 3 + 1, "lease_ms": 60_000}).wait()
         await history.live(node)
     for _ in range(LIVES - 1):
         async with crashing_node(tmp_path) as node:
@@ -156,18 +156,18 @@ async def test_nothing_is_held_after_a_history_of_full_queues(tmp_path: Path, se
     limits = {"max_backlog_records": 20, "max_backlog_bytes": 20_000, "overflow": overflow, "dead_letter": "dead"}
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("queue", "dead", {}).wait()
-        await broker.create("queue", "jobs", limits).wait()
+        await broker.admin.create("queue", "dead", {}).wait()
+        await broker.admin.create("queue", "jobs", limits).wait()
         inbox, attachment = await consume(broker, "jobs", prefetch=7)
         promises: list[Promise[object]] = []
         for number in range(300):
             size = random.choice([10, 500, 3_000])
             values = [b"x" * size] * random.randrange(1, 6)
-            promises.append(broker.publish("jobs", 0, batch_of(*values), f"c{number % 5}"))  # type: ignore[arg-type]
+            promises.append(broker.publisher.publish("jobs", 0, batch_of(*values), f"c{number % 5}"))  # type: ignore[arg-type]
             if random.random() < 0.2:
                 promises[-1].abandoned = True
             if random.random() < 0.05:
-                broker.client_gone(f"c{number % 5}")
+                broker.publisher.client_gone(f"c{number % 5}")
             if random.random() < 0.5:
                 await trio.lowlevel.checkpoint()
             for partition, lease, offset, *_ in inbox.items:

@@ -30,12 +30,12 @@ async def test_a_header_that_lies_about_its_times_misleads_no_search(tmp_path: P
     struct.pack_into(">q", lying, MAX_TIMESTAMP_AT, 9_000_000)
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {}).wait()
-        await broker.publish("events", 0, resealed(lying), "c").wait()
-        await broker.publish("events", 0, encode_batch([b"b"], 5_000), "c").wait()
+        await broker.admin.create("topic", "events", {}).wait()
+        await broker.publisher.publish("events", 0, resealed(lying), "c").wait()
+        await broker.publisher.publish("events", 0, encode_batch([b"b"], 5_000), "c").wait()
         with trio.fail_after(60):
-            assert (await broker.locate("events", 0, 5_000).wait()).offset == 1
-            assert (await broker.locate("events", 0, 6_000).wait()).offset == 2
+            assert (await broker.reader.locate("events", 0, 5_000).wait()).offset == 1
+            assert (await broker.reader.locate("events", 0, 6_000).wait()).offset == 2
 
 
 async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> None:
@@ -43,26 +43,26 @@ async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> 
     rubbish[RECORDS_AT:] = b"\xff" * (len(rubbish) - RECORDS_AT)
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {}).wait()
-        await broker.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
+        await broker.admin.create("topic", "events", {}).wait()
+        await broker.publisher.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
         with patch("node.broker.facade.check_batch"):  # older brokers stored it unchecked
-            await broker.publish("events", 0, resealed(rubbish), "c").wait()
+            await broker.publisher.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):
-            assert (await broker.locate("events", 0, 900).wait()).offset == 1
+            assert (await broker.reader.locate("events", 0, 900).wait()).offset == 1
 
 
 async def test_retention_comes_to_a_topic_that_got_one_batch_and_no_more(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {"retention_ms": 50}).wait()
-        await broker.publish("events", 0, batch_of(b"a"), "c").wait()
+        await broker.admin.create("topic", "events", {"retention_ms": 50}).wait()
+        await broker.publisher.publish("events", 0, batch_of(b"a"), "c").wait()
         with trio.fail_after(60):
-            while (await broker.describe("events").wait())["partitions_detail"][0]["start"] == 0:
+            while (await broker.admin.describe("events").wait()).partitions_detail[0].start == 0:
                 await trio.lowlevel.checkpoint()
         with pytest.raises(OffsetOutOfRange) as error:
-            await broker.fetch("events", 0, 0, 1_000, 0).wait()
+            await broker.reader.fetch("events", 0, 0, 1_000, 0).wait()
         assert (error.value.details["start"], error.value.details["end"]) == (1, 1)
-        await broker.publish("events", 0, batch_of(b"b"), "c").wait()
+        await broker.publisher.publish("events", 0, batch_of(b"b"), "c").wait()
         assert await read_all(broker, "events", 1) == [b"b"]
 
 
@@ -70,14 +70,14 @@ async def test_retention_by_size_keeps_what_it_must_and_sets_no_alarm_for_nothin
     async with running_node(tmp_path) as node:
         broker = node.broker
         settings = {"retention_ms": None, "retention_bytes": 1_000}
-        await broker.create("topic", "events", settings).wait()
-        await broker.publish("events", 0, batch_of(b"x" * 5_000), "c").wait()
+        await broker.admin.create("topic", "events", settings).wait()
+        await broker.publisher.publish("events", 0, batch_of(b"x" * 5_000), "c").wait()
         topic = node.metadata.catalogue.topic("events")
         assert topic is not None
         partitions = node.replicas.partitions(topic.topic_id)
         assert partitions is not None
         assert partitions[0].alarm_ns is None, "the last batch stays, whatever its size"
-        await broker.publish("events", 0, batch_of(b"y" * 5_000), "c").wait()
+        await broker.publisher.publish("events", 0, batch_of(b"y" * 5_000), "c").wait()
         with trio.fail_after(60):
             while partitions[0].state.start_offset == 0:
                 await trio.lowlevel.checkpoint()
@@ -89,12 +89,12 @@ async def test_fetches_that_nobody_waits_for_any_more_take_no_place(
     monkeypatch.setattr("node.partition.fetch.WAITING_FETCHES", 3)
     async with running_node(tmp_path) as node:
         broker = node.broker
-        await broker.create("topic", "events", {}).wait()
-        gone = [broker.fetch("events", 0, 0, 1_000, 3_600_000) for _ in range(3)]
-        await broker.locate("events", 0, "end").wait()
+        await broker.admin.create("topic", "events", {}).wait()
+        gone = [broker.reader.fetch("events", 0, 0, 1_000, 3_600_000) for _ in range(3)]
+        await broker.reader.locate("events", 0, "end").wait()
         for promise in gone:
             promise.abandoned = True
-        waiting = broker.fetch("events", 0, 0, 1_000, 3_600_000)
-        await broker.publish("events", 0, batch_of(b"a"), "c").wait()
+        waiting = broker.reader.fetch("events", 0, 0, 1_000, 3_600_000)
+        await broker.publisher.publish("events", 0, batch_of(b"a"), "c").wait()
         with trio.fail_after(60):
             assert (await waiting.wait()).next_offset == 1

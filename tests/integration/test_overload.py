@@ -34,8 +34,8 @@ async def producer_of(
     try:
         async with running_cluster(folder, adjust=machines.adjust) as cluster:
             for name in ("dead", "other"):
-                await patiently(lambda name=name: cluster.node(1).broker.create("queue", name, {}))
-            await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", dict(settings)))
+                await patiently(lambda name=name: cluster.node(1).broker.admin.create("queue", name, {}))
+            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", dict(settings)))
             leader = await cluster.gather("jobs", "other", "dead")
             via = leader if at_leader else next(node for node in cluster.nodes if node is not leader)
             async with plait.connect(address_of(via), deadline_s=20) as client:
@@ -267,7 +267,7 @@ async def test_a_node_that_is_short_of_memory_takes_nothing_on_its_way_to_anothe
         await until(lambda: via.pressure.memory_percent >= 100)
         error = await refused(jobs, b"no")
         assert (error.code, error.details["reason"]) == ("overloaded", "memory")
-        await leader.broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await leader.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         assert await take(jobs, 1) == [b"a"]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(jobs.publish, b"b")
@@ -280,4 +280,4 @@ async def elsewhere_goes_on(cluster: Cluster, short: Node) -> None:
     other = await cluster.move("other")
     assert other is not short
     for node in (each for each in cluster.nodes if each is not short):
-        await node.broker.publish("other", 0, batch_of(b"x"), "c").wait()
+        await node.broker.publisher.publish("other", 0, batch_of(b"x"), "c").wait()

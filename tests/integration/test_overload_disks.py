@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from node.broker.facade import Broker
+from node.broker import Broker
 from node.node import Node
 from plait.wire.errors import StorageFull
 from replication.storage.settings import StorageSettings
@@ -25,8 +25,8 @@ async def cluster_of(folder: Path, machines: Machines) -> AsyncIterator[Cluster]
     """Three nodes; the queue "jobs" has two partitions, both led by one node, and "other" is led by another."""
     try:
         async with running_cluster(folder, LOOKS_OFTEN, adjust=machines.adjust) as cluster:
-            await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {"partitions": 2}))
-            await patiently(lambda: cluster.node(1).broker.create("queue", "other", {}))
+            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 2}))
+            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
             leader = await cluster.gather("jobs")
             await cluster.move("other", to=next(n.node_id for n in cluster.nodes if n is not leader))
             yield cluster
@@ -40,7 +40,7 @@ def away_from(cluster: Cluster, *nodes: Node) -> Node:
 
 async def stored(broker: Broker, name: str, *values: bytes) -> None:
     for value in values:
-        await broker.publish(name, 0, batch_of(value), "c").wait()
+        await broker.publisher.publish(name, 0, batch_of(value), "c").wait()
 
 
 @pytest.mark.parametrize("through_leader", [True, False])
@@ -80,7 +80,7 @@ async def test_a_follower_whose_disk_is_full_stops_nobody(tmp_path: Path, throug
 async def test_leadership_comes_back_when_there_is_space_again(tmp_path: Path) -> None:
     machines = Machines()
     async with running_cluster(tmp_path, LOOKS_OFTEN, adjust=machines.adjust, spread_leaders=True) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         catalogue = cluster.node(1).metadata.catalogue
         wanted = catalogue.assignment(catalogue.topic("jobs").groups[0]).preferred
         await until(lambda: cluster.replica(wanted, "jobs").failure is None)
@@ -95,14 +95,14 @@ async def test_leadership_comes_back_when_there_is_space_again(tmp_path: Path) -
 async def test_a_partition_that_nobody_else_has_is_refused_on_a_full_disk(tmp_path: Path) -> None:
     machines = Machines()
     async with cluster_of(tmp_path, machines) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "single", {"replicas": 1}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "single", {"replicas": 1}))
         await until(lambda: any(_leads_single(node) for node in cluster.nodes))
         full = next(node for node in cluster.nodes if _leads_single(node))
         machines[full.node_id].free_bytes = LOW
         for via in cluster.nodes:
             await until(lambda: full.pressure.storage == "low")
             with pytest.raises(StorageFull) as refused:
-                await via.broker.publish("single", 0, batch_of(b"x"), "c").wait()
+                await via.broker.publisher.publish("single", 0, batch_of(b"x"), "c").wait()
             assert refused.value.details["reason"] == "storage_full"
             await stored(via.broker, "jobs", b"x")
         machines[full.node_id].free_bytes = PLENTY
@@ -130,7 +130,7 @@ async def test_full_disks_on_a_majority_refuse_publishes_until_there_is_space_an
         await until(lambda: plenty.replicas.leads(plenty.metadata.catalogue.topic("jobs").groups[0]))
         for via in cluster.nodes:
             with pytest.raises(StorageFull) as refused:
-                await via.broker.publish("jobs", 0, batch_of(b"no"), "c").wait()
+                await via.broker.publisher.publish("jobs", 0, batch_of(b"no"), "c").wait()
             assert refused.value.details["reason"] == "replicas_full"
             assert refused.value.details["retry_after_ms"] > 0
         for via in (cluster.node(1), plenty):
@@ -141,7 +141,7 @@ async def test_full_disks_on_a_majority_refuse_publishes_until_there_is_space_an
             await attachment.detach().wait()
         machines[1].free_bytes = PLENTY
         for via in cluster.nodes:
-            await patiently(lambda via=via: via.broker.publish("jobs", 0, batch_of(b"again"), "c"))
+            await patiently(lambda via=via: via.broker.publisher.publish("jobs", 0, batch_of(b"again"), "c"))
         left, _ = await consume(cluster.node(2).broker, "jobs")
         await arrived(left, 3)
         assert left.values == [b"again"] * 3
@@ -191,7 +191,7 @@ def fill(folder: Path, left_bytes: int) -> Path:
 
 async def test_real_disks_run_full_and_have_space_again(disks: Path) -> None:
     async with running_cluster(disks, SMALL) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         full = await cluster.leader("jobs")
         via = away_from(cluster, full).broker
         values = [b"%d " % number + bytes(20_000) for number in range(200)]
@@ -205,13 +205,13 @@ async def test_real_disks_run_full_and_have_space_again(disks: Path) -> None:
         await until(lambda: len(next_one.pressure.scarce) == 2)
         for node in cluster.nodes:
             with pytest.raises(StorageFull):
-                await node.broker.publish("jobs", 0, batch_of(b"no"), "c").wait()
+                await node.broker.publisher.publish("jobs", 0, batch_of(b"no"), "c").wait()
         inbox, attachment = await consume(via, "jobs", prefetch=1_000)
         await arrived(inbox, len(values))
         held = [(lease_id, offset, offset) for _, lease_id, offset, _, _ in inbox.items]
         await attachment.settle(0, "ack", 0, held).wait()
         filler.unlink()
-        await patiently(lambda: via.publish("jobs", 0, batch_of(b"again"), "c"))
+        await patiently(lambda: via.publisher.publish("jobs", 0, batch_of(b"again"), "c"))
         second.unlink()
         await cluster.agreed("jobs")
         await arrived(inbox, len(values) + 1)

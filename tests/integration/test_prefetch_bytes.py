@@ -47,7 +47,7 @@ async def test_shared_subscription_is_throttled(plait_broker: PlaitBroker) -> No
 
 async def test_consumer_on_a_follower_is_throttled(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         node = await follower(cluster, "jobs")
         await until(lambda: node.metadata.catalogue.features >= ACCOUNTING_FEATURE)
         async with plait.connect(address_of(node)) as client:

@@ -49,8 +49,10 @@ def with_headers(count: int, codec: str, records: int = 1) -> bytes:
 @pytest.mark.parametrize("codec", COMPRESSED)
 async def test_compression_bypasses_no_limit(tmp_path: Path, kind: str, codec: str) -> None:
     async with running_node(tmp_path) as node:
-        await node.broker.create(kind, "target", {}).wait()
-        in_transaction = BatchBuilder(1_000, codec, *await node.broker.new_producer().wait(), base_sequence=0)
+        await node.broker.admin.create(kind, "target", {}).wait()
+        in_transaction = BatchBuilder(
+            1_000, codec, *await node.broker.publisher.new_producer().wait(), base_sequence=0
+        )
         in_transaction.append(bytes(MAX_RECORD_BYTES + 1))
         for batch, error, reason in [
             (batch_of(bytes(MAX_RECORD_BYTES + 1), compression=codec), RecordTooLarge, "the record has"),
@@ -59,11 +61,11 @@ async def test_compression_bypasses_no_limit(tmp_path: Path, kind: str, codec: s
             (batch_of(*[bytes(MAX_RECORD_BYTES)] * 17, compression=codec), BatchInvalid, str(DECOMPRESSED_BYTES)),
         ]:
             with pytest.raises(error, match=reason):
-                await node.broker.publish("target", 0, batch, "c").wait()
+                await node.broker.publisher.publish("target", 0, batch, "c").wait()
         largest = batch_of(bytes(MAX_RECORD_BYTES), compression=codec)
-        assert (await node.broker.publish("target", 0, largest, "c").wait()).base_offset == 0
+        assert (await node.broker.publisher.publish("target", 0, largest, "c").wait()).base_offset == 0
         if kind == "topic":
-            (stored,) = (await node.broker.fetch("target", 0, 0, 1, 0).wait()).batches
+            (stored,) = (await node.broker.reader.fetch("target", 0, 0, 1, 0).wait()).batches
             assert stored[HEADER_BYTES:] == largest[HEADER_BYTES:]
 
 
@@ -120,9 +122,9 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
     builder.append(bytes(DECOMPRESSED_BYTES), headers=[("", b"")] * (RECORD_HEADERS_MAX + 1))
     (tmp_path / "data").mkdir()
     async with running_node(tmp_path / "data") as node:
-        await node.broker.create("topic", "old", {"retention_ms": None}).wait()
+        await node.broker.admin.create("topic", "old", {"retention_ms": None}).wait()
         with patch("node.broker.facade.check_batch"):  # older brokers stored it unchecked
-            await node.broker.publish("old", 0, builder.build(), "c").wait()
+            await node.broker.publisher.publish("old", 0, builder.build(), "c").wait()
     with BrokerProcess(tmp_path) as broker:
         async with plait.connect(broker.address) as client:
             topic = await client.topic("old")

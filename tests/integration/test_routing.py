@@ -19,49 +19,49 @@ BIG = bytes(150_000)
 
 async def test_a_node_that_does_not_lead_does_everything_a_leader_does(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {"partitions": 2}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         broker = (await follower(cluster, "events")).broker
         for number in range(10):
-            stored = await broker.publish("events", 0, batch_of(b"%d" % number), "c").wait()
+            stored = await broker.publisher.publish("events", 0, batch_of(b"%d" % number), "c").wait()
             assert (stored.partition, stored.base_offset, stored.duplicate) == (0, number, False)
         assert await read_all(broker, "events") == [b"%d" % number for number in range(10)]
-        assert (await broker.locate("events", 0, "end").wait()).offset == 10
-        await broker.commit("billing", "events", [(0, 4)]).wait()
-        assert await broker.committed("billing", "events").wait() == [(0, 4)]
-        described = await broker.describe("events").wait()
-        assert [each["end"] for each in described["partitions_detail"]] == [10, 0]
-        (billing,) = await broker.subscriptions("events").wait()
-        assert (billing["subscription"], billing["lag_records"]) == ("billing", 6)
-        await broker.delete("events").wait()
+        assert (await broker.reader.locate("events", 0, "end").wait()).offset == 10
+        await broker.offsets.commit("billing", "events", [(0, 4)]).wait()
+        assert await broker.offsets.committed("billing", "events").wait() == [(0, 4)]
+        described = await broker.admin.describe("events").wait()
+        assert [each.end for each in described.partitions_detail] == [10, 0]
+        (billing,) = await broker.admin.subscriptions("events").wait()
+        assert (billing.subscription, billing.lag_records) == ("billing", 6)
+        await broker.admin.delete("events").wait()
         with pytest.raises(NotFound):
-            await broker.publish("events", 0, batch_of(b"x"), "c").wait()
+            await broker.publisher.publish("events", 0, batch_of(b"x"), "c").wait()
 
 
 async def test_a_fetch_through_another_node_waits_for_what_comes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         broker = (await follower(cluster, "events")).broker
-        waiting = broker.fetch("events", 0, 0, 1_000, 20_000)
-        await broker.publish("events", 0, batch_of(b"x"), "c").wait()
+        waiting = broker.reader.fetch("events", 0, 0, 1_000, 20_000)
+        await broker.publisher.publish("events", 0, batch_of(b"x"), "c").wait()
         assert (await waiting.wait()).next_offset == 1
 
 
 async def test_publishes_of_a_client_keep_their_order_whatever_their_sizes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         broker = (await follower(cluster, "events")).broker
-        producer = await broker.new_producer().wait()
+        producer = await broker.publisher.new_producer().wait()
         batches = [
             idempotent(producer, number, (b"%d " % number) + (BIG if number % 3 == 0 else b""))
             for number in range(60)
         ]
-        promises = [broker.publish("events", 0, batch, "c") for batch in batches]
+        promises = [broker.publisher.publish("events", 0, batch, "c") for batch in batches]
         assert [(await promise.wait()).base_offset for promise in promises] == list(range(60))
 
 
 async def test_a_publish_outlives_its_leader_and_counts_once(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("topic", "events", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         values: list[bytes] = []
         leader = await cluster.leader("events")
         via = next(node for node in cluster.nodes if node is not leader)
@@ -86,7 +86,7 @@ async def test_a_publish_outlives_its_leader_and_counts_once(tmp_path: Path) -> 
 async def publish_within(limiter: trio.CapacityLimiter, via: Node, value: bytes) -> None:
     """One record, which no producer vouches for."""
     async with limiter:
-        await via.broker.publish("events", 0, batch_of(value), "c").wait()
+        await via.broker.publisher.publish("events", 0, batch_of(value), "c").wait()
 
 
 async def follower(cluster: Cluster, name: str) -> Node:

@@ -25,23 +25,25 @@ FULL = {"max_backlog_records": 1}
 
 async def test_a_full_queue_refuses_through_any_node(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", FULL))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", FULL))
         via = (await follower(cluster, "jobs")).broker
-        await via.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await via.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         with pytest.raises(Overloaded) as refused:
-            await via.publish("jobs", 0, batch_of(b"b"), "c").wait()
+            await via.publisher.publish("jobs", 0, batch_of(b"b"), "c").wait()
         assert refused.value.details["reason"] == "backlog"
 
 
 async def test_a_publish_waits_for_room_at_the_leader_and_others_go_past_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {**FULL, "overflow": "block"}))
-        await patiently(lambda: cluster.node(1).broker.create("queue", "other", {}))
+        await patiently(
+            lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
+        )
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
         via = (await follower(cluster, "jobs")).broker
-        await via.publish("jobs", 0, batch_of(b"a"), "c").wait()
-        waiting = via.publish("jobs", 0, batch_of(b"b"), "c")
+        await via.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        waiting = via.publisher.publish("jobs", 0, batch_of(b"b"), "c")
         for _ in range(20):
-            await via.publish("other", 0, batch_of(b"x"), "c").wait()
+            await via.publisher.publish("other", 0, batch_of(b"x"), "c").wait()
         assert not waiting.done
         inbox, attachment = await consume(via, "jobs")
         await arrived(inbox, 1)
@@ -51,14 +53,19 @@ async def test_a_publish_waits_for_room_at_the_leader_and_others_go_past_it(tmp_
 
 async def test_what_waits_for_a_client_or_a_node_that_is_gone_is_dropped(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {**FULL, "overflow": "block"}))
+        await patiently(
+            lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
+        )
         node = await follower(cluster, "jobs")
         via, leader = node.broker, await cluster.leader("jobs")
         admission = cluster.replica(leader.node_id, "jobs").admission
-        await via.publish("jobs", 0, batch_of(b"a"), "c").wait()
-        gone, stays = via.publish("jobs", 0, batch_of(b"b"), "gone"), via.publish("jobs", 0, batch_of(b"c"), "c")
+        await via.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        gone, stays = (
+            via.publisher.publish("jobs", 0, batch_of(b"b"), "gone"),
+            via.publisher.publish("jobs", 0, batch_of(b"c"), "c"),
+        )
         await until(lambda: admission.waiting == 2)
-        via.client_gone("gone")
+        via.publisher.client_gone("gone")
         await until(lambda: admission.waiting == 1)
         with pytest.raises(Closed):
             await gone.wait()
@@ -72,21 +79,21 @@ async def test_full_partitions_leave_room_on_the_link_for_the_leaders_others(tmp
     partitions, clients = 17, 8
     async with running_cluster(tmp_path) as cluster:
         full = {**FULL, "overflow": "block", "partitions": partitions}
-        await patiently(lambda: cluster.node(1).broker.create("queue", "full", full))
-        await patiently(lambda: cluster.node(1).broker.create("queue", "other", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "full", full))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
         leader = await cluster.gather("other", "full")
         via = next(node for node in cluster.nodes if node is not leader).broker
         for number in range(partitions):
-            await via.publish("full", number, batch_of(b"first"), "c").wait()
+            await via.publisher.publish("full", number, batch_of(b"first"), "c").wait()
         waiting: list[Promise[Published]] = []
         for number, client in product(range(partitions), range(clients)):
             for turn in range(WAITING_PUBLISHES_PER_PRODUCER_MAX):
                 batch = batch_of(b"%d" % turn)
-                waiting.append(via.publish("full", number, batch, f"client {number}.{client}"))
+                waiting.append(via.publisher.publish("full", number, batch, f"client {number}.{client}"))
             await trio.lowlevel.checkpoint()
         assert len(waiting) > PeerSettings().asks_max
         for number in range(20):
-            stored = await via.publish("other", 0, batch_of(b"%d" % number), "c").wait()
+            stored = await via.publisher.publish("other", 0, batch_of(b"%d" % number), "c").wait()
             assert stored.base_offset == number
         await until(lambda: any(reason_of(each) == "link_queue" for each in waiting))
         share = leader.pressure.room.nodes[via.node_id]
@@ -95,13 +102,16 @@ async def test_full_partitions_leave_room_on_the_link_for_the_leaders_others(tmp
 
 async def test_a_publish_that_finds_no_place_in_its_lane_is_refused_when_its_time_is_over(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {**FULL, "overflow": "block"}))
+        await patiently(
+            lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
+        )
         via = (await follower(cluster, "jobs")).broker
-        await via.publish("jobs", 0, batch_of(b"first"), "c").wait()
+        await via.publisher.publish("jobs", 0, batch_of(b"first"), "c").wait()
         waiting = [
-            via.publish("jobs", 0, batch_of(b"x"), f"client {number % 10}") for number in range(ORIGIN_WINDOW)
+            via.publisher.publish("jobs", 0, batch_of(b"x"), f"client {number % 10}")
+            for number in range(ORIGIN_WINDOW)
         ]
-        late = via.publish("jobs", 0, batch_of(b"late"), "client 9", 100)
+        late = via.publisher.publish("jobs", 0, batch_of(b"late"), "client 9", 100)
         with pytest.raises(Overloaded) as refused:
             await late.wait()
         assert refused.value.details["reason"] == "lane"
@@ -119,10 +129,10 @@ def reason_of(publish: Promise[Published]) -> str:
 async def test_a_node_remembers_nothing_of_deleted_queues_publishes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for turn in range(3):
-            await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {"partitions": 3}))
+            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
             for node in cluster.nodes:
                 for number in range(3):
-                    await node.broker.publish("jobs", number, batch_of(b"%d" % turn), "c").wait()
+                    await node.broker.publisher.publish("jobs", number, batch_of(b"%d" % turn), "c").wait()
             assert any(node.door.streams for node in cluster.nodes)
-            await cluster.node(1).broker.delete("jobs").wait()
+            await cluster.node(1).broker.admin.delete("jobs").wait()
             await until(lambda: all(node.door.streams == 0 for node in cluster.nodes))

@@ -21,31 +21,29 @@ from tests.integration.test_routing import follower, other_leader
 
 async def test_messages_from_a_leader_elsewhere_are_delivered_and_settled(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {"partitions": 3}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
         via = (await follower(cluster, "jobs")).broker
         inbox, attachment = await consume(via, "jobs")
         for number in range(30):
-            await via.publish("jobs", number % 3, batch_of(b"%d" % number, b"x"), "c").wait()
+            await via.publisher.publish("jobs", number % 3, batch_of(b"%d" % number, b"x"), "c").wait()
         await arrived(inbox, 60)
         for partition, lease_id, offset, deliveries, _ in inbox.items:
             assert deliveries == 1
             settled = await attachment.settle(partition, "ack", 0, [(lease_id, offset, offset)]).wait()
             assert (settled.records, settled.lost) == (1, [])
-        described = await via.describe("jobs").wait()
-        assert [(each["backlog_records"], each["consumers"]) for each in described["partitions_detail"]] == [
-            (0, 1)
-        ] * 3
+        described = await via.admin.describe("jobs").wait()
+        assert [(each.backlog_records, each.consumers) for each in described.partitions_detail] == [(0, 1)] * 3
         await attachment.detach().wait()
-        described = await via.describe("jobs").wait()
-        assert [each["consumers"] for each in described["partitions_detail"]] == [0] * 3
+        described = await via.admin.describe("jobs").wait()
+        assert [each.consumers for each in described.partitions_detail] == [0] * 3
 
 
 async def test_prefetch_bounds_what_is_out_and_pausing_stops_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = (await follower(cluster, "jobs")).broker
         inbox, attachment = await consume(via, "jobs", prefetch=2)
-        await via.publish("jobs", 0, batch_of(b"a", b"b", b"c", b"d"), "c").wait()
+        await via.publisher.publish("jobs", 0, batch_of(b"a", b"b", b"c", b"d"), "c").wait()
         await arrived(inbox, 2)
         attachment.pause()
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 1)]).wait()
@@ -59,16 +57,18 @@ async def test_prefetch_bounds_what_is_out_and_pausing_stops_it(tmp_path: Path) 
 
 async def test_what_a_consumer_holds_stays_its_own_when_the_leader_dies(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = await follower(cluster, "jobs")
         inbox, attachment = await consume(via.broker, "jobs", prefetch=50)
-        await via.broker.publish("jobs", 0, batch_of(*(b"%d" % number for number in range(20))), "c").wait()
+        await via.broker.publisher.publish(
+            "jobs", 0, batch_of(*(b"%d" % number for number in range(20))), "c"
+        ).wait()
         await arrived(inbox, 20)
         for _ in range(2):
             leader = await other_leader(cluster, "jobs", via)
             await cluster.kill(leader.node_id)
             lease_id, offset = inbox.items[0][1], inbox.items[0][2]
-            await via.broker.publish("jobs", 0, batch_of(b"more"), "c").wait()
+            await via.broker.publisher.publish("jobs", 0, batch_of(b"more"), "c").wait()
             settled = await attachment.settle(0, "extend", 60_000, [(lease_id, offset, offset)]).wait()
             assert (settled.records, settled.lost) == (1, []), "the lease is the same, and is its own"
             await cluster.start(leader.node_id)
@@ -77,12 +77,12 @@ async def test_what_a_consumer_holds_stays_its_own_when_the_leader_dies(tmp_path
         assert [item[2] for item in inbox.items] == list(range(22)), "nothing came twice and nothing was left out"
         assert {item[3] for item in inbox.items} == {1}
         await attachment.settle(0, "ack", 0, [(item[1], item[2], item[2]) for item in inbox.items]).wait()
-        assert (await via.broker.describe("jobs").wait())["partitions_detail"][0]["backlog_records"] == 0
+        assert (await via.broker.admin.describe("jobs").wait()).partitions_detail[0].backlog_records == 0
 
 
 async def test_consuming_goes_on_while_leaders_change_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         consumers = [await consume(node.broker, "jobs", prefetch=7) for node in cluster.nodes]
         count = 400
         async with trio.open_nursery() as nursery:
@@ -91,7 +91,7 @@ async def test_consuming_goes_on_while_leaders_change_under_load(tmp_path: Path)
 
             for number in range(count):
                 via = cluster.node(NODES[number % 3]).broker
-                await via.publish("jobs", 0, batch_of(b"%d" % number), "c").wait()
+                await via.publisher.publish("jobs", 0, batch_of(b"%d" % number), "c").wait()
                 if number % 100 == 50:
                     await cluster.move("jobs")
             with trio.fail_after(WAIT_S):
@@ -105,10 +105,10 @@ async def test_consuming_goes_on_while_leaders_change_under_load(tmp_path: Path)
 
 async def test_a_consumer_is_told_when_its_queue_is_deleted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = await follower(cluster, "jobs")
         inbox, _ = await consume(via.broker, "jobs")
-        await via.broker.delete("jobs").wait()
+        await via.broker.admin.delete("jobs").wait()
         await until(lambda: inbox.error is not None)
         assert isinstance(inbox.error, NotFound)
 
@@ -130,10 +130,10 @@ async def test_what_consumers_of_a_dead_node_hold_comes_back_when_it_is_given_up
     tmp_path: Path, given_up: Callable[[Node, int], Promise[Any]]
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "jobs", {"lease_ms": 3_600_000}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
         via = await follower(cluster, "jobs")
         inbox, _ = await consume(via.broker, "jobs")
-        await via.broker.publish("jobs", 0, batch_of(b"a"), "c").wait()
+        await via.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         await arrived(inbox, 1)
         dead = via.node_id
         await cluster.kill(dead)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from node.broker.facade import Broker
+from node.broker import Broker
 from node.groups.preferred_leader import Leading
 from node.groups.registry import Groups
 from node.partition.actor import Partition
@@ -37,7 +37,7 @@ async def led_from_behind(
     world: World, name: str, change: Callable[[Broker], Promise[Any]]
 ) -> AsyncIterator[Partition]:
     """Something is changed; then a node leads whose catalogue applies nothing from before that until the end."""
-    await world.nodes[1].broker.describe(name).wait()  # waits for the first leader
+    await world.nodes[1].broker.admin.describe(name).wait()  # waits for the first leader
     leader = world.leader(name)
     behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
     with pytest.MonkeyPatch.context() as patch:
@@ -57,7 +57,9 @@ async def _pause(world: World) -> None:
         await queue.publish(b"one")
         async with queue.consume(auto_extend=False) as consumer:
             await anext(consumer)
-            async with led_from_behind(world, "jobs", lambda broker: broker.change("jobs", {"paused": True})):
+            async with led_from_behind(
+                world, "jobs", lambda broker: broker.admin.change("jobs", {"paused": True})
+            ):
                 with trio.move_on_after(WHILE_S) as nothing:
                     await anext(consumer)
                 assert nothing.cancelled_caught, "its lease is over, and the queue is paused"
@@ -73,7 +75,7 @@ async def _catch_up(world: World) -> None:
     async with world.client() as client:
         await client.queue("jobs")
         async with led_from_behind(
-            world, "jobs", lambda broker: broker.change("jobs", {"lease_ms": 5_000})
+            world, "jobs", lambda broker: broker.admin.change("jobs", {"lease_ms": 5_000})
         ) as successor:
             term = successor.group.term
             assert isinstance(successor.failure, NotLeader)
@@ -91,7 +93,7 @@ async def _keep_longer(world: World) -> None:
         topic = await client.topic("events", retention_ms=2_000)
         await topic.publish(b"one")
         async with led_from_behind(
-            world, "events", lambda broker: broker.change("events", {"retention_ms": 3_600_000})
+            world, "events", lambda broker: broker.admin.change("events", {"retention_ms": 3_600_000})
         ) as successor:
             await trio.sleep(WHILE_S)
             assert successor.state.start_offset == 0
@@ -117,15 +119,15 @@ async def _change_while_opening(world: World) -> None:
     broker = world.nodes[1].broker
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Groups, "open", slowly)
-        broker.create("topic", "events", {"partitions": 3, "retention_ms": 2_000})
+        broker.admin.create("topic", "events", {"partitions": 3, "retention_ms": 2_000})
         await trio.sleep(WHILE_S)
         await world.nodes[1].metadata.change("events", {"retention_ms": 3_600_000}, broker.limits.max_record_bytes)
         await trio.sleep(WHILE_S)
         gates[0].set()
         gates[1].set()
-        await broker.publish("events", 1, batch_of(b"one"), "client").wait()
+        await broker.publisher.publish("events", 1, batch_of(b"one"), "client").wait()
         await trio.sleep(3 * WHILE_S)
-        assert (await broker.locate("events", 1, "start").wait()).offset == 0
+        assert (await broker.reader.locate("events", 1, "start").wait()).offset == 0
 
 
 def test_a_replica_begins_with_what_was_changed_while_others_were_opened() -> None:
@@ -146,7 +148,7 @@ async def _grow_unheard(world: World) -> None:
                 replica(world, leader, "jobs").group.transfer(replica(world, behind, "jobs").group.replica).wait()
             )
             grown = await node.metadata.resize("jobs", 2, 0)
-            await node.broker.publish("jobs", 1, batch_of(b"one"), "client").wait()
+            await node.broker.publisher.publish("jobs", 1, batch_of(b"one"), "client").wait()
             await node.routes.ask(grown.groups[1], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
             await trio.sleep(CUT_OFF_MS / 1_000 + WHILE_S)
             assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
@@ -162,10 +164,10 @@ def test_an_unused_queue_waits_for_dead_letters_of_partitions_that_its_leader_ha
 async def _unsubscribe(world: World) -> None:
     async with world.client() as client:
         await client.topic("events")
-        await world.nodes[1].broker.shared.subscribe("events", "audit", {"start": "beginning"}).wait()
+        await world.nodes[1].broker.subscriptions.subscribe("events", "audit", {"start": "beginning"}).wait()
         await trio.sleep(WHILE_S)
         async with led_from_behind(
-            world, "events", lambda broker: broker.shared.unsubscribe("events", "audit", True)
+            world, "events", lambda broker: broker.subscriptions.unsubscribe("events", "audit", True)
         ) as successor:
             await trio.sleep(WHILE_S)
             assert not successor.state.subscribed
@@ -180,7 +182,9 @@ async def _end_unheard(world: World) -> None:
         await client.queue("other")  # the cluster is up
         behind = next(each for each in world.nodes.values() if not each.metadata.replica.ready)
         node = next(each for each in world.nodes.values() if each.metadata.replica.ready)
-        await behind.broker.create("queue", "jobs", {"exclusive": behind.broker.exclusives.begin("owner")}).wait()
+        await behind.broker.admin.create(
+            "queue", "jobs", {"exclusive": behind.broker.exclusives.begin("owner")}
+        ).wait()
         await trio.sleep(WHILE_S)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(Leading, "_preferred", lambda *_: 0)
@@ -188,8 +192,8 @@ async def _end_unheard(world: World) -> None:
             if world.leader("jobs") == behind.node_id:
                 await leader.group.transfer(replica(world, node.node_id, "jobs").group.replica).wait()
             patch.setattr(behind.metadata.replica.group, "_catching_up", True)
-            await node.broker.change("jobs", {"dead_letter": "dead"}).wait()
-            await node.broker.publish("jobs", 0, batch_of(b"one"), "client").wait()
+            await node.broker.admin.change("jobs", {"dead_letter": "dead"}).wait()
+            await node.broker.publisher.publish("jobs", 0, batch_of(b"one"), "client").wait()
             await node.routes.ask(leader.topic.groups[0], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
             behind.broker.exclusives.end("owner")
             await trio.sleep(WHILE_S)

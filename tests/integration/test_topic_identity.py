@@ -157,20 +157,22 @@ async def test_clients_survive_a_wiped_broker_without_silent_loss(broker: Broker
 
 async def test_producer_ids_of_two_clusters_do_not_collide(tmp_path: Path) -> None:
     async with running_node(tmp_path / "old") as node:
-        stale = await node.broker.new_producer().wait()
+        stale = await node.broker.publisher.new_producer().wait()
     async with running_node(tmp_path / "new") as node:
-        await node.broker.create("topic", "events", {}).wait()
-        for producer in await node.broker.new_producer().wait(), stale:
-            stored = await node.broker.publish("events", 0, idempotent(producer, 0, b"x"), "client").wait()
+        await node.broker.admin.create("topic", "events", {}).wait()
+        for producer in await node.broker.publisher.new_producer().wait(), stale:
+            stored = await node.broker.publisher.publish(
+                "events", 0, idempotent(producer, 0, b"x"), "client"
+            ).wait()
             assert not stored.duplicate
 
 
 async def test_only_an_exact_pinned_name_resolves(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        created = await node.broker.create("topic", "events", {}).wait()
-        pinned = PinnedName("events", node.broker.cluster_id, created["id"])
-        assert (await node.broker.locate(pinned.encode(), 0, "end").wait()).end == 0
+        created = await node.broker.admin.create("topic", "events", {}).wait()
+        pinned = PinnedName("events", node.broker.cluster_id, created.id)
+        assert (await node.broker.reader.locate(pinned.encode(), 0, "end").wait()).end == 0
         wrong = [pinned._replace(name="other"), pinned._replace(cluster_id="x"), pinned._replace(topic_id=99)]
         for name in *(each.encode() for each in wrong), "events@", "events@x:y", "events@x:" + "9" * 900:
             with pytest.raises(plait.NotFound):
-                await node.broker.locate(name, 0, "end").wait()
+                await node.broker.reader.locate(name, 0, "end").wait()

@@ -35,15 +35,17 @@ async def test_what_only_partitions_use_waits_until_all_nodes_know_it(
 ) -> None:
     monkeypatch.setattr("node.node.FEATURES", OLD)
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.create("queue", "orders", {}))
-        await patiently(lambda: cluster.node(1).broker.publish("orders", 0, batch_of(b"a", b"b"), "test"))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
+        await patiently(
+            lambda: cluster.node(1).broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test")
+        )
         monkeypatch.undo()
         for node_id in NODES:
-            await refused(lambda: cluster.node(2).broker.acting.purge("orders"))
+            await refused(lambda: cluster.node(2).broker.queues.purge("orders"))
             await cluster.kill(node_id)
             await cluster.start(node_id)
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
-        assert await patiently(lambda: cluster.node(2).broker.acting.purge("orders")) == 2
+        assert await patiently(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
 
 
 async def test_what_is_used_once_keeps_older_nodes_out_whatever_is_started_anew(
@@ -51,7 +53,7 @@ async def test_what_is_used_once_keeps_older_nodes_out_whatever_is_started_anew(
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
-        await patiently(lambda: cluster.node(1).broker.create("queue", "orders", {}))
+        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
         for node in cluster.nodes:
             group = node.metadata.replica.group
             assert group is not None
@@ -64,8 +66,8 @@ async def test_what_is_used_once_keeps_older_nodes_out_whatever_is_started_anew(
                 await older.run()
         await older.kill()
         monkeypatch.undo()
-        await patiently(lambda: cluster.node(2).broker.publish("orders", 0, batch_of(b"a"), "test"))
-        assert await patiently(lambda: cluster.node(2).broker.acting.purge("orders")) == 1
+        await patiently(lambda: cluster.node(2).broker.publisher.publish("orders", 0, batch_of(b"a"), "test"))
+        assert await patiently(lambda: cluster.node(2).broker.queues.purge("orders")) == 1
         await cluster.kill(1)
         await cluster.kill(2)
         await cluster.start(*NODES)

@@ -8,7 +8,9 @@ from typing import Any
 
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
+from gateways.native.requests import HANDLERS
 from gateways.native.session import Session
+from node.broker import TopicInfo
 from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.errors import PlaitError
@@ -65,7 +67,7 @@ class ScriptedPart:
     def __getattr__(self, method: str) -> Callable[..., Promise[Any]]:
         if method.startswith("_"):
             raise AttributeError(method)
-        return lambda *arguments: self._broker.ask(f"{self._name}.{method}", *arguments)
+        return lambda *arguments: self._broker.ask(f"{self._name}.{method}".lstrip("."), *arguments)
 
 
 class ScriptedBroker:
@@ -83,6 +85,9 @@ class ScriptedBroker:
         self.asked: list[Asked] = []
         self.answers: dict[str, Any] = {}
         self.gone_clients: list[str] = []
+        self.publisher = self.reader = self.consumers = self.offsets = self
+        self.admin = ScriptedPart(self, "")
+        self.cluster = ScriptedPart(self, "cluster")
 
     def __getattr__(self, method: str) -> Callable[..., Promise[Any]]:
         if method.startswith("_"):
@@ -95,9 +100,9 @@ class ScriptedBroker:
         return ScriptedPart(self, "groups")
 
     @property
-    def shared(self) -> ScriptedPart:
-        """That of topics' subscriptions: "shared.subscribe" and so on."""
-        return ScriptedPart(self, "shared")
+    def subscriptions(self) -> ScriptedPart:
+        """That of topics' subscriptions: "subscriptions.subscribe" and so on."""
+        return ScriptedPart(self, "subscriptions")
 
     @property
     def transactions(self) -> ScriptedPart:
@@ -164,6 +169,7 @@ class Talk:
             self.counters,
             "native/1",
             self,  # type: ignore[arg-type]
+            HANDLERS,
         )
         self._reader = FrameReader(64 << 20)
         if hello:
@@ -210,3 +216,7 @@ def errors(answers: Sequence[messages.Answer]) -> list[tuple[int, str]]:
 
 def error_of(kind: type[PlaitError], message: str = "no") -> PlaitError:
     return kind(message)
+
+
+def queue_info(name: str, **settings: Any) -> TopicInfo:
+    return TopicInfo(name, "queue", 1, 0, settings, [])

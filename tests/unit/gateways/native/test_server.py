@@ -28,6 +28,7 @@ from tests.unit.gateways.native.scripted import (
     ScriptedBroker,
     batch,
     give,
+    queue_info,
 )
 from tests.unit.gateways.native.test_consume import leased
 
@@ -105,7 +106,7 @@ async def test_clients_are_served(autojump_clock: MockClock) -> None:
 
 async def test_a_whole_pipeline_is_answered_though_reading_pauses(autojump_clock: MockClock) -> None:
     async with served(requests_pending_max=4, outbox_bytes_high=2_000, outbox_bytes_low=500) as house:
-        house.broker.answers = {"describe": {"name": "x" * 500}}
+        house.broker.answers = {"describe": queue_info("x" * 500)}
         client = await house.client()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.send, *(messages.Describe(number, "a") for number in range(2, 2_002)))

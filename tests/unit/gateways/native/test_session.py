@@ -20,7 +20,10 @@ from tests.unit.gateways.native.scripted import (
     errors,
     frame,
     give,
+    queue_info,
 )
+
+QUEUE_FIELDS = {"kind": "queue", "id": 1, "partitions": 0, "partitions_detail": []}
 
 # handshake
 
@@ -160,7 +163,7 @@ def test_a_frame_at_the_limit_is_taken_and_one_above_it_is_not() -> None:
 
 def test_a_conversation_may_arrive_byte_by_byte() -> None:
     talk = Talk(hello=False)
-    talk.broker.answers = {"describe": {"name": "orders"}}
+    talk.broker.answers = {"describe": queue_info("orders")}
     sent = frame(messages.Hello(1)) + frame(messages.Ping(2)) + frame(messages.Describe(3, "orders"))
     answers = []
     for at in range(len(sent)):
@@ -187,11 +190,11 @@ def test_answers_come_when_the_broker_has_them_in_any_order() -> None:
     describe, delete, producer = talk.broker.asked
     give(producer.promise, (17, 0))
     give(delete.promise, None)
-    give(describe.promise, {"name": "a"})
+    give(describe.promise, queue_info("a"))
     assert talk.heard() == [
         Ok(4, [17, 0], memoryview(b"")),
         Ok(3, [], memoryview(b"")),
-        Ok(2, [{"name": "a"}], memoryview(b"")),
+        Ok(2, [queue_info("a")], memoryview(b"")),
     ]
     assert talk.events.count("output") == 2  # once for WELCOME, once for these
 
@@ -235,8 +238,10 @@ def test_an_answer_that_cannot_be_sent_does_not_raise_into_the_broker() -> None:
 
 def test_a_long_list_is_answered_whole() -> None:
     talk = Talk()
-    found = [{"name": f"queue-{number}", "settings": {"retention_ms": 1000}} for number in range(5000)]
-    talk.broker.answers = {"names": found}
+    found = [
+        {**QUEUE_FIELDS, "name": f"queue-{number}", "settings": {"retention_ms": 1000}} for number in range(5000)
+    ]
+    talk.broker.answers = {"names": [queue_info(each["name"], **each["settings"]) for each in found]}
     (answer,) = talk.say(messages.ListNames(2, "queue"))
     assert isinstance(answer, Ok)
     assert answer.fields == [found]
@@ -319,7 +324,7 @@ def test_what_arrives_while_reading_is_paused_is_kept() -> None:
 
 def test_a_crowded_outbox_pauses_reading_until_it_is_taken() -> None:
     talk = Talk(outbox_bytes_high=1000, outbox_bytes_low=500)
-    talk.broker.answers = {"describe": {"name": "x" * 600}}
+    talk.broker.answers = {"describe": queue_info("x" * 600)}
     talk.session.receive(b"".join(frame(messages.Describe(number, "a")) for number in range(2, 9)))
     assert len(talk.broker.asked) == 2
     assert talk.session.reading_paused
@@ -400,15 +405,15 @@ def test_every_name_is_made_full() -> None:
 
 
 def test_names_in_answers_are_the_clients_own() -> None:
-    description = {"name": "tests-7.a", "settings": {"dead_letter": "tests-7.b", "lease_ms": 1}}
-    others = [{"name": "a"}, {"name": "tests-70.a"}, {"name": "tests-7"}]
+    description = queue_info("tests-7.a", dead_letter="tests-7.b", lease_ms=1)
+    others = [queue_info("a"), queue_info("tests-70.a"), queue_info("tests-7")]
     talk = in_namespace({"describe": description, "names": [*others, description]})
-    seen = {"name": "a", "settings": {"dead_letter": "b", "lease_ms": 1}}
+    seen = {**QUEUE_FIELDS, "name": "a", "settings": {"dead_letter": "b", "lease_ms": 1}}
     assert talk.say(messages.Describe(2, "a"), messages.ListNames(3, "")) == [
         Ok(2, [seen], memoryview(b"")),
         Ok(3, [[seen]], memoryview(b"")),
     ]
-    assert description["name"] == "tests-7.a"  # the broker's own map is left alone
+    assert description.name == "tests-7.a"  # the broker's own map is left alone
 
 
 def test_names_in_errors_are_the_clients_own() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from node.broker import SubscriptionInfo
 from node.coordinator.seek_watchers import Position as Where
 from plait.wire import messages
 from plait.wire.messages import Ok
@@ -11,13 +12,13 @@ from tests.unit.gateways.native.scripted import Talk
 
 def in_namespace(**answers: object) -> Talk:
     talk = Talk(hello=False)
-    talk.broker.answers = {f"shared.{name}": answer for name, answer in answers.items()}
+    talk.broker.answers = {f"subscriptions.{name}": answer for name, answer in answers.items()}
     talk.say(messages.Hello(1, namespace="ns"))
     return talk
 
 
 def test_names_are_made_full_and_short_again() -> None:
-    made = {"subscription": "ns.s", "kind": "shared", "settings": {"dead_letter": "ns.d"}}
+    made = SubscriptionInfo("ns.s", "shared", settings={"dead_letter": "ns.d"})
     talk = in_namespace(subscribe=made, unsubscribe=None, seek=[(0, 5)], position=Where(3, [(0, 5)]))
     assert talk.say(
         Subscribe(2, "t", "s", {"dead_letter": "d"}),

@@ -41,5 +41,5 @@ async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_alo
     metadata: Any = SimpleNamespace(catalogue=house.catalogue, ask=overtaken, confirm=answered(None).wait)
     routes: Any = SimpleNamespace(stopped=False, ask=lambda group, question: answered(figures))
     unused: Any = None
-    await TopicSubscriptions(metadata, routes, unused, unused, unused)._tell(Depart(number, "1.1.1", True, 6))
+    await TopicSubscriptions(metadata, unused, routes, unused, unused)._tell(Depart(number, "1.1.1", True, 6))
     assert (house.catalogue.subscriptions.by_id(number) is not None) == stays

@@ -14,8 +14,8 @@ from cluster.admission.limits import NodePressure
 from cluster.catalogue.machine import Catalogue
 from cluster.model.features import FEATURES
 from cluster.model.topic_settings import QueueSettings
-from node.broker.exclusive_queues import Exclusives
-from node.broker.facade import Broker
+from node.broker.publisher import Publisher
+from node.broker.resolver import NameResolver
 from node.groups.leader_cache import Leaders
 from node.groups.registry import Groups
 from node.metadata.service import Metadata
@@ -24,7 +24,7 @@ from node.records import validation
 from node.records.decompress import OPEN_HERE_BYTES
 from node.records.validation import Inspection
 from node.replicas import Replicas
-from node.routing.consumer_proxy import Attendance
+from node.routing.partitioner import Router
 from node.routing.publish_forwarder import Lanes
 from node.routing.rpc_client import Routes
 from node.routing.rpc_server import PUBLISH, Door
@@ -159,20 +159,20 @@ async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_a
     metadata = SimpleNamespace(
         cluster_id="", node_id=1, incarnation=1, catalogue=catalogue, resolve=catalogue.topic
     )
-    unused = SimpleNamespace(clock=None)
-    broker = Broker(
+    resolver = NameResolver(cast(Metadata, metadata), node.tasks)
+    publisher = Publisher(
         cast(Metadata, metadata),
-        node.replicas,
-        cast(Routes, unused),
-        node.lanes,
-        cast(Attendance, unused),
-        BatchLimits(),
+        resolver,
+        cast(Routes, None),
         node.tasks,
-        cast(Exclusives, unused),
+        node.replicas,
+        node.lanes,
+        Router(1),
+        BatchLimits(),
     )
-    promises = [broker.publish("orders", 0, batch_of(LARGE), "client") for _ in range(2)]
+    promises = [publisher.publish("orders", 0, batch_of(LARGE), "client") for _ in range(2)]
     await wait_all_tasks_blocked()
-    broker.client_gone("client")
+    publisher.client_gone("client")
     for promise in promises:
         promise.abandon()
     node.tasks.may_go_on.set()
