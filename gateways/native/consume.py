@@ -121,7 +121,7 @@ class Consumers:
         self._by_tag[request.tag] = consumer
         consumer.promise = promise
         promise.then(consumer.attached)
-        session.reply(request.correlation, promise)
+        session.answer_later(request.correlation, promise, lambda _: messages.ok(request.correlation))
 
     def settle(self, request: messages.Settle) -> None:
         """Acknowledge, return or extend leases. Raises NotFound for a tag without a consumer."""

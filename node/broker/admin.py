@@ -75,11 +75,11 @@ class TopicAdmin:
         return spawn_request(self._tasks, "create", self._create(kind, name, settings))
 
     def describe(self, name: str, known: bool = False) -> Promise[TopicInfo]:
-        """Describe a topic or queue with stats from its leaders, or from this node's replicas if `local` is set."""
+        """Describe a topic or queue with stats from its leaders, or from this node if `local` is set."""
         return spawn_request(self._tasks, "describe", self._describe(name, known))
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
-        """Add partitions or change the replication factor; 0 keeps a value. Replicas move in the background."""
+        """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
         return spawn_request(self._tasks, "resize", self._resize(name, partitions, replicas))
 
     def change(self, name: str, settings: dict[str, Any]) -> Promise[TopicInfo]:
