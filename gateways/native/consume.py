@@ -121,7 +121,7 @@ class Consumers:
         self._by_tag[request.tag] = consumer
         consumer.promise = promise
         promise.then(consumer.attached)
-        session.answer_later(request.correlation, promise, lambda _: messages.ok(request.correlation))
+        session.reply_empty(request.correlation, promise)
 
     def settle(self, request: messages.Settle) -> None:
         """Acknowledge, return or extend leases. Raises NotFound for a tag without a consumer."""
@@ -175,7 +175,7 @@ class Consumers:
         if promise is None:
             self._session.outbox.append(messages.ok(request.correlation))
         else:
-            self._session.reply(request.correlation, promise)
+            self._session.reply_empty(request.correlation, promise)
 
     def deliver(self, tag: int, partition: int, runs: Sequence[Leased]) -> None:
         """Put leased records into the outbox, not copied; raises nothing."""

@@ -26,8 +26,8 @@ class SessionContext(Protocol):
     outbox: Outbox
     closing: bool
 
-    def reply(self, correlation: int, promise: Promise[Any]) -> None:
-        """Send the promise's result when it is done."""
+    def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
+        """Send an OK without fields when the promise resolves."""
 
     def answer_later(
         self,

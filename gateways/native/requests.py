@@ -83,7 +83,7 @@ def describe(session: Session, request: messages.Describe, _: memoryview) -> Non
 def delete(session: Session, request: messages.Delete, _: memoryview) -> None:
     """Delete a topic or queue."""
     promise = session.broker.admin.delete(session.namespace.full(request.name), request.topic_id)
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def list_names(session: Session, request: messages.ListNames, _: memoryview) -> None:
@@ -114,7 +114,7 @@ def change(session: Session, request: messages.Change, _: memoryview) -> None:
 def change_node(session: Session, request: messages.ChangeNode, _: memoryview) -> None:
     """Have a node serve, hand over what it has, or leave."""
     promise = session.broker.cluster.change_node(request.node_id, request.state)
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def cluster_settings(session: Session, request: messages.ClusterSettings, _: memoryview) -> None:
@@ -208,7 +208,7 @@ def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
     name = session.namespace.full(request.name)
     subscription = session.namespace.full(request.subscription)
     promise = session.broker.offsets.commit(subscription, name, list(request.positions), request.sought)
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def committed(session: Session, request: messages.Committed, _: memoryview) -> None:
@@ -277,7 +277,7 @@ def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> N
 def leave(session: Session, request: messages.Leave, _: memoryview) -> None:
     """Go from a consumer group."""
     promise = session.broker.groups.leave(session.namespace.full(request.subscription), request.member)
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def member_commit(session: Session, request: messages.MemberCommit, _: memoryview) -> None:
@@ -290,7 +290,7 @@ def member_commit(session: Session, request: messages.MemberCommit, _: memoryvie
         list(request.positions),
         request.sought,
     )
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def groups(session: Session, request: messages.Groups, _: memoryview) -> None:

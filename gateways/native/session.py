@@ -220,13 +220,14 @@ class Session:
             self.heartbeat_timeout_s = max(self.heartbeat_timeout_s, lease_ms / 1_000)
 
     def reply(self, correlation: int, promise: Promise[Any]) -> None:
-        """Send the promise's result when it is done. A result of None gives an empty OK."""
+        """Send the promise's result when it is done."""
+        self.answer_later(
+            correlation, promise, lambda result: messages.ok(correlation, to_wire(result, self.namespace))
+        )
 
-        def encode(result: object) -> list[Buffer]:
-            fields = () if result is None else (to_wire(result, self.namespace),)
-            return messages.ok(correlation, *fields)
-
-        self.answer_later(correlation, promise, encode)
+    def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
+        """Send an OK without fields when the promise resolves."""
+        self.answer_later(correlation, promise, lambda _: messages.ok(correlation))
 
     def reply_visible(self, correlation: int, promise: Promise[list[Named]]) -> None:
         """Send the items of a listing that are in the client's namespace."""

@@ -22,7 +22,7 @@ def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryvie
     names = session.namespace
     name, subscription = names.full(request.name), names.full(request.subscription)
     promise = session.broker.subscriptions.unsubscribe(name, subscription, request.shared)
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:

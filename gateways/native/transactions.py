@@ -45,7 +45,7 @@ def join(session: Session, request: transactions.JoinTransaction, _: memoryview)
     full = session.namespace.full
     places = [(full(name), number) for name, numbers in request.partitions.items() for number in numbers]
     promise = session.broker.transactions.join(_key(session, request), places)
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def take(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
@@ -76,7 +76,7 @@ def commit(session: Session, request: transactions.CommitInTransaction, _: memor
         list(request.positions),
         request.sought,
     )
-    session.reply(request.correlation, promise)
+    session.reply_empty(request.correlation, promise)
 
 
 def end(session: Session, request: transactions.EndTransaction, _: memoryview) -> None:
