@@ -197,7 +197,7 @@ async def test_a_group_outlives_the_leader_of_its_coordinator(tmp_path: Path) ->
         for broker, member, told in ((one, "ann", kept), (two, "ben", given)):
             again = await patiently(lambda b=broker, m=member: b.groups.heartbeat("billing", m, 0, 0, 0))  # type: ignore[misc]
             assert again == told
-        assert await patiently(lambda: one.committed("billing", "events")) == [(first, 5)]
+        assert await patiently(lambda: one.offsets.committed("billing", "events")) == [(first, 5)]
         await patiently(lambda: two.groups.leave("billing", "ben"))
         if not waiting.done or waiting.error is None:  # it waits at the new leader, or was answered by it
             told = await waiting.wait()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from msgspec import UNSET
+from msgspec import UNSET, to_builtins
 
 import plait
 from node.monitoring.status import LISTED_PARTITIONS
@@ -76,7 +76,7 @@ async def test_an_answer_has_a_bound(tmp_path: Path) -> None:
         await until(lambda: all(not node.peers.is_up(gone.node_id) for node in cluster.nodes))
         found = await patiently(cluster.nodes[0].broker.cluster.status)
         assert sum(len(node.lagging or ()) for node in found.nodes) <= LISTED_PARTITIONS
-        assert len(encode_plain(found)) < HEAD_BYTES_MAX // 3
+        assert len(encode_plain(to_builtins(found))) < HEAD_BYTES_MAX // 3
 
 
 async def test_descriptions_name_the_replicas_and_those_that_are_caught_up(tmp_path: Path) -> None:

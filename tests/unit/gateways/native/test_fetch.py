@@ -103,7 +103,7 @@ def test_refusals_do_not_hold_up_the_line_however_many_there_are() -> None:
 def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
     talk = talking()
     talk.say(FetchMatching(2, "t", 2, 0, 10, 50, False, {"pattern": "eu"}), *fetches(3, 1))
-    fetch = talk.broker.calls("shared.fetch")[0].arguments[0]
+    fetch = talk.broker.calls("subscriptions.fetch")[0].arguments[0]
     first: Promise[Fetched] = fetch(0, 50)
     assert asked(talk) == [(3, 10, 50), (2, 0, 50)]
     give(question(talk, 2, 0).promise, SOMETHING)
@@ -114,7 +114,7 @@ def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
     assert talk.session.fetching.reading == 0
     give(question(talk, 2, 0).promise, SOMETHING)
     assert talk.session.fetching.reading == 1
-    give(talk.broker.calls("shared.fetch")[0].promise, FOUND)
+    give(talk.broker.calls("subscriptions.fetch")[0].promise, FOUND)
     assert talk.session.fetching.reading == 0
     assert numbers(talk.heard()) == [2]
 

@@ -194,7 +194,7 @@ def test_answers_come_when_the_broker_has_them_in_any_order() -> None:
     assert talk.heard() == [
         Ok(4, [17, 0], memoryview(b"")),
         Ok(3, [], memoryview(b"")),
-        Ok(2, [queue_info("a")], memoryview(b"")),
+        Ok(2, [{**QUEUE_FIELDS, "name": "a", "settings": {}}], memoryview(b"")),
     ]
     assert talk.events.count("output") == 2  # once for WELCOME, once for these
 
