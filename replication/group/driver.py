@@ -1,10 +1,6 @@
-"""One replica of one Raft group: it drives a core, a log and a state machine.
+"""Driver for one replica of a Raft group: connects the Raft core to the log, network and state machine.
 
-    propose, messages, time ──> core ──> messages to the other replicas
-                                 │ └──> log ──(synced)──> core
-                                 └──(committed)──> apply, in slices ──> state machine
-
-A group of one is the same code: it has nobody to ask, so what its disk has is committed.
+A single-replica group uses the same code and commits each entry as soon as the local disk has synced it.
 """
 
 from __future__ import annotations
@@ -54,19 +50,19 @@ from replication.storage.log import GroupLog, HardState
 _logger = structlog.get_logger("plait.replication")
 
 APPLY_ENTRIES = 512
-"""Entries applied in one turn; with more waiting the group comes round again, so that others get theirs."""
+"""Maximum entries applied before the group yields to other actors."""
 APPLY_NS = 2_000_000
-"""Time after which no further entry is applied in the same turn, likewise."""
+"""Maximum time spent applying entries before the group yields to other actors."""
 REPLAY_BYTES = 256 * 1024
-"""Payload bytes of one read while committed entries are fetched from the disk to be applied."""
+"""Payload bytes per disk read when replaying committed entries."""
 REPLAY_SLICE_ENTRIES = 8
-"""Entries applied before the time is looked at."""
+"""Entries replayed between checks of the time slice."""
 FOUNDING_TERM = 1
-"""Term of the entry that names a new group's first members."""
+"""Term of the entry that holds a new group's initial membership."""
 
 
 class Snapshots(Protocol):
-    """What fetches a snapshot from another node."""
+    """Fetches snapshots from other nodes."""
 
     async def fetch(
         self,
@@ -76,22 +72,22 @@ class Snapshots(Protocol):
         agreed_index: int,
         prepare: Prepare,
     ) -> tuple[int, bytes]:
-        """(index, state) of a snapshot that is durable in the log now, at or behind the one that was offered.
-        `prepare` is given them before; what it gives is called in the moment in which the log begins with it.
+        """Durably install the offered snapshot, or a newer one, and return its (index, state).
 
-        Raises PlaitError when it could not be had; then the log is as it was.
+        `prepare` runs first, and the callback it returns runs atomically with the install. On failure, raises
+        PlaitError and leaves the log unchanged.
         """
 
 
 _NEVER_NS = 1 << 63
 _TICK = object()
-"""In the mailbox: the core's deadline may have come."""
+"""Mailbox message: the Raft core's deadline may have passed."""
 _LOOK = object()
-"""In the mailbox: there is news from the core."""
+"""Mailbox message: the Raft core's state has changed."""
 
 
 class Group(Actor):
-    """Drives one replica. Open it once; then propose while it leads."""
+    """The actor that runs one replica of a Raft group. Call `open` once before use."""
 
     def __init__(
         self,
@@ -108,16 +104,18 @@ class Group(Actor):
         observer: Callable[[Group, RoleChange], None] | None = None,
         pacing: Pacing | None = None,
     ) -> None:
-        """`links` and `snapshots` may be None in a group that will never have but one member. `observer` hears of
-        what the state machine is told about its role. `pacing`: of what `pace` is about; None: nothing is."""
+        """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
+
+        `observer` is notified of role changes. `pacing` throttles the replicas passed to `pace`.
+        """
         super().__init__(host, f"group/{group}")
         self.group = group
         self.replica = replica
         self.applied_index = 0
         self.failure = ""
-        """Why this replica is fenced."""
+        """The reason this replica is fenced, or an empty string."""
         self.lost = False
-        """It is fenced because its disk lost what it had vouched for: it will never serve again under its id."""
+        """Whether the disk lost acknowledged data. If so, this replica id must never serve again."""
         self._applied_term = 0
         self._log = log
         self._machine = machine
@@ -128,21 +126,21 @@ class Group(Actor):
         self._settings = settings or RaftSettings()
         self._observer = observer
         self._pacing = pacing
-        self._retired = False  # it leads no more than it does, for its node is about to end
+        self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._synced)
         self.core: RaftCore | None = None
         self._told = Standing(0, Role.FOLLOWER, 0, ready=False)
         self._catching_up = False
         self._checkpointing = False
-        self._blind = False  # the state machine has no state: a snapshot could not be read
+        self._blind = False  # damage prevents applying entries until a snapshot arrives
         self._voice = Voice(group, links, lambda: self.post(_TICK, always=True))
         self._waiting = Waiting(self.name)
 
     async def open(self, initial: Membership | None, *, eager: bool = False) -> None:
-        """Bring back what the log has; `initial`: the members at the founding, for a log without any.
+        """Recover the replica from its log, fencing it if it cannot serve safely.
 
-        The state machine gets what is committed, when it is known to be. `eager`: campaign before others do. A
-        replica that cannot serve under its id is fenced.
+        `initial` is the bootstrap membership for an empty log. An `eager` replica campaigns before the others.
+        Entries are applied later, once they are known to be committed.
         """
         try:
             self._check_damage()
@@ -151,7 +149,7 @@ class Group(Actor):
             self.lost = True
             self.fence(error.message)
             return
-        except Exception as error:  # as in _apply: this replica stops here, and the node serves its others
+        except Exception as error:  # fence only this replica; the node keeps running
             _logger.error("log cannot be read back", group=self.group, exc_info=error)
             self.fence(f"its snapshot or members cannot be read: {why(error)}")
             return
@@ -178,81 +176,82 @@ class Group(Actor):
         self._log.attach(self)
         self.post(_TICK)
 
-    # ---- what it is
+    # ---- state
 
     @property
     def term(self) -> int:
-        """The term that it knows of."""
+        """The replica's current Raft term."""
         return self.core.term if self.core is not None else self._log.hard_state.term
 
     @property
     def role(self) -> Role:
-        """What it is in that term."""
         if self.failure:
             return Role.FENCED
         return self.core.role if self.core is not None else Role.FOLLOWER
 
     @property
     def ending(self) -> bool:
-        """Its node's disk has failed: the process ends, and the next one may serve."""
+        """Whether the node's disk has failed. The process will exit and may recover on restart."""
         return self._log.failed
 
     @property
     def ready(self) -> bool:
-        """It leads, and serves."""
+        """Whether this replica is the leader and can serve requests."""
         return self.core is not None and self.core.ready
 
     @property
     def leader_node(self) -> int:
-        """The node on which the leader lives, as far as is known; 0: unknown."""
+        """Node id of the last known leader, or 0 if unknown."""
         return self._voice.node(self.core.leader) if self.core is not None else 0
 
     async def led(self) -> None:
-        """Return when it is known here who leads, or this replica has failed or is stopped."""
+        """Wait until a leader is known, or this replica is fenced or stopped."""
         while not (self.leader_node or self.failure or self.stopped):
             await self._waiting.leader().wait()
 
     @property
     def membership(self) -> Membership:
-        """The members in force."""
+        """The current membership, which may not be committed yet."""
         return self.core.membership if self.core is not None else Membership({})
 
     def has_quorum(self, is_up: Callable[[int], bool]) -> bool:
-        """Whether a majority of its voters live on nodes that are up: an idle group does not look by itself."""
+        """Return whether a majority of voters are on live nodes. A quiesced group does not check this itself."""
         voter_sets = self.membership.voter_sets()
         nodes = self.membership.members()
         return has_quorum(voter_sets, lambda voter: is_up(nodes[voter]))
 
     @property
     def members_committed(self) -> bool:
-        """These members are committed: no later leader can have others."""
+        """Whether the current membership is committed, so no later leader can roll it back."""
         return self.core is not None and self.core.membership_index <= self.core.commit
 
     @property
     def asleep(self) -> bool:
-        """Idle, without beats or timers."""
+        """Whether the replica is idle, with heartbeats and timers stopped."""
         return self.core is not None and self.core.asleep
 
-    # ---- asked by those above
+    # ---- requests
 
     def propose(self, proposals: Sequence[Proposal], expected_term: int) -> int:
-        """Append to the log as leader of `expected_term`; the index of the first entry.
+        """Append proposals as the leader of `expected_term` and return the index of the first.
 
-        The state machine sees each when it is committed. Raises NotLeader (nothing was appended) when this
-        replica does not lead that term: what was decided in it must not be appended in another; Overloaded when
-        too much waits for a majority.
+        Raises NotLeader, appending nothing, if the replica does not lead that term: a decision made in one term
+        must not be appended in another. Raises Overloaded if too much data is uncommitted.
         """
         if self.core is None:
-            raise NotLeader(f"{self.name} does not lead here; nothing was done; ask again")
+            raise NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again")
         first = self.core.propose(self.host.clock.monotonic_ns(), proposals, expected_term)
         self._act()
         return first
 
     def read_index(self) -> Promise[int]:
-        """Resolves when a read that began now may be answered: this replica led when it was asked, and everything
-        committed by then is applied. The value is the index that it has applied."""
+        """Start a linearizable read (ReadIndex).
+
+        The promise resolves with the applied index once leadership is confirmed and every entry committed before
+        the call has been applied.
+        """
         if self.core is None:
-            return rejected(NotLeader(f"{self.name} does not lead here; nothing was read; ask again"))
+            return rejected(NotLeader(f"this node is not the leader of {self.name}; nothing was read; try again"))
         try:
             ticket = self.core.read_index(self.host.clock.monotonic_ns())
         except PlaitError as error:
@@ -262,13 +261,13 @@ class Group(Actor):
         return promise
 
     def change_membership(self, voters: Mapping[int, int], learners: Mapping[int, int]) -> Promise[None]:
-        """Go to these members (replica to node); resolves when the whole change is committed.
+        """Change the membership (replica id to node id). The promise resolves when the change is committed.
 
-        New voters must be learners that have caught up. Rejects with NotLeader, Unavailable or BadRequest when
-        nothing was begun, OutcomeUnknown when leadership went meanwhile.
+        New voters must be caught-up learners. Rejects with NotLeader, Unavailable or BadRequest if the change did
+        not start, and with OutcomeUnknown if leadership was lost during it.
         """
         if self.core is None:
-            return rejected(NotLeader(f"{self.name} does not lead here; nothing was done; ask again"))
+            return rejected(NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again"))
         try:
             self.core.change_membership(self.host.clock.monotonic_ns(), voters, learners, self.core.term)
         except PlaitError as error:
@@ -278,12 +277,14 @@ class Group(Actor):
         return promise
 
     def transfer(self, replica: int) -> Promise[None]:
-        """Hand leadership to a voter; resolves when this replica leads no more. Rejects with NotLeader or
-        Unavailable when it leads on."""
+        """Transfer leadership to a voter.
+
+        The promise resolves when this replica steps down, or rejects with NotLeader or Unavailable.
+        """
         if self.core is None:
-            return rejected(NotLeader(f"{self.name} does not lead here; nothing was done; ask again"))
+            return rejected(NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again"))
         if replica == self.replica:
-            return rejected(Unavailable(f"{self.name} leads already; name another replica"))
+            return rejected(Unavailable(f"replica {replica} already leads {self.name}; choose another replica"))
         try:
             self.core.transfer(self.host.clock.monotonic_ns(), replica)
         except PlaitError as error:
@@ -293,27 +294,27 @@ class Group(Actor):
         return promise
 
     def pace(self, replicas: Collection[int]) -> None:
-        """These replicas, and no others, are being added: they are sent what they lack as `pacing` allows."""
+        """Set the replicas that are being added, whose catch-up traffic is throttled."""
         if self.core is not None:
             self.core.paced = replicas
 
     def is_paced(self, replica: int) -> bool:
-        """Whether it is one of those."""
+        """Return whether catch-up traffic to `replica` is throttled."""
         return self.core is not None and replica in self.core.paced
 
     def retire(self) -> None:
-        """Never stand for election nor take leadership over from now on; what it leads it may lead on."""
+        """Stop campaigning and accepting leadership transfers. A current leader keeps leading."""
         self._retired = True
         if self.core is not None and not self.failure:
             self._set_alarm()
 
     def checkpoint(self) -> Checkpoint | None:
-        """What the log needs in order to forget the past (called by the storage at each rotation)."""
+        """Return a checkpoint for log compaction, or None if unavailable. Storage calls this on each flush."""
         core = self.core
         if core is None or self._blind or self.failure:
             return None
         if self.applied_index == 0 or self.applied_index < self._log.snapshot_index:
-            return None  # nothing yet, or a snapshot from the leader has just overtaken it
+            return None  # nothing applied yet, or the log has just installed a newer snapshot
         membership = next((found for index, found in reversed(core.memberships) if index <= core.commit), None)
         if membership is None:
             return None
@@ -326,13 +327,15 @@ class Group(Actor):
         )
 
     def release(self) -> None:
-        """Tell the log which payloads are still needed, so that files without any can go. Not where the machine
-        could not take in the snapshot: it knows nothing of what that needs."""
+        """Report the live offsets to the log so that unneeded segments can be deleted.
+
+        Does nothing if the state machine has not loaded the snapshot, because its live offsets are then outdated.
+        """
         if self.applied_index >= self._log.snapshot_index:
             self._log.retain(self._machine.live_entries())
 
     def fence(self, reason: str) -> None:
-        """End this replica's service; its data stays on disk untouched."""
+        """Take this replica out of service, leaving its data on disk."""
         if self.failure:
             return
         _logger.error("replica fenced", group=self.group, reason=reason)
@@ -347,59 +350,58 @@ class Group(Actor):
         self._change_role(RoleChange(term, Role.FENCED, ready=False, reason=reason))
 
     def stop(self) -> None:
-        """End the actor; reads and changes that still wait are answered."""
+        """Stop the actor and complete all pending requests."""
         super().stop()
         self._waiting.end()
 
-    # ---- told by the links
+    # ---- network events
 
     def receive(self, node_id: int, message: Message) -> None:
-        """A message came from a replica on that node."""
+        """Queue a Raft message received from `node_id`."""
         self._voice.heard(message.source, node_id)
         self.post(message)
 
     def node_down(self, node_id: int) -> None:
-        """A node is silent."""
+        """Notify the Raft core that a node stopped responding."""
         self.post((RaftCore.node_down, node_id))
 
     def node_up(self, node_id: int) -> None:
-        """A node is heard again."""
+        """Notify the Raft core that a node is responding again."""
         self.post((RaftCore.node_up, node_id))
 
     def wake(self) -> None:
-        """Two nodes differ about who is asleep."""
+        """Leave quiescence because two nodes disagree about which groups are quiesced."""
         self.post((RaftCore.wake,))
 
     def unreachable(self, node_id: int) -> None:
-        """Messages to that node may have been lost."""
+        """Notify the Raft core that messages to a node may have been lost."""
         for replica in self._voice.replicas_on(node_id):
             self.post((RaftCore.unreachable, replica))
 
     def members_on(self) -> list[int]:
-        """The other nodes that have a member of this group."""
+        """Return the other nodes that host a member of this group."""
         return sorted({node for replica, node in self.membership.members().items() if replica != self.replica})
 
     def followers(self) -> list[Follower]:
-        """The other members as their leader sees them; [] where this replica does not lead."""
+        """Return each follower's replication status, or [] if this replica is not the leader."""
         return followers(self.core, self.host.clock.monotonic_ns()) if self.core is not None else []
 
     def lagging(self, now_ns: int) -> int:
-        """How many of them are not caught up."""
+        """Return the number of followers that are not caught up."""
         return lagging(self.core, now_ns) if self.core is not None else 0
 
     @property
     def apply_lag(self) -> int:
-        """Entries that are committed and not applied here yet."""
+        """Number of committed entries not yet applied on this replica."""
         return max(0, self.core.commit - self.applied_index) if self.core is not None else 0
 
     def summary(self) -> dict[str, Any]:
-        """Facts for the log."""
         return {"term": self.term, "role": self.role.value, "applied": self.applied_index}
 
-    # ---- the actor
+    # ---- message handling
 
     def handle(self, messages: list[Any]) -> None:
-        """Let the core see what came, then act on what it says."""
+        """Feed messages to the Raft core, process its output and apply committed entries."""
         core = self.core
         if core is None or self.failure:
             return
@@ -420,7 +422,7 @@ class Group(Actor):
         self._set_alarm()
 
     def _tick(self, core: RaftCore, now_ns: int) -> None:
-        """Let time pass; where that begins an election, in turn with the node's other groups."""
+        """Tick the Raft core if its deadline has passed. Elections first wait for a campaign slot."""
         due_ns = self._deadline_ns(core)
         if due_ns is None or now_ns < due_ns:
             return
@@ -428,25 +430,25 @@ class Group(Actor):
             core.tick(now_ns)
 
     def _deadline_ns(self, core: RaftCore) -> int | None:
-        retired = self._retired and core.role is not Role.LEADER  # for a follower time only brings elections
+        retired = self._retired and core.role is not Role.LEADER  # a follower's timer only starts elections
         return None if retired else core.next_deadline_ns()
 
     def _synced(self, io: int, error: Exception | None) -> None:
-        """Called by the storage, on the loop, in order of writing; with an error maybe while the core writes."""
+        """Handle a completed log write. Errors may arrive re-entrantly, while the Raft core is appending."""
         if error is not None and self._raft_log.writing:
-            self.post((RaftCore.fence, _not_written(error)), always=True)  # it is to finish what it does first
+            self.post((RaftCore.fence, _not_written(error)), always=True)  # the core is not re-entrant
         elif error is not None:
             self.fence(_not_written(error))
         elif self.core is not None and not self.stopped:
             self.core.persisted(self.host.clock.monotonic_ns(), io)
-            if self.core.damaged and self._log.damage is None and not self._blind:  # it was truncated
+            if self.core.damaged and self._log.damage is None and not self._blind:  # the damage was truncated
                 self.core.repaired(self.host.clock.monotonic_ns())
             self._act()
 
     def _act(self) -> None:
-        """Do at once what the core wants, except what could call back into those that may be calling now."""
+        """Process the Raft core's output. Work that could re-enter the caller is deferred to the mailbox."""
         core = self.core
-        assert core is not None, "there is a core from `open` on"
+        assert core is not None, "the group is not open"
         output = core.take()
         if core.role is Role.FENCED and not self.failure:
             self.lost = core.lost
@@ -471,9 +473,9 @@ class Group(Actor):
             self.post(_LOOK, always=True)
 
     def _tell_standing(self) -> None:
-        """Tell the state machine what this replica is, before it sees entries of another leader."""
+        """Report any role change to the state machine. Must run before applying another leader's entries."""
         core = self.core
-        assert core is not None, "there is a core from `open` on"
+        assert core is not None, "the group is not open"
         told = self._told
         same = core.role is told.role and core.term == told.term and core.ready == told.ready
         if same or self.failure:
@@ -490,9 +492,9 @@ class Group(Actor):
             self._observer(self, change)
 
     def _apply_committed(self) -> bool:
-        """Let the state machine have what is committed; True if it was given something."""
+        """Apply a batch of committed entries and return whether any were applied."""
         core = self.core
-        assert core is not None, "there is a core from `open` on"
+        assert core is not None, "the group is not open"
         if self._blind:
             self._raft_log.forget_unapplied()
         if self._catching_up or self._blind or self.applied_index >= core.commit or self.failure:
@@ -509,8 +511,8 @@ class Group(Actor):
         return bool(entries)
 
     def _apply(self, entries: Sequence[Entry], until_ns: int = _NEVER_NS) -> Sequence[Entry]:
-        """Apply as many as that time allows, and at least one; what is left."""
-        assert self.core is not None, "there is a core from `open` on"
+        """Apply entries until the deadline, but at least one, and return the rest."""
+        assert self.core is not None, "the group is not open"
         assert entries[0].index == self.applied_index + 1, "entries are applied in order, each once"
         reached = entries[0]
 
@@ -524,7 +526,7 @@ class Group(Actor):
 
         try:
             self._machine.apply(in_time())
-        except Exception as error:  # an entry that cannot be applied is never skipped: this replica stops here
+        except Exception as error:  # never skip an entry: fence the replica instead
             _logger.error("entry cannot be applied", group=self.group, exc_info=error)
             self.fence(f"entry {reached.index} cannot be applied: {why(error)}")
             return ()
@@ -533,17 +535,17 @@ class Group(Actor):
         return entries[reached.index - entries[0].index + 1 :]
 
     def _set_alarm(self) -> None:
-        assert self.core is not None, "there is a core from `open` on"
+        assert self.core is not None, "the group is not open"
         deadline_ns = self._deadline_ns(self.core)
         if deadline_ns is None or self.failure or self._voice.in_line:
             self.host.call_off(self)
         elif self.alarm_ns is None or deadline_ns < self.alarm_ns:
-            self.host.alarm(deadline_ns, self, _TICK)  # one that rings early is set anew
+            self.host.alarm(deadline_ns, self, _TICK)  # an alarm that fires early is set again
 
-    # ---- what takes time
+    # ---- recovery and background tasks
 
     def _check_damage(self) -> None:
-        """Raises StorageDamaged where the replica may have promised something that its disk forgot."""
+        """Raise StorageDamaged if the disk may have lost a vote or an acknowledged entry."""
         for damage in self._log.damages:
             if damage.lost:
                 error = damage.error(self.group)
@@ -551,7 +553,7 @@ class Group(Actor):
                 raise error
 
     async def _recover(self, initial: Membership | None) -> list[tuple[int, Membership]]:
-        """The state machine as of the snapshot; all memberships in force since."""
+        """Restore the state machine from the snapshot and return each (index, membership) from there on."""
         log = self._log
         memberships: list[tuple[int, Membership]] = []
         try:
@@ -559,7 +561,7 @@ class Group(Actor):
         except StorageDamaged:
             if self._links is None:
                 raise
-            snapshot, self._blind = None, True  # the leader has another one
+            snapshot, self._blind = None, True  # the leader will send its snapshot
         if snapshot is not None:
             index, self._applied_term, state = snapshot
             membership, become = await self._read(state)
@@ -572,7 +574,7 @@ class Group(Actor):
         return memberships
 
     def _found(self, initial: Membership) -> None:
-        """A new group: all its first members begin with the same entry."""
+        """Write the initial membership entry, which is identical on every replica of a new group."""
         entry = Entry(1, FOUNDING_TERM, KIND_MEMBERSHIP, 0, 0, initial.encode())
         self._log.append([entry], HardState(FOUNDING_TERM, 0), self._founded)
 
@@ -581,7 +583,7 @@ class Group(Actor):
             self.fence(_not_written(error))
 
     async def _load(self, replica: int, first_index: int) -> None:
-        """Read entries for a follower from the disk, or at its time for one that is being added."""
+        """Read entries from disk for a follower, throttled if the follower is being added."""
         pacing = self._pacing if self.is_paced(replica) else None
         piece_bytes = self._settings.append_bytes
         if pacing is not None:
@@ -589,20 +591,20 @@ class Group(Actor):
         try:
             entries = await self._log.read(first_index, piece_bytes)
         except StorageDamaged:
-            entries = []  # the log has told `_damaged` of it
+            entries = []  # the log has already reported the damage
         if pacing is not None and not await pacing.turn((self.group, replica), payload_bytes_of(entries)):
-            return  # it was asked for twice, and waits already
+            return  # a duplicate request is already waiting
         self._tell_core(RaftCore.loaded, replica, first_index, entries)
 
     async def _catch_up(self) -> None:
         """Apply committed entries that are not in memory."""
         core = self.core
-        assert core is not None, "there is a core from `open` on"
+        assert core is not None, "the group is not open"
         turns = Turns(self.host.clock)
         try:
             while self.applied_index < core.commit and not self._ended():
                 entries = await self._log.read(self.applied_index + 1, REPLAY_BYTES)
-                # now, and not at each turn: what was not committed yet may be another entry when that index is
+                # Filter before yielding: an uncommitted entry may be replaced before its index commits.
                 entries = [entry for entry in entries if entry.index <= core.commit]
                 for at in range(0, len(entries), REPLAY_SLICE_ENTRIES):
                     slice_ = entries[at : at + REPLAY_SLICE_ENTRIES]
@@ -620,32 +622,32 @@ class Group(Actor):
             self.post(_LOOK, always=True)
 
     async def _install(self, offer: SnapshotOffer) -> None:
-        """Fetch the leader's snapshot, and become what it says."""
+        """Fetch and install the leader's snapshot."""
         node_id = self._voice.node(offer.source)
         try:
             if self._snapshots is None or not node_id:
-                raise Unavailable("there is nobody to fetch a snapshot from")
+                raise Unavailable(f"cannot fetch a snapshot: no route to replica {offer.source}")
             await self._snapshots.fetch(self._log, node_id, offer, self._agreed_index(), self._prepare)
         except PlaitError as error:
             _logger.warning("snapshot not installed", group=self.group, error=error.message)
             self._tell_core(RaftCore.install_failed)
 
     async def _read(self, state: bytes) -> tuple[Membership, Become]:
-        """What a snapshot says; with turns for others."""
+        """Decode a snapshot in time slices and return its membership and restore callback."""
         membership, machine_state = unwrap(state)
         return membership, await Turns(self.host.clock).finish(self._machine.restore(bytes(machine_state)))
 
     async def _prepare(self, index: int, state: bytes) -> Become:
-        """Read a snapshot that the log is to begin with; what is to happen when it does."""
+        """Decode a fetched snapshot and return the callback to run when the log installs it."""
         try:
             return partial(self._installed, index, *await self._read(state))
-        except Exception as error:  # as in `open`: this replica stops here, and the node serves its others
+        except Exception as error:  # fence only this replica; the node keeps running
             _logger.error("snapshot cannot be taken in", group=self.group, exc_info=error)
             self.fence(f"the snapshot at {index} cannot be read: {why(error)}")
             raise Unavailable(f"the snapshot at {index} cannot be read; nothing was changed")
 
     def _installed(self, index: int, membership: Membership, become: Become) -> None:
-        """The log begins with that snapshot from this moment on: nothing may come between it and the core."""
+        """Switch the state machine and Raft core to a snapshot, atomically with the log's install."""
         if self._ended():
             return
         if index > self.applied_index or self._blind:
@@ -658,20 +660,20 @@ class Group(Actor):
             self._tell_core(RaftCore.repaired)
 
     async def _checkpoint_now(self) -> None:
-        """Have the log make a newer snapshot, for a follower whose storage is damaged."""
+        """Take a new snapshot to repair a follower with damaged storage."""
         try:
             await self._log.snapshot_now()
-        except (StorageFull, StorageFailed) as error:  # the core asks again; or the node ends
+        except (StorageFull, StorageFailed) as error:  # the core retries, or the node stops
             _logger.warning("no snapshot for a damaged replica", group=self.group, error=str(error))
         finally:
             self._checkpointing = False
 
     def _agreed_index(self) -> int:
-        """What the log has up to here is the leader's too."""
+        """Return the index up to which the local log is known to match the leader's."""
         return self.core.commit if self.core is not None else 0
 
     def _tell_core(self, door: Any, *args: Any) -> None:
-        """The result of work that took time, at once: nothing may come between it and what it rests on."""
+        """Pass a background task's result to the Raft core. Bypasses the mailbox so the result cannot go stale."""
         if self.core is not None and not self._ended():
             door(self.core, self.host.clock.monotonic_ns(), *args)
             self._act()
@@ -684,7 +686,7 @@ class Group(Actor):
         return self._links is None or list(self.membership.members()) == [self.replica]
 
     def _damaged(self, damage: Damage) -> None:
-        """The storage found damage while it runs."""
+        """Handle storage damage found at run time."""
         if self._is_alone():
             self.fence(f"storage is damaged: {damage}")
         else:

@@ -1,8 +1,4 @@
-"""Who waits for something of a group: reads, changes of members, leadership handed over, a leader to be known.
-
-ask ──> promise ──(the core says it is safe)──> (applied up to there)──> resolved
-            └─────(leadership went)──> rejected
-"""
+"""Requests waiting on a Raft group: reads, membership changes, leadership transfers and leader discovery."""
 
 from __future__ import annotations
 
@@ -15,43 +11,44 @@ from replication.runtime.actor import Promise
 
 
 class Waiting:
-    """The promises of one replica that nobody but its group resolves."""
+    """The unresolved promises of one replica."""
 
     __slots__ = ("_changes", "_handing_over", "_led", "_name", "_reads", "_safe")
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._reads: dict[int, Promise[int]] = {}  # by the core's ticket
-        self._safe: deque[tuple[int, Promise[int]]] = deque()  # (index, ...): to be applied up to there
+        self._reads: dict[int, Promise[int]] = {}  # by ReadIndex ticket
+        # confirmed reads waiting for their index to be applied
+        self._safe: deque[tuple[int, Promise[int]]] = deque()
         self._changes: list[Promise[None]] = []
         self._handing_over: list[Promise[None]] = []
         self._led: Promise[None] | None = None
 
     def leader(self) -> Promise[None]:
-        """Somebody who leads, as far as is known here."""
+        """Return a promise that resolves when a leader is known."""
         if self._led is None:
             self._led = Promise()
         return self._led
 
     def read(self, ticket: int) -> Promise[int]:
-        """A read that the core has a ticket for."""
+        """Register a linearizable read under its ReadIndex ticket."""
         promise = self._reads[ticket] = Promise()
         return promise
 
     def change(self) -> Promise[None]:
-        """A change of members that has begun."""
+        """Register a membership change in progress."""
         promise: Promise[None] = Promise()
         self._changes.append(promise)
         return promise
 
     def hand_over(self) -> Promise[None]:
-        """Leadership that is to go to somebody else."""
+        """Register a leadership transfer in progress."""
         promise: Promise[None] = Promise()
         self._handing_over.append(promise)
         return promise
 
     def reads_settled(self, output: Output, applied_index: int) -> None:
-        """What the core said of reads."""
+        """Process the reads that the Raft core confirmed or dropped."""
         for ticket, index in output.reads:
             promise = self._reads.pop(ticket)
             if index <= applied_index:
@@ -62,7 +59,7 @@ class Waiting:
             self._reads.pop(ticket).reject(self._led_elsewhere())
 
     def look(self, core: RaftCore, applied_index: int) -> None:
-        """Answer whoever waited for what has happened by now."""
+        """Complete the requests whose outcome is now known."""
         while self._safe and self._safe[0][0] <= applied_index:
             self._safe.popleft()[1].resolve(applied_index)
         if self._changes and not core.membership.joint and core.membership_index <= core.commit:
@@ -75,13 +72,18 @@ class Waiting:
             failed, self._handing_over = self._handing_over, []
             for promise in failed:
                 promise.reject(
-                    Unavailable(f"{self._name} was not taken over in time; leadership stays; try again")
+                    Unavailable(
+                        f"leadership transfer of {self._name} timed out; the leader is unchanged; try again"
+                    )
                 )
 
     def end(self) -> None:
-        """Leadership is over: whoever waits is answered."""
+        """Complete all requests after losing leadership: transfers succeed, reads and membership changes fail."""
         self._end_wait_for_leader()
-        lost = OutcomeUnknown(f"{self._name} lost its leadership; whether it was done is not known; look")
+        lost = OutcomeUnknown(
+            f"the leader of {self._name} stepped down during a membership change; check whether the change "
+            "took effect"
+        )
         changes, self._changes = self._changes, []
         handing_over, self._handing_over = self._handing_over, []
         reads = [*self._reads.values(), *(promise for _, promise in self._safe)]
@@ -100,4 +102,4 @@ class Waiting:
             led.resolve(None)
 
     def _led_elsewhere(self) -> NotLeader:
-        return NotLeader(f"{self._name} is not led here any more; nothing was read; ask again")
+        return NotLeader(f"this node is no longer the leader of {self._name}; nothing was read; try again")

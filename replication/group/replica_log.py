@@ -1,8 +1,4 @@
-"""A group's log on disk, as its Raft core sees it, and the entries that wait to be applied.
-
-core ── append, truncate_after ──> ReplicaLog ──> GroupLog ──(synced)──> on_durable(io)
-                                       └── unapplied: what was appended here and not applied yet
-"""
+"""Adapter between the Raft core and a group's on-disk log."""
 
 from __future__ import annotations
 
@@ -16,17 +12,17 @@ from replication.storage.log import GroupLog, HardState
 
 
 class ReplicaLog:
-    """The Log of a core, over a GroupLog. See replication/raft/log.py."""
+    """Implements `raft.log.Log` on a GroupLog and buffers appended entries until they are applied."""
 
     __slots__ = ("_log", "_on_durable", "_unapplied", "writing")
 
     def __init__(self, log: GroupLog, on_durable: Callable[[int, Exception | None], None]) -> None:
-        """`on_durable(io, error)` is called on the loop, in order of io."""
+        """Wrap `log`. `on_durable(io, error)` is called on the event loop, in write order."""
         self.writing = False
-        """The core is within `append` or `truncate_after`: a disk that has failed before says so at once."""
+        """True inside `append` and `truncate_after`, where an already failed disk calls back synchronously."""
         self._log = log
         self._on_durable = on_durable
-        self._unapplied: deque[Entry] = deque()  # a run without gaps up to the end of the log, or empty
+        self._unapplied: deque[Entry] = deque()  # a contiguous suffix of the log
 
     @property
     def snapshot_index(self) -> int:
@@ -45,15 +41,12 @@ class ReplicaLog:
         return self._log.last_mark
 
     def term_at(self, index: int) -> int | None:
-        """See raft.log.Log."""
         return self._log.term_at(index)
 
     def cached(self, first_index: int, max_bytes: int) -> list[Entry] | None:
-        """See raft.log.Log."""
         return self._log.cached(first_index, max_bytes)
 
     def append(self, entries: Sequence[Entry], vote: Vote | None, io: int) -> None:
-        """See raft.log.Log."""
         hard_state = HardState(vote.term, vote.replica) if vote is not None else None
         if entries:
             self._unapplied.extend(entries)
@@ -62,7 +55,6 @@ class ReplicaLog:
         self.writing = False
 
     def truncate_after(self, index: int, io: int) -> None:
-        """See raft.log.Log."""
         while self._unapplied and self._unapplied[-1].index > index:
             self._unapplied.pop()
         self.writing = True
@@ -70,7 +62,7 @@ class ReplicaLog:
         self.writing = False
 
     def take_unapplied(self, first_index: int, last_index: int, count: int) -> list[Entry]:
-        """Up to `count` entries from `first_index` to `last_index` if they were appended in this life, else []."""
+        """Remove and return up to `count` entries in the index range, or [] if the first is not buffered."""
         unapplied = self._unapplied
         while unapplied and unapplied[0].index < first_index:
             unapplied.popleft()
@@ -84,9 +76,9 @@ class ReplicaLog:
         return [unapplied.popleft() for _ in range(count)]
 
     def put_back(self, entries: Sequence[Entry]) -> None:
-        """The last ones of those that were taken were not applied after all."""
+        """Return entries to the buffer that were taken but not applied."""
         self._unapplied.extendleft(reversed(entries))
 
     def forget_unapplied(self) -> None:
-        """A snapshot took their place."""
+        """Drop the buffered entries because a snapshot supersedes them."""
         self._unapplied.clear()

@@ -1,8 +1,4 @@
-"""How one replica speaks to the others: where they live, who is told that it sleeps, and its turn to campaign.
-
-message ──(node of its target)──> links          core sleeps, wakes ──> links
-an election is due ──may I?──> links ──its turn──> the core campaigns ──over──> links
-"""
+"""Per-replica transport: routes Raft messages to nodes, reports quiescence and requests campaign slots."""
 
 from __future__ import annotations
 
@@ -17,68 +13,64 @@ from replication.raft.messages import Message
 
 
 class Links(Protocol):
-    """What a group needs of the links between nodes (replication/peers/peers.py)."""
+    """The peer network operations that a Raft group uses. Implemented by `Peers`."""
 
     def send(self, group_id: int, node_id: int, message: Message) -> None:
-        """Never blocks; the message may be lost."""
+        """Send a Raft message without blocking. Delivery is not guaranteed."""
 
     def asleep(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
-        """The replica fell asleep; for a leader: with those on these nodes."""
+        """Record that a replica has quiesced. A leader also passes the nodes of its quiesced followers."""
 
     def awake(self, group: int) -> None:
-        """It sleeps no more."""
+        """Record that a replica is no longer quiesced."""
 
     def may_campaign(self, group: int, turn: Callable[[], None]) -> bool:
-        """Whether it may campaign now, with a place of its own; else `turn` is called when it may."""
+        """Try to take a campaign slot. If none is free, return False and call back when one is."""
 
     def campaign_over(self, group: int) -> None:
-        """It needs neither its place nor its turn any more."""
+        """Release the group's campaign slot or its place in the queue."""
 
 
 class Voice:
-    """Of one replica of a group; without links there is nobody to speak to."""
+    """Connects one replica to its peers. Sends nothing if `links` is None."""
 
     __slots__ = ("_campaigns", "_group", "_links", "_nodes", "_slept", "_turn", "in_line")
 
     def __init__(self, group: int, links: Links | None, turn: Callable[[], None]) -> None:
-        """`turn`: called when the replica, which stood in line, may campaign."""
+        """Create the transport. `on_slot` is called when a queued replica may campaign."""
         self.in_line = False
-        """It stands in line to campaign; time does nothing to it meanwhile."""
+        """Whether the replica is waiting for a campaign slot. Its timer is suspended meanwhile."""
         self._group = group
         self._links = links
         self._turn = turn
-        self._nodes: dict[int, int] = {}  # by replica
-        self._slept = False  # as the links were told
-        self._campaigns = False  # it has a place among those that campaign, or stands in line for one
-
-    # where the others are
+        self._nodes: dict[int, int] = {}  # node id by replica id
+        self._slept = False  # as last reported to the links
+        self._campaigns = False  # holds or awaits a campaign slot
 
     def node(self, replica: int) -> int:
-        """The node where a replica lives; 0: not known."""
+        """Return the node that hosts `replica`, or 0 if unknown."""
         return self._nodes.get(replica, 0)
 
     def replicas_on(self, node: int) -> Iterator[int]:
-        """The replicas that are known to live there."""
+        """Return the replicas known to be on `node`."""
         return (replica for replica, place in list(self._nodes.items()) if place == node)
 
     def heard(self, replica: int, node: int) -> None:
-        """A replica has spoken from there."""
+        """Record which node a replica's message came from."""
         self._nodes[replica] = node
 
     def learn(self, membership: Membership) -> None:
-        """Former members are remembered until the next change: they may still have to be told something."""
+        """Record the members' nodes. Former members are kept because they may still need messages."""
         self._nodes.update(membership.members())
 
-    # what they are told
-
     def send(self, message: Message) -> None:
-        """On its way, or lost."""
+        """Send a message, or drop it if the target's node is unknown."""
         node = self._nodes.get(message.target)
         if node is not None and self._links is not None:
             self._links.send(self._group, node, message)
 
     def tell(self, core: RaftCore, failed: bool) -> None:
-        """Have the links know what has become of the replica: campaigning no more, asleep, awake."""
+        """Report the end of a campaign and any change in quiescence to the peer links."""
         links = self._links
         if links is None:
             return
@@ -96,10 +88,8 @@ class Voice:
         else:
             links.asleep(self._group, core.term, self.node(core.leader), ())
 
-    # its turn
-
     def may_campaign(self, core: RaftCore) -> bool:
-        """Whether what is due now may be done; an election waits for its turn among the node's groups."""
+        """Return whether the Raft core may tick now. A tick that starts an election needs a campaign slot."""
         if self._links is not None and core.role is Role.FOLLOWER and may_campaign(core):
             self._campaigns = True
             self.in_line = not self._links.may_campaign(self._group, self._its_turn)

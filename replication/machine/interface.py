@@ -1,9 +1,7 @@
-"""The seam between a replicated group and the state machine that it drives.
+"""Interface between a Raft group and its replicated state machine.
 
-    propose ──> group ──> log ──(synced, committed)──> group ──> apply ──> state machine
-
-A group knows bytes; a state machine knows what they mean. The interface is final: one replica or five, the
-state machine sees the same calls in the same order.
+The group treats payloads as opaque bytes. The state machine receives the same calls in the same order, regardless
+of the number of replicas.
 """
 
 from __future__ import annotations
@@ -19,49 +17,48 @@ from replication.runtime.environment import Buffer
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""Work in steps of less than 1 ms, between which others have their turns; it ends with what it came to."""
+"""Incremental work: a generator that yields at least once per millisecond and returns the result."""
 
 Become = Callable[[], None]
-"""Makes what was read the state of a machine, at once and whatever that was before."""
+"""Atomically replaces a state machine's state with a decoded snapshot."""
 
 Prepare = Callable[[int, bytes], Awaitable[Become]]
-"""Reads a snapshot (index, state) that a log is to begin with; what it gives is to be called when the log does."""
+"""Decodes a snapshot (index, state) and returns the callback to run when the log has installed it."""
 
 KIND_NOOP = 0
-"""The entry with which a new leader opens its term; state machines never see it."""
+"""Kind of the no-op entry that starts a leader's term. Not passed to state machines."""
 KIND_MEMBERSHIP = 255
-"""An entry with the group's new members; state machines never see it."""
+"""Kind of a membership change entry. Not passed to state machines."""
 
 
 class NewerVersion(ValueError):
-    """What only a newer version of the code can read, as it is the one that wrote it. Nothing is skipped: the
-    replica stops there."""
+    """The data was written by a newer version of Plait. The replica stops rather than skip it."""
 
     def __str__(self) -> str:
         return f"{super().__str__()}; a newer version of Plait has written it: start this node with that one"
 
 
 class Entry(Struct, gc=False):
-    """One element of a group's log. Never changed once made.
+    """An immutable Raft log entry.
 
-    Made by the hundred thousand a second: a Struct takes a third of a dataclass's time, and the garbage collector
-    need not look at it.
+    Entries are created on the hot path. A Struct is three times faster to build than a dataclass and is not
+    tracked by the garbage collector.
     """
 
     index: int
-    """From 1, without gaps."""
+    """Log index, consecutive from 1."""
     term: int
     kind: int
-    """The state machine's own number, 1 to 254; 0 is KIND_NOOP, 255 KIND_MEMBERSHIP."""
+    """Command number from 1 to 254, defined by the state machine, or KIND_NOOP or KIND_MEMBERSHIP."""
     mark: int
-    """The first key that the payload covers (a partition: its base offset); never falls."""
+    """First offset that the payload covers. Never decreases along the log."""
     span: int
-    """How many keys it covers: [mark, mark + span). 0: covers none, and is dead once a snapshot has it."""
+    """Number of offsets covered. An entry with none can be deleted as soon as a snapshot includes it."""
     payload: Buffer
 
 
 class Proposal(Struct, gc=False):
-    """An entry before it has an index and a term."""
+    """An entry that has not been assigned an index and term yet."""
 
     kind: int
     mark: int
@@ -70,25 +67,25 @@ class Proposal(Struct, gc=False):
 
 
 Range = tuple[int, int]
-"""(first, last), both included. Lists of ranges are sorted and do not touch or overlap."""
+"""Inclusive (first, last). Ranges in a list are sorted and neither adjacent nor overlapping."""
 
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """What must outlive the log: with it and the live entries, everything up to `index` can be forgotten."""
+    """A state machine snapshot that, together with the live entries, replaces the log up to `index`."""
 
     index: int
     term: int
     state: bytes | Steps[bytes]
     live: Sequence[Range]
-    """Marks whose entries at or below `index` are still needed."""
+    """Offsets whose entries at or below `index` must be kept."""
 
 
 class Role(Enum):
     FOLLOWER = "follower"
     LEADER = "leader"
     FENCED = "fenced"
-    """This replica serves nothing any more: damaged storage, or an entry that cannot be applied."""
+    """The replica is out of service because of damaged storage or an entry that cannot be applied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,36 +95,37 @@ class RoleChange:
     ready: bool
     """A leader is ready when the first entry of its own term has been applied."""
     reason: str = ""
-    """For people: why a replica is fenced."""
+    """Human-readable reason why the replica is fenced."""
 
 
 class StateMachine(Protocol):
-    """What a group drives. All calls are synchronous and come from the group alone."""
+    """A replicated state machine. Only its Raft group calls these methods, always synchronously."""
 
     def apply(self, entries: Iterable[Entry]) -> None:
-        """Apply committed entries, in order, each once, and all that come. Raising fences the replica: nothing is
-        skipped."""
+        """Apply all given committed entries, in order and once each. An exception fences the replica."""
 
     def snapshot(self) -> bytes | Steps[bytes]:
-        """The state as of the last applied entry, also if that takes steps and others are applied meanwhile; equal
-        states give equal bytes."""
+        """Serialize the state as of the last applied entry. Equal states must give equal bytes.
+
+        An incremental snapshot must not include entries applied between its steps.
+        """
 
     def restore(self, state: bytes) -> Become | Steps[Become]:
-        """Read the state that `snapshot` gave, and change nothing yet."""
+        """Decode a snapshot and return a callback that activates it. The state is unchanged until then."""
 
     def live_entries(self) -> Sequence[Range]:
-        """Marks whose payloads are still needed."""
+        """Return the offset ranges whose payloads are still needed."""
 
     def role_changed(self, change: RoleChange) -> None:
-        """Leadership came or went; proposals of an older term whose entry was not applied are unknown now."""
+        """Handle a role change. Unapplied proposals from an earlier term now have an unknown outcome."""
 
 
 STEP_ITEMS = 256
-"""Items of a long list that one step deals with, where each is a matter of microseconds."""
+"""Items to process per step of incremental work, assuming microseconds per item."""
 
 
 def settled(values: Iterable[Any]) -> Steps[list[Any]]:
-    """The values, with what comes of those that are in steps."""
+    """Return the values as a list, replacing each `Steps` generator with its result."""
     found: list[Any] = []
     for value in values:
         found.append((yield from value) if isinstance(value, Generator) else value)
@@ -135,7 +133,7 @@ def settled(values: Iterable[Any]) -> Steps[list[Any]]:
 
 
 def finished(steps: Steps[T]) -> T:
-    """What it comes to, without a pause."""
+    """Run incremental work to completion without yielding and return its result."""
     while True:
         try:
             next(steps)
@@ -145,5 +143,5 @@ def finished(steps: Steps[T]) -> T:
 
 
 def why(error: Exception) -> str:
-    """For people: why a replica cannot go on."""
+    """Format an exception as the reason for fencing a replica."""
     return str(error) if isinstance(error, NewerVersion) else repr(error)

@@ -1,4 +1,4 @@
-"""Long tables in snapshots: rows as CBOR, in pieces, which are written and read one at a time."""
+"""Incremental encoding of large snapshot tables as chunks of CBOR rows."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ K = TypeVar("K")
 N = TypeVar("N", int, str)
 
 PIECE_ROWS = 256
-"""Rows in one piece."""
+"""Rows per encoded chunk."""
 SORTED_TOGETHER = 2_048
-"""Keys that are sorted at a time."""
+"""Keys sorted per step."""
 
 
 def pack_rows(rows: Iterable[Sequence[Any]]) -> Steps[list[Any]]:
-    """Any number of rows, in pieces; few as they are, which older versions read, too."""
+    """Encode rows in chunks. A small table stays a plain list, which older versions can also read."""
     left = iter(rows)
     few = list(islice(left, PIECE_ROWS + 1))
     if len(few) <= PIECE_ROWS:
@@ -36,7 +36,7 @@ def pack_rows(rows: Iterable[Sequence[Any]]) -> Steps[list[Any]]:
 
 
 def unpack_rows(pieces: Iterable[bytes | list[Any]]) -> Iterator[Any]:
-    """The rows that `pack_rows` was given, as lists."""
+    """Yield the rows encoded by `pack_rows`, each as a list."""
     for piece in pieces:
         if isinstance(piece, bytes):
             yield from cbor2.loads(piece)
@@ -45,7 +45,7 @@ def unpack_rows(pieces: Iterable[bytes | list[Any]]) -> Iterator[Any]:
 
 
 def in_order(keys: Iterable[N]) -> Steps[Iterator[N]]:
-    """Keys in any order, sorted."""
+    """Sort keys incrementally and return an iterator over them."""
     left = iter(keys)
     parts: list[list[N]] = []
     while part := sorted(islice(left, SORTED_TOGETHER)):
@@ -55,39 +55,38 @@ def in_order(keys: Iterable[N]) -> Steps[Iterator[N]]:
 
 
 class Moment(Generic[K]):
-    """A table's rows as of one moment, while the table goes on."""
+    """A copy-on-write, point-in-time view of a table."""
 
     def __init__(self, row: Callable[[K], Any]) -> None:
         self._row = row
         self._written: set[K] = set()
-        self._kept: dict[K, Any] = {}  # of rows that were not written before they changed
+        self._kept: dict[K, Any] = {}  # old values of rows that changed before they were written
 
     def keep(self, key: K) -> None:
-        """The row of that key is about to change."""
+        """Save the current row for `key`, which is about to change."""
         if key not in self._written and key not in self._kept:
             self._kept[key] = self._row(key)
 
     def rows(self, keys: Iterable[K]) -> Iterator[Any]:
-        """The rows of all keys that there were."""
+        """Yield the rows for `keys` as they were when the view was created."""
         for key in keys:
             self._written.add(key)
             yield self._kept.pop(key) if key in self._kept else self._row(key)
 
 
 class Moments(Generic[K]):
-    """Those of one table that are being written. Whoever is about to change a row, to put one in or to take one
-    out, calls `before`."""
+    """The open copy-on-write views of a table. Call `before_change` before any insert, update or delete."""
 
     def __init__(self) -> None:
         self._under_way: WeakSet[Moment[K]] = WeakSet()
 
     def begin(self, row: Callable[[K], Any]) -> Moment[K]:
-        """This one. `row`: what is written of a key; also asked for keys that have none."""
+        """Open a view. `row` returns the row for a key and must also accept keys that are not in the table."""
         moment = Moment(row)
         self._under_way.add(moment)
         return moment
 
     def before(self, key: K) -> None:
-        """The row of that key changes now."""
+        """Save the current row for `key` in every open view."""
         for moment in self._under_way:
             moment.keep(key)

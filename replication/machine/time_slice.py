@@ -1,4 +1,4 @@
-"""Work that takes long lets others have their turns."""
+"""Time slicing that keeps long computations from blocking the event loop."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from replication.runtime.environment import Clock
 T = TypeVar("T")
 
 SLICE_NS = 3_000_000
-"""Time after which it does so."""
+"""How long a computation may run before it yields."""
 
 
 class Turns:
-    """Of one piece of work."""
+    """Tracks how long a computation has run since it last yielded."""
 
     __slots__ = ("_clock", "_since_ns")
 
@@ -26,13 +26,13 @@ class Turns:
         self._since_ns = clock.monotonic_ns()
 
     async def pause(self) -> None:
-        """A moment at which others may have theirs; they do if it is time."""
+        """Yield to the event loop if the time slice is used up."""
         if self._clock.monotonic_ns() - self._since_ns > SLICE_NS:
             await trio.lowlevel.checkpoint()
             self._since_ns = self._clock.monotonic_ns()
 
     async def finish(self, work: T | Steps[T]) -> T:
-        """What work in steps comes to; or what is there already."""
+        """Run incremental work in time slices and return its result. A plain value is returned as is."""
         while isinstance(work, Generator):
             try:
                 next(work)

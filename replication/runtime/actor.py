@@ -1,8 +1,8 @@
-"""Actors: state and a bounded mailbox each, drained in batches by one host task.
+"""Actors with bounded mailboxes, the host task that runs them, and promises.
 
-An actor owns its state alone. Others `post` to it and never touch it; `handle` is synchronous, so nothing can
-change between a check and the act that relies on it. Work that must wait (disk, network) is spawned, and posts
-its result back. An idle actor costs no task and no timer.
+Only an actor touches its own state; other code calls `post`. Handlers are synchronous, so state cannot change
+between a check and the action that relies on it. Disk and network I/O runs in spawned tasks that post their
+results. An idle actor needs no task or timer.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ T = TypeVar("T")
 _logger = structlog.get_logger("plait.actors")
 
 MAILBOX_MESSAGES = 100_000
-"""Messages that may wait in one actor's mailbox; a full one refuses, which its poster turns into an answer."""
+"""Maximum number of messages in one actor's mailbox."""
 TURN_ACTORS = 256
-"""Actors drained before the host task lets the sockets have a turn."""
+"""Number of actors the host runs before it yields to the event loop."""
 ALARMS_REPLACED = 1_024
-"""Alarms that were replaced or called off and may stay in the clock, beyond as many as are set."""
+"""The alarm heap is rebuilt when cancelled alarms outnumber active ones by more than this."""
 
 
 class MailboxFull(Exception):
-    """The actor has MAILBOX_MESSAGES waiting. Nothing was posted; the caller refuses the work it came from."""
+    """The actor's mailbox is full. The message was not posted, so the caller must reject its request."""
 
 
 class Promise(Generic[T]):
-    """An answer that is given once, later: resolved with a value or rejected with an error.
+    """A future that is either resolved with a value or rejected with an error, once.
 
-    `then` calls back, `wait` awaits. A waiter that is cancelled abandons the promise: whoever holds the work
-    looks at `abandoned` and may drop it, or asked to be told (`when_abandoned`).
+    Cancelling `wait` abandons the promise. The code doing the work can check `abandoned`, or register with
+    `when_abandoned`, and drop the work.
     """
 
     __slots__ = ("_callbacks", "_on_abandoned", "abandoned", "done", "error", "value")
@@ -52,35 +52,35 @@ class Promise(Generic[T]):
         self._on_abandoned: list[Callable[[], None]] | None = None
 
     def resolve(self, value: T) -> None:
-        """Give the answer; the first word counts, later ones are ignored."""
+        """Complete the promise with a value, unless it is already done."""
         if not self.done:
             self.value = value
             self._finish()
 
     def reject(self, error: Exception) -> None:
-        """Give an error as the answer."""
+        """Complete the promise with an error, unless it is already done."""
         if not self.done:
             self.error = error
             self._finish()
 
     def answer(self, result: T | PlaitError) -> None:
-        """Give what came of something: a value, or why there is none."""
+        """Reject the promise if `result` is an error, and resolve it otherwise."""
         if isinstance(result, PlaitError):
             self.reject(result)
         else:
             self.resolve(result)
 
     def take(self, other: Promise[T]) -> None:
-        """Give the answer that another promise has been given."""
+        """Copy the value or error of another completed promise."""
         if other.error is not None:
             self.reject(other.error)
         else:
             self.resolve(other.result())
 
     def then(self, callback: Callable[[Promise[T]], None]) -> None:
-        """Call back with this promise when it is done; at once if it is.
+        """Run `callback` when the promise is done, or immediately if it already is.
 
-        An exception of the callback is logged and goes no further: whoever resolves has others to answer.
+        Exceptions from the callback are logged and do not reach the code that completed the promise.
         """
         if self.done:
             self._call(callback)
@@ -90,7 +90,7 @@ class Promise(Generic[T]):
             self._callbacks.append(callback)
 
     def abandon(self) -> None:
-        """Nobody waits for the answer any more."""
+        """Signal that the caller no longer needs the result."""
         if self.done or self.abandoned:
             return
         self.abandoned = True
@@ -99,7 +99,7 @@ class Promise(Generic[T]):
             callback()
 
     def when_abandoned(self, callback: Callable[[], None]) -> None:
-        """Call once, when nobody waits for the answer any more before it is given; at once if that is so."""
+        """Run `callback` if the promise is abandoned before it completes, or immediately if it already was."""
         if self.abandoned:
             callback()
         elif self._on_abandoned is None:
@@ -108,7 +108,7 @@ class Promise(Generic[T]):
             self._on_abandoned.append(callback)
 
     async def wait(self) -> T:
-        """The value, or raises the error."""
+        """Wait for completion, then return the value or raise the error."""
         if not self.done:
             event = trio.Event()
             self.then(lambda _: event.set())
@@ -119,8 +119,8 @@ class Promise(Generic[T]):
         return self.result()
 
     def result(self) -> T:
-        """The value of a promise that is done, or raises its error."""
-        assert self.done, "asked for the result of a promise that has none yet"
+        """Return the value of a completed promise, or raise its error."""
+        assert self.done, "the promise is not done"
         if self.error is not None:
             raise self.error
         return self.value  # type: ignore[return-value]  # resolve() stored a T
@@ -136,33 +136,33 @@ class Promise(Generic[T]):
     def _call(self, callback: Callable[[Promise[T]], None]) -> None:
         try:
             callback(self)
-        except Exception as error:  # a defect of the one who asked must not become one of the one who answers
+        except Exception as error:  # a bug in the callback must not crash the code that completes the promise
             _logger.error("answer not taken", exc_info=error)
 
 
 def rejected(error: Exception) -> Promise[Any]:
-    """A promise that is an error already."""
+    """Return an already rejected promise."""
     promise: Promise[Any] = Promise()
     promise.reject(error)
     return promise
 
 
 class Actor:
-    """Base of all actors: a name, a mailbox, and what to do with everything that waits in it."""
+    """Base class for objects that handle mailbox messages in batches on the host task."""
 
     def __init__(self, host: Host, name: str) -> None:
         self.host = host
         self.name = name
         self.stopped = False
-        self.alarm_ns: int | None = None  # when the alarm that is set rings
+        self.alarm_ns: int | None = None  # deadline of the pending alarm
         self._mailbox: list[Any] = []
         self._scheduled = False
 
     def post(self, message: Any, *, always: bool = False) -> None:
-        """Put a message into the mailbox and have it handled within this turn or the next.
+        """Queue a message for the actor. Messages to a stopped actor are dropped.
 
-        Raises MailboxFull. `always`: put it into a full one too; for messages that are few by their nature and
-        must not get lost (ends, alarms). A stopped actor's messages are dropped.
+        Raises MailboxFull unless `always` is set. Use `always` for rare messages that must not be lost, such as
+        alarms and shutdown.
         """
         if self.stopped:
             return
@@ -176,65 +176,65 @@ class Actor:
 
     @property
     def waiting(self) -> int:
-        """Messages in its mailbox."""
+        """Number of messages in the mailbox."""
         return len(self._mailbox)
 
     def drain(self) -> None:
-        """Handle everything that waits. Called by the host only."""
+        """Handle all queued messages. Only the host calls this."""
         self._scheduled = False
         messages, self._mailbox = self._mailbox, []
         if not self.stopped:
             self.handle(messages)
 
     def handle(self, messages: list[Any]) -> None:
-        """Act on the messages, in order."""
-        raise NotImplementedError(f"{type(self).__name__} handles no messages")
+        """Process a batch of messages in order."""
+        raise NotImplementedError(f"{type(self).__name__} does not implement handle()")
 
     def summary(self) -> dict[str, Any]:
-        """A few facts for the log when this actor fails."""
+        """Return the fields to log if this actor fails."""
         return {}
 
     def stop(self) -> None:
-        """End the actor: messages still waiting are dropped, and its alarm."""
+        """Stop the actor, dropping its queued messages and its alarm."""
         self.stopped = True
         self._mailbox.clear()
         self.host.call_off(self)
 
 
 _Alarm = list[Any]
-"""[deadline_ns, number, actor, message], of which the first two order the heap."""
+"""[deadline_ns, sequence number, actor, message]. The first two items order the heap."""
 
 
 class Host:
-    """The one task that drains all actors of a node, and their alarm clock."""
+    """Runs all actors of a node, and their alarms, in one task."""
 
     def __init__(self, clock: Clock, on_failure: Callable[[Actor, Exception], None]) -> None:
         self.clock = clock
         self._on_failure = on_failure
         self._ready: deque[Actor] = deque()
-        self._alarms: list[_Alarm] = []  # heap; those that were replaced or called off have no actor any more
+        self._alarms: list[_Alarm] = []  # heap; a cancelled alarm has None as its actor
         self._alarm_of: dict[Actor, _Alarm] = {}
         self._alarm_number = 0
         self._wake = trio.Event()
         self.overflows = 0
-        """Messages that were refused since a mailbox was full."""
+        """Number of messages rejected by full mailboxes."""
         self.failures = 0
-        """Times that an actor failed."""
+        """Number of actor failures."""
 
     @property
     def ready(self) -> int:
-        """Actors that have something to do now."""
+        """Number of actors waiting to run."""
         return len(self._ready)
 
     def schedule(self, actor: Actor) -> None:
-        """Called by Actor.post."""
+        """Add an actor to the run queue."""
         self._ready.append(actor)
         self._wake.set()
 
     def alarm(self, deadline_ns: int, actor: Actor, message: Any) -> None:
-        """Post `message` to the actor at a monotonic time. An actor has one alarm: this one replaces the last."""
+        """Post `message` to the actor at a monotonic deadline, replacing the actor's previous alarm."""
         self.call_off(actor)
-        self._alarm_number += 1  # breaks ties in the order of asking, so that runs are reproducible
+        self._alarm_number += 1  # breaks ties deterministically
         alarm: _Alarm = [deadline_ns, self._alarm_number, actor, message]
         self._alarm_of[actor] = alarm
         actor.alarm_ns = deadline_ns
@@ -243,7 +243,6 @@ class Host:
             self._wake.set()
 
     def call_off(self, actor: Actor) -> None:
-        """The actor's alarm does not ring any more, if one was set."""
         alarm = self._alarm_of.pop(actor, None)
         if alarm is not None:
             actor.alarm_ns = None
@@ -253,7 +252,7 @@ class Host:
                 heapq.heapify(self._alarms)
 
     async def run(self) -> None:
-        """Drain actors until cancelled."""
+        """Run actors until cancelled."""
         while True:
             self._ring_alarms()
             for _ in range(min(len(self._ready), TURN_ACTORS)):
@@ -284,35 +283,33 @@ class Host:
     def _drain(self, actor: Actor) -> None:
         try:
             actor.drain()
-        except Exception as error:  # the supervisor's place: one actor's failure must not end the others
+        except Exception as error:  # one actor's failure must not stop the others
             self.failed(actor, error)
 
     def failed(self, actor: Actor, error: Exception) -> None:
-        """A defect of that actor: it does not go on."""
+        """Log an actor's unexpected exception and report it to the supervisor."""
         self.failures += 1
         _logger.error("actor failed", actor=actor.name, exc_info=error, **actor.summary())
         self._on_failure(actor, error)
 
 
 class OwnTasks:
-    """The tasks of one actor (replication.runtime.environment.Tasks): where one fails the actor has, and nobody else."""
+    """A `Tasks` implementation in which a task's exception fails only the owning actor, not the node."""
 
     def __init__(self, actor: Actor, tasks: Tasks) -> None:
         self._actor = actor
         self._tasks = tasks
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
-        """See Tasks."""
         self._tasks.spawn(name, self._run, run, args)
 
     async def offload(self, lane: str, work: Callable[[], T]) -> T:
-        """See Tasks."""
         return await self._tasks.offload(lane, work)
 
     async def _run(self, run: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
         try:
             await run(*args)
-        except Exception as error:  # as in Host
+        except Exception as error:  # one actor's failure must not stop the others
             if self._actor.stopped:
                 _logger.warning("a task of what has ended failed", actor=self._actor.name, exc_info=error)
             else:

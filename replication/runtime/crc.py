@@ -1,6 +1,6 @@
-"""CRC-32C (Castagnoli), the checksum of everything that Plait stores.
+"""Hardware-accelerated CRC-32C (Castagnoli), the checksum of all stored data.
 
-Hardware speed, any contiguous buffer without copying it; pass a former result as second argument to go on:
+Accepts any contiguous buffer without copying. Pass a previous result to continue a checksum:
 `crc32c(b, crc32c(a)) == crc32c(a + b)`. Check value (RFC 3720, B.4): `crc32c(b"123456789") == 0xE3069283`.
 """
 

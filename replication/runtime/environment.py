@@ -1,8 +1,8 @@
-"""What the outside world looks like to the core: time, randomness, disk, network, tasks, threads.
+"""Interfaces for time, randomness, disk, network, tasks and threads.
 
-Code in replication/, cluster/, node/ and gateways/ reaches the world only through these interfaces.
-`replication/runtime/real.py` implements them with the machine; `tests/sim/` implements them with a seed, so that a
-whole cluster runs reproducibly in one loop. The style test bans the direct ways (tests/tidy).
+Code in replication/, cluster/, node/ and gateways/ uses only these interfaces, which tests/tidy enforces.
+`real.py` implements them on the operating system. The simulator implements them from a seed, so a whole cluster
+runs deterministically in one event loop.
 """
 
 from __future__ import annotations
@@ -19,33 +19,33 @@ T = TypeVar("T")
 
 
 TIMER_S_MAX = 60
-"""So long the loop's own timers are relied on: they stand still while a machine sleeps, and `Clock` goes on."""
+"""Longest single sleep. Event loop timers stop while the machine is suspended, but `Clock` keeps running."""
 
 
 class Clock(Protocol):
-    """Time. Deadlines are monotonic nanoseconds; only stamps that people see are wall time."""
+    """Source of time. Deadlines use monotonic time; wall time is only for user-visible timestamps."""
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds that never go back; the zero point means nothing."""
+        """Return monotonic nanoseconds since an arbitrary starting point."""
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970 UTC, as the machine believes; may jump either way."""
+        """Return Unix time in milliseconds. The value may jump in either direction."""
 
     async def sleep_until(self, deadline_ns: int) -> None:
         """Return when `monotonic_ns()` has reached the deadline."""
 
 
 class File(Protocol):
-    """One open file. All calls block: run them inside `Environment.offload`, except small page-cache reads."""
+    """An open file. All calls block, so use `Tasks.offload` for anything but small page-cache reads."""
 
     def pread(self, size_bytes: int, position: int) -> bytes:
-        """At most `size_bytes` from `position`; shorter only at the end of the file. Raises OSError."""
+        """Read `size_bytes` at `position`, or fewer at the end of the file. Raises OSError."""
 
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
-        """Write all parts one behind the other, whole or raise OSError (then an unknown prefix is written)."""
+        """Write all parts consecutively. After an OSError, an unknown prefix has been written."""
 
     def sync(self) -> None:
-        """fdatasync. After an OSError the written data is to be taken as lost: never call it again."""
+        """Call fdatasync. After an OSError, treat the written data as lost and do not retry."""
 
     def truncate(self, size_bytes: int) -> None: ...
 
@@ -55,21 +55,21 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """One data directory. Names are relative to it, with "/" between folders. All calls block."""
+    """A data directory. File names are relative paths separated by "/". All calls block."""
 
     def create(self, name: str, size_bytes: int = 0) -> File:
-        """A new file (FileExistsError where there is one), `size_bytes` of zeros allocated at once."""
+        """Create a file preallocated with `size_bytes` of zeros. Raises FileExistsError."""
 
     def open(self, name: str) -> File:
-        """An existing file for reading and writing (FileNotFoundError where there is none)."""
+        """Open a file for reading and writing. Raises FileNotFoundError."""
 
     def list(self, folder: str) -> list[str]:
-        """Names of the files in a folder, sorted; [] where the folder does not exist."""
+        """Return the sorted file names in a folder, or [] if the folder does not exist."""
 
     def make_folder(self, folder: str) -> None: ...
 
     def rename(self, source: str, target: str) -> None:
-        """Replaces the target atomically; durable after `sync_folder` of its folder."""
+        """Replace `target` atomically. The rename is durable only after `sync_folder`."""
 
     def unlink(self, name: str) -> None: ...
 
@@ -78,57 +78,54 @@ class Disk(Protocol):
     def free_bytes(self) -> int: ...
 
     def lock(self, name: str) -> None:
-        """Take the lock of that name for this process, which ends with `unlock` or with the process.
-
-        Raises BlockingIOError where somebody has it.
-        """
+        """Take an exclusive file lock until `unlock` or process exit. Raises BlockingIOError if already locked."""
 
     def unlock(self, name: str) -> None:
-        """Give back a lock that this Disk took."""
+        """Release a lock taken through this Disk."""
 
 
 class Network(Protocol):
-    """Streams between addresses."""
+    """Opens TCP listeners and connections."""
 
     async def listen(self, host: str, port: int) -> Sequence[trio.abc.Listener[trio.abc.Stream]]:
-        """Listeners on the address; port 0 picks a free one."""
+        """Listen on an address. Port 0 picks a free port."""
 
     async def connect(self, host: str, port: int) -> trio.abc.Stream:
-        """A connected stream, small writes sent at once. Raises OSError."""
+        """Connect with TCP_NODELAY set. Raises OSError."""
 
     def address_of(self, listener: trio.abc.Listener[trio.abc.Stream]) -> tuple[str, int]:
-        """The (host, port) that a listener really has."""
+        """Return the (host, port) that a listener is bound to."""
 
 
 class Tasks(Protocol):
-    """Where long-lived tasks are started."""
+    """Runs background tasks and blocking work."""
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
-        """Start a task; an exception that leaves it ends the node."""
+        """Start a task. An unhandled exception in the task stops the node."""
 
     async def offload(self, lane: str, work: Callable[[], T]) -> T:
-        """Run blocking `work` in a thread. Calls of one lane run one at a time, in order of arrival.
+        """Run blocking `work` in a thread. Calls with the same `thread_queue` run one at a time, in order.
 
-        Not abandoned on cancellation: the caller waits until the work has ended.
+        A cancelled caller still waits for running work to finish.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """What this process uses of the machine's memory; 0 and 0 where nobody can say."""
+    """Memory used by this process and available on the machine. Both are 0 if unknown."""
 
     used_bytes: int
     machine_bytes: int
 
 
 def unknown_memory() -> Memory:
-    """For worlds without a memory."""
+    """Report no memory usage, for environments that cannot measure it."""
     return Memory(0, 0)
 
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """All of it, handed to whatever needs the world."""
+    """All sources of I/O and nondeterminism that a node uses."""
 
     clock: Clock
     random: Random

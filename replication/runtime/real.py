@@ -1,4 +1,4 @@
-"""The environment interfaces on a real machine. The one module of the server that touches it directly."""
+"""The environment interfaces, implemented with real clocks, files, sockets and threads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from replication.runtime.environment import TIMER_S_MAX, Buffer, Environment, Me
 
 T = TypeVar("T")
 LISTEN_BACKLOG_CONNECTIONS = 1024
-"""Connections that the kernel keeps for a listener which has not accepted them yet."""
+"""Size of a listener's accept backlog in the kernel."""
 KEEPALIVE_IDLE_S = 30
 """Idle time of an accepted connection before the first TCP keepalive probe."""
 KEEPALIVE_INTERVAL_S = 10
@@ -26,11 +26,11 @@ KEEPALIVE_INTERVAL_S = 10
 KEEPALIVE_PROBES_MAX = 3
 """Unanswered keepalive probes after which the kernel closes the connection."""
 PWRITEV_PARTS_MAX = 512
-"""Buffers handed to the kernel in one call (Linux's IOV_MAX is 1,024)."""
+"""Maximum buffers per pwritev call (Linux's IOV_MAX is 1,024)."""
 
 
 ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""It goes on while the machine sleeps, where there is such a clock: leases and delays last as long as they say."""
+"""Prefer a clock that runs during system suspend, so that leases and delays are not extended."""
 
 
 class RealClock:
@@ -69,7 +69,7 @@ class RealFile:
     def _pwrite_some(self, parts: Sequence[Buffer], position: int) -> int:
         total = sum(len(part) for part in parts)
         written = os.pwritev(self._descriptor, parts, position)
-        if written < total:  # rare: continue behind a short write with one joined buffer
+        if written < total:  # rare short write: finish with one joined buffer
             rest = memoryview(b"".join(parts))[written:]
             while rest:
                 more = os.pwrite(self._descriptor, rest, position + written)
@@ -91,7 +91,7 @@ class RealFile:
 
 
 class RealDisk:
-    """A data directory; it is created when missing."""
+    """A data directory on the file system, created if missing."""
 
     def __init__(self, root: str) -> None:
         self.root = os.path.abspath(root)
@@ -176,7 +176,7 @@ class RealNetwork:
 
 
 class RealTasks:
-    """Tasks in one nursery, threads in lanes of one."""
+    """Runs tasks in one nursery, and blocking work on at most one thread per queue."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -193,7 +193,7 @@ class RealTasks:
 
 
 def real_memory() -> Memory:
-    """From the kernel: resident bytes of this process, and of the machine, or of the container that it is in."""
+    """Return this process's resident size and the memory limit of the machine or container."""
     page_bytes = os.sysconf("SC_PAGE_SIZE")
     with open("/proc/self/statm", "rb") as status:
         resident_pages = int(status.read().split()[1])
@@ -208,10 +208,10 @@ def _machine_bytes() -> int:
 
 
 def memory_limit_bytes(own: str, tree: str) -> int:
-    """The tightest limit of the control groups (cgroups(7)) that this process is in; 0: none is known.
+    """Return the lowest cgroup memory limit that applies to this process, or 0 if none is known.
 
-    `own` lists them, as `number:controllers:path`; their files are in the `tree`, which in a container begins with
-    its own group. Version 2 has all controllers in one tree, version 1 a tree for each.
+    `cgroup_file` lists the process's cgroups as `number:controllers:path`. `tree` is the cgroup mount, which in a
+    container is rooted at the container's cgroup. cgroup v2 has one hierarchy; v1 has one per controller.
     """
     limits = []
     for line in _text(own).splitlines():
@@ -223,7 +223,7 @@ def memory_limit_bytes(own: str, tree: str) -> int:
         parts = [part for part in path.split("/") if part]
         for depth in range(len(parts) + 1):
             found = _text("/".join([folder, *parts[:depth], name])).strip()
-            limits += [int(found)] if found.isdigit() else []  # "max": none
+            limits += [int(found)] if found.isdigit() else []  # "max" means unlimited
     return min(limits, default=0)
 
 
@@ -231,12 +231,12 @@ def _text(path: str) -> str:
     try:
         with open(path) as file:
             return file.read()
-    except OSError:  # it need not be there
+    except OSError:  # the file is optional
         return ""
 
 
 def real_environment(data_folder: str, nursery: trio.Nursery) -> Environment:
-    """The environment of a process that keeps its data in `data_folder`. Raises OSError if it cannot."""
+    """Build the production environment. Raises OSError if `data_folder` cannot be created."""
     return Environment(
         clock=RealClock(),
         random=random.Random(secrets.randbits(256)),

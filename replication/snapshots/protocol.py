@@ -1,4 +1,4 @@
-"""What the two sides of a snapshot transfer agree on: bytes, sizes, turns. Pure."""
+"""Encoding, settings and concurrency limits for snapshot transfers. Does no I/O."""
 
 from __future__ import annotations
 
@@ -19,45 +19,45 @@ NS_PER_MS = 1_000_000
 _ROW = Struct("<QQBIqII")
 
 Answer = tuple[list[Any], Sequence[Buffer]]
-"""What a sender gives: head and payload."""
+"""A response as the sender builds it: header and payload parts."""
 Heard = tuple[list[Any], memoryview]
-"""What a receiver gets: head and payload."""
+"""A response as received: header and payload."""
 Handler = Callable[[int, list[Any], memoryview], Promise[Answer]]
 
 
 @dataclass(frozen=True, slots=True)
 class TransferSettings:
-    """Sizes and times of one node's transfers."""
+    """Limits and timeouts for a node's snapshot transfers."""
 
     piece_bytes: int = 1 << 20
-    """Of a question's answer; one larger entry travels alone."""
+    """Payload size per response. A larger entry is sent on its own."""
     pieces_outstanding: int = 4
-    """Pieces of a state that are asked for at a time."""
+    """Maximum state chunk requests in flight."""
     transfers_max: int = 4
-    """Transfers at a time, to others and from others each."""
+    """Maximum concurrent transfers in each direction."""
     waiting_max: int = 1_024
-    """Transfers that may wait for their turn, on each side; more are refused."""
+    """Maximum queued transfers in each direction. Further ones are rejected."""
     wait_ms: int = 250
-    """After this a receiver that was told to wait asks again."""
+    """Delay before a receiver retries after a "wait" response."""
     timeout_ms: int = 10_000
-    """For an answer."""
+    """Timeout of one request."""
     tries: int = 5
-    """How often a question is asked before the transfer counts as failed."""
+    """Attempts per request before the transfer fails."""
     retry_ms: int = 200
-    """Wait after a question got no answer."""
+    """Delay before retrying a failed request."""
     idle_ms: int = 15_000
-    """Silence after which a sender takes a transfer for ended."""
+    """Idle time after which the sender ends a transfer."""
     linger_ms: int = 5_000
-    """How long a sender's log goes on to forget nothing when the last entry was sent."""
+    """How long log compaction stays paused after the last entry is sent."""
     paced_ms: int = 1_000
-    """Longest that an answer waits for its time at the rate of replicas that are being added; else: ask again."""
+    """Longest throttling delay for a response. Beyond this, the receiver is asked to retry."""
     hold_ms: int = 900_000
-    """How long it forgets nothing at the most: what is not forgotten takes room on its disk."""
+    """Longest time that a transfer may pause log compaction, to bound disk usage."""
 
 
 @dataclass(slots=True)
 class TransferCounters:
-    """Payload bytes and whole transfers since the node's start."""
+    """Snapshot transfer counters since the node started."""
 
     state_bytes_sent: int = 0
     entry_bytes_sent: int = 0
@@ -66,16 +66,16 @@ class TransferCounters:
     received: int = 0
     failed: int = 0
     paced_bytes_sent: int = 0
-    """Of both, what went to replicas that are being added."""
+    """State and entry bytes sent to replicas that are being added."""
     waits: int = 0
-    """Questions that were answered with: wait."""
+    """Number of "wait" responses sent."""
     asked_again: int = 0
-    """Questions that got no answer."""
+    """Number of requests that got no response."""
     bad_checksums: int = 0
 
 
 def encode_entries(entries: Iterable[Entry]) -> list[Buffer]:
-    """Each as its row and its payload."""
+    """Encode each entry as a checksummed header followed by its payload."""
     parts: list[Buffer] = []
     for entry in entries:
         payload = entry.payload
@@ -88,7 +88,7 @@ def encode_entries(entries: Iterable[Entry]) -> list[Buffer]:
 
 
 def decode_entries(data: memoryview) -> list[Entry] | None:
-    """What `encode_entries` gave; None if anything of it is not as it was."""
+    """Decode the output of `encode_entries`, or return None if the data is corrupt."""
     entries: list[Entry] = []
     at = 0
     while at < len(data):
@@ -108,23 +108,23 @@ def decode_entries(data: memoryview) -> list[Entry] | None:
 
 
 class Turns:
-    """Few at a time, the others in order of their first asking. Whoever falls silent loses his turn. Pure."""
+    """Limits concurrent transfers. Waiters are admitted in arrival order and dropped if they stop polling."""
 
     def __init__(self, at_a_time: int, waiting_max: int, silence_ns: int) -> None:
         self._at_a_time = at_a_time
         self._waiting_max = waiting_max
         self._silence_ns = silence_ns
         self.active: dict[tuple[int, int], None] = {}
-        self._waiting: dict[tuple[int, int], int] = {}  # last asked at
+        self._waiting: dict[tuple[int, int], int] = {}  # time of each waiter's last request
 
     def ask(self, key: tuple[int, int], now_ns: int) -> bool:
-        """True if it is its turn, which lasts until `end`. Raises Overloaded if too many wait."""
+        """Try to take a slot, which is held until `release`. Raises Overloaded if the queue is full."""
         if key in self.active:
             return True
         for other in [other for other, at in self._waiting.items() if now_ns - at > self._silence_ns]:
             del self._waiting[other]
         if key not in self._waiting and len(self._waiting) >= self._waiting_max:
-            raise Overloaded("too many transfers of snapshots wait here; try again")
+            raise Overloaded(f"too many snapshot transfers are queued (limit {self._waiting_max}); try again")
         self._waiting[key] = now_ns
         free = self._at_a_time - len(self.active)
         if list(self._waiting).index(key) >= free:
@@ -134,25 +134,24 @@ class Turns:
         return True
 
     def end(self, key: tuple[int, int]) -> None:
-        """Its turn is over."""
         self.active.pop(key, None)
 
 
 def ranges_of(skip: list[Any]) -> list[Range]:
-    """What a receiver has, from its question. Raises BadRequest."""
+    """Parse the index ranges that a receiver already has. Raises BadRequest."""
     found: list[Range] = []
     for item in skip:
         match item:
             case [int(first), int(last)] if first <= last and (not found or first > found[-1][1]):
                 found.append((first, last))
             case _:
-                raise BadRequest("what a receiver has is not a list of ranges")
+                raise BadRequest("invalid snapshot request: the skip list must contain sorted, disjoint ranges")
     return found
 
 
 @dataclass(slots=True)
 class PartialState:
-    """A state of which the first bytes are here. Pure."""
+    """A partly downloaded snapshot state."""
 
     index: int
     term: int
@@ -163,21 +162,21 @@ class PartialState:
 
     @property
     def whole(self) -> bool:
-        """All bytes are here."""
+        """Whether all bytes have been received."""
         return len(self.data) >= self.size_bytes
 
     def same_as(self, other: PartialState) -> bool:
-        """Both are of the same bytes."""
+        """Return whether both downloads are of the same snapshot."""
         return (self.index, self.size_bytes, self.crc) == (other.index, other.size_bytes, other.crc)
 
     def intact(self) -> bool:
-        """The bytes, which are all here, are those that were sent."""
+        """Return whether the downloaded state has the expected size and checksum."""
         return len(self.data) == self.size_bytes and crc32c(self.data) == self.crc
 
 
 def state_of(head: list[Any]) -> PartialState:
-    """What an answer says of the state. Raises Unavailable for anything else."""
+    """Parse the header of a "state" response. Raises Unavailable for any other header."""
     match head:
         case ["state", int(index), int(term), int(size), int(crc), int(mark)] if size >= 0:
             return PartialState(index, term, size, crc, mark)
-    raise Unavailable("an answer about a snapshot that this node does not understand")
+    raise Unavailable("malformed response to a snapshot state request")

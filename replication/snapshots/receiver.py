@@ -1,14 +1,10 @@
-"""Snapshots on their way from a leader to a replica that lacks what the leader's log no longer has.
+"""Fetches a snapshot for a replica that needs entries the leader has already compacted.
 
-    receiver                                    sender (the leader's node)
-    "state", position    ──────────────────>    a piece of its durable snapshot, some at a time, until all is here
-    "entries", from mark ──────────────────>    live entries that the snapshot covers, until there are no more
-    install: staged as they come, then durable in one moment (replication/storage/snapshot_install.py)
+The receiver pulls the snapshot state in chunks, then the live entries that the snapshot covers. Entries are staged
+as they arrive and installed atomically (see `storage.snapshot_install`). A failed transfer can resume, even from
+another leader. The state and each entry are checksummed end to end.
 
-The receiver pulls: what got lost is asked for again, from whoever leads. Every piece is bounded, the state and
-each entry carry a checksum from disk to disk, and each side takes part in few transfers at a time; the others are
-told to wait. While a transfer goes on the sender's log forgets nothing behind its snapshot, so that the receiver
-can go on from there with the log.
+The sender pauses log compaction during a transfer so that the receiver can catch up from the log afterwards.
 """
 
 from __future__ import annotations
@@ -43,23 +39,23 @@ from replication.storage.snapshot_install import Install
 
 FIRST_MARK = -(1 << 63)
 SKIPS_MAX = 64
-"""Ranges of entries that a receiver says it has; what is in others is sent to it once more."""
+"""Maximum index ranges that a receiver reports as present. Entries in further ranges are sent again."""
 ROUNDS_MAX = 8
-"""How often a transfer begins again because the sender's snapshot has moved on."""
+"""Maximum restarts of a transfer because the sender took a newer snapshot."""
 PARTIALS_MAX = 16
-"""States of which failed transfers have left a part in memory."""
+"""Maximum partial downloads kept in memory for resuming."""
 
 
 class Peers(Protocol):
-    """What is needed of the links between nodes (replication/peers/peers.py)."""
+    """The peer RPC operations that snapshot transfers use."""
 
     def serve(self, channel: str, handler: Handler) -> None:
-        """Have questions on that channel answered."""
+        """Register the request handler for a channel."""
 
     def ask(
         self, node_id: int, channel: str, head: list[Any], payload: Sequence[Buffer] = (), timeout_ms: int = 0
     ) -> Promise[Heard]:
-        """Ask a node; rejected with a PlaitError."""
+        """Send a request to a node. On failure, the promise rejects with a PlaitError."""
 
 
 class SnapshotReceiver:
@@ -79,9 +75,9 @@ class SnapshotReceiver:
         self._settings = settings
         self._counters = counters
         self._places = trio.CapacityLimiter(settings.transfers_max)
-        # replicas that are new here may be sent things slowly on purpose: others do not stand in line with them
+        # New replicas may be throttled, so they get separate slots and do not delay other transfers.
         self._new_places = trio.CapacityLimiter(settings.transfers_max)
-        self._partials: dict[GroupLog, PartialState] = {}  # of transfers that failed, or are under way
+        self._partials: dict[GroupLog, PartialState] = {}  # from failed and running transfers
 
     async def fetch(
         self,
@@ -91,7 +87,7 @@ class SnapshotReceiver:
         agreed_index: int,
         prepare: Prepare | None = None,
     ) -> tuple[int, bytes]:
-        """See Transfers.fetch."""
+        """Wait for a transfer slot, then fetch a snapshot as described in `SnapshotTransfers.fetch`."""
         places = self._places if log.last_index else self._new_places
         if places.statistics().tasks_waiting >= self._settings.waiting_max:
             raise Overloaded("too many snapshots are being fetched; nothing was done; try again")
@@ -102,7 +98,7 @@ class SnapshotReceiver:
             except InstallRefused as error:
                 self._counters.failed += 1
                 raise Unavailable(f"the snapshot was not installed: {error}")
-            except StorageFailed as error:  # the store ends the node
+            except StorageFailed as error:  # the store stops the node
                 self._counters.failed += 1
                 raise Unavailable(f"the snapshot was not installed: {error}")
             except PlaitError:
@@ -113,7 +109,7 @@ class SnapshotReceiver:
 
 
 class _Receiving:
-    """One fetch."""
+    """One attempt to download and install a snapshot."""
 
     def __init__(
         self,
@@ -134,19 +130,19 @@ class _Receiving:
         self._group = group
         self._agreed_index = agreed_index
         self._prepare = prepare
-        self._moves = 0  # how often the sender had another state by now
+        self._moves = 0  # restarts because the sender's snapshot changed
 
     async def run(self, index: int) -> tuple[int, bytes]:
         for _ in range(ROUNDS_MAX):
             state = await self._state(index)
             if state.index < index:
-                raise Unavailable(f"node {self._node_id} has no snapshot at or behind {index}; ask again")
+                raise Unavailable(f"node {self._node_id} has no snapshot at or after index {index}; try again")
             install = self._log.begin_install(state.index, state.term, self._agreed_index)
             moved_to = await self._entries(install)
             if moved_to is None:
                 return await self._commit(install, state)
             index = max(index, moved_to)
-        raise Unavailable(f"the snapshot of group {self._group} moved on while it was fetched; ask again")
+        raise Unavailable(f"the snapshot of group {self._group} kept changing during the transfer; try again")
 
     async def _commit(self, install: Install, state: PartialState) -> tuple[int, bytes]:
         data = bytes(state.data)
@@ -155,10 +151,10 @@ class _Receiving:
         self._partials.pop(self._log, None)
         return state.index, data
 
-    # ---- the state
+    # ---- state
 
     async def _state(self, index: int) -> PartialState:
-        """All of the sender's state, at `index` or behind; what an earlier attempt got is not asked for again."""
+        """Download the sender's snapshot state at or after `index`, resuming any partial download."""
         first, piece = await self._first_piece(index)
         state = self._partials.get(self._log)
         if state is None or not state.same_as(first):
@@ -180,7 +176,7 @@ class _Receiving:
                     return await self._again(state, index)
                 due = min(self._settings.piece_bytes, state.size_bytes - len(state.data))
                 self._take(state, piece)
-                if len(piece) != due:  # the other side gives smaller ones: those under way are not what comes next
+                if len(piece) != due:  # short chunk: the requests in flight have the wrong positions
                     _drop(waiting)
                     asked = len(state.data)
         finally:
@@ -188,11 +184,11 @@ class _Receiving:
         if not state.intact():
             self._counters.bad_checksums += 1
             self._partials.pop(self._log, None)
-            raise Unavailable("the state of a snapshot is not the one that was sent; try again")
+            raise Unavailable("the received snapshot state failed its checksum; try again")
         return state
 
     def _keep(self, state: PartialState) -> None:
-        """For another attempt, should this one fail."""
+        """Remember a download so that a later attempt can resume it."""
         partials = self._partials
         partials.pop(self._log, None)
         for log in [log for log in partials if log.deleted]:
@@ -202,11 +198,11 @@ class _Receiving:
         partials[self._log] = state
 
     async def _again(self, state: PartialState, index: int) -> PartialState:
-        """The sender has another state by now."""
+        """Restart the download because the sender's snapshot has changed."""
         self._partials.pop(self._log, None)
         self._moves += 1
         if self._moves > ROUNDS_MAX:
-            raise Unavailable(f"the snapshot of group {self._group} moved on while it was fetched; ask again")
+            raise Unavailable(f"the snapshot of group {self._group} kept changing during the transfer; try again")
         return await self._state(max(state.index, index))
 
     def _state_question(self, index: int, position: int) -> list[Any]:
@@ -220,10 +216,10 @@ class _Receiving:
         state.data += piece
         self._counters.state_bytes_received += len(piece)
 
-    # ---- the entries
+    # ---- entries
 
     async def _entries(self, install: Install) -> int | None:
-        """Stage all that is missing. The index of the sender's snapshot where that has moved on, else None."""
+        """Stage all missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
         longest = sorted(install.present, key=lambda one: one[0] - one[1])[:SKIPS_MAX]
         skip = [list(one) for one in sorted(longest)]
         mark: int | None = FIRST_MARK if install.next_mark is None else install.next_mark
@@ -237,14 +233,14 @@ class _Receiving:
                 case ["entries", int(index), int() | None as following] if index == install.index:
                     pass
                 case _:
-                    raise Unavailable("an answer about a snapshot that this node does not understand")
+                    raise Unavailable("malformed response to a snapshot entries request")
             entries = decode_entries(payload)
             if entries is None or (following is not None and following <= mark):
                 self._counters.bad_checksums += 1
-                raise Unavailable("the entries of a snapshot are not those that were sent; try again")
+                raise Unavailable("the received snapshot entries are corrupt; try again")
             mark = following
             begun = None
-            if mark is not None:  # the next ones travel while these are written
+            if mark is not None:  # prefetch the next chunk while writing this one
                 begun = self._begin(self._entry_question(install.index, mark, skip))
             self._counters.entry_bytes_received += sum(len(entry.payload) for entry in entries)
             await self._stage(install, entries)
@@ -256,11 +252,11 @@ class _Receiving:
     async def _stage(self, install: Install, entries: list[Entry]) -> None:
         try:
             await install.add(entries)
-        except PlaitError:  # the disk is full: what was staged goes
+        except PlaitError:  # the disk is full, so delete the staged files
             await install.abandon()
             raise
 
-    # ---- questions
+    # ---- requests
 
     def _begin(self, question: list[Any]) -> Promise[Heard]:
         return self._peers.ask(self._node_id, CHANNEL, question, (), self._settings.timeout_ms)
@@ -269,10 +265,7 @@ class _Receiving:
         return await self._settle(self._begin(question), question)
 
     async def _settle(self, begun: Promise[Heard], question: list[Any]) -> Heard:
-        """The answer to a question that was asked; it is asked again where none came, or the sender was busy.
-
-        Raises PlaitError.
-        """
+        """Wait for a response, retrying if the request is lost or the sender is busy. Raises PlaitError."""
         failures = 0
         while True:
             try:
@@ -289,7 +282,7 @@ class _Receiving:
                 failures = 0
                 await self._pause(self._settings.wait_ms)
             if self._log.deleted:
-                raise Unavailable(f"group {self._group} was deleted here")
+                raise Unavailable(f"group {self._group} was deleted on this node")
             begun = self._begin(question)
 
     async def _pause(self, wait_ms: int) -> None:
@@ -297,14 +290,14 @@ class _Receiving:
 
 
 def _drop(promises: deque[Promise[Heard]]) -> None:
-    """Nobody wants to hear these any more."""
+    """Abandon requests in flight."""
     for promise in promises:
         promise.abandon()
     promises.clear()
 
 
 class Transfers:
-    """Both sides, one per node."""
+    """A node's snapshot sender and receiver."""
 
     def __init__(
         self,
@@ -316,9 +309,11 @@ class Transfers:
         pacing: Pacing | None = None,
         is_paced: Callable[[int, int], bool] = lambda group, node: False,
     ) -> None:
-        """`log_of` gives this node's log of a group, `group_of` the group that a log is of: nodes know each
-        other's groups, not each other's logs. `is_paced(group, node)`: the node's replica is being added, and is
-        sent no more than `pacing` allows."""
+        """Start serving snapshot requests.
+
+        `log_of` and `group_of` map between cluster-wide group ids and local logs. `is_paced(group, node)` is true
+        for a replica that is being added, which `pacing` throttles.
+        """
         pacing = pacing or Pacing(environment.clock)
         settings = settings or TransferSettings()
         self.counters = TransferCounters()
@@ -334,11 +329,12 @@ class Transfers:
         agreed_index: int,
         prepare: Prepare | None = None,
     ) -> tuple[int, bytes]:
-        """Fetch the snapshot that was offered, or a later one, and install it; its index and state.
+        """Fetch and install the offered snapshot, or a newer one, and return its (index, state).
 
-        `agreed_index`: entries of the log up to here are known to be the leader's. `prepare(index, state)` is
-        called before the log has it; what that gives, in the moment in which it has, before anybody can look.
-        Raises PlaitError when it could not be had: the log is as it was, and another attempt, also with another
-        node, goes on with what this one has got.
+        The local log is known to match the leader's up to `agreed_index`. `prepare(index, state)` runs before the
+        install, and the callback it returns runs atomically with the install.
+
+        On failure, raises PlaitError and leaves the log unchanged. A retry resumes the download, even from another
+        node.
         """
         return await self._receiver.fetch(log, node_id, offer, agreed_index, prepare)

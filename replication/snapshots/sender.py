@@ -1,4 +1,4 @@
-"""The sender of snapshots: it answers a receiver's questions out of this node's logs."""
+"""The sending side of snapshot transfers."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ class _Sending:
     over: bool = False
 
     def let_go(self) -> None:
-        """The log may forget again."""
+        """Allow the log to be compacted again."""
         if self.holds:
             self.holds = False
             self.log.held -= 1
 
 
 class SnapshotSender:
-    """Answers questions out of this node's logs."""
+    """Serves snapshot state and live entries from this node's logs."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class SnapshotSender:
         rate: Rate,
         is_paced: Callable[[int, int], bool],
     ) -> None:
-        """`is_paced(group, node)`: the node's replica of the group is being added, so `rate` counts for it."""
+        """Create the sender. `rate` applies to the replicas for which `is_paced(group, node)` is true."""
         self._rate = rate
         self._is_paced = is_paced
         self._clock = environment.clock
@@ -66,12 +66,12 @@ class SnapshotSender:
         self._counters = counters
         silence_ns = 4 * settings.wait_ms * NS_PER_MS
         self._turns = Turns(settings.transfers_max, settings.waiting_max, silence_ns)
-        # those in service do not stand in line behind those that are slow on purpose
+        # Throttled transfers get separate slots so that they do not delay active replicas.
         self._paced_turns = Turns(settings.transfers_max, settings.waiting_max, silence_ns)
         self._sendings: dict[tuple[int, int], _Sending] = {}
 
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        """A question from a node; see Peers.serve."""
+        """Handle a "state" or "entries" request from another node."""
         match head:
             case ["state", int(group), int(index), int(position), int(size)] if min(position, size) >= 0:
                 size = min(size, self._settings.piece_bytes)
@@ -82,7 +82,7 @@ class SnapshotSender:
                     size = self._rate.piece_bytes(size)
                 work = partial(self._entries, index, mark, size, ranges_of(skip))
             case _:
-                return rejected(BadRequest("a question about a snapshot that this node does not understand"))
+                return rejected(BadRequest("malformed snapshot request"))
         promise: Promise[Answer] = Promise()
         self._tasks.spawn("snapshot/answer", self._answer, (node, group), size, work, promise)
         return promise
@@ -93,7 +93,7 @@ class SnapshotSender:
         try:
             log = self._log_of(key[1])
             if log is None or log.deleted:
-                raise NotFound(f"group {key[1]} is not here; nothing was sent")
+                raise NotFound(f"this node has no replica of group {key[1]}; nothing was sent")
             paced = self._is_paced(key[1], key[0])
             turns = self._paced_turns if paced else self._turns
             if not turns.ask(key, self._clock.monotonic_ns()):
@@ -105,12 +105,12 @@ class SnapshotSender:
         except PlaitError as error:
             promise.reject(error)
         except StorageFailed:
-            promise.reject(Unavailable("this node's disk failed; ask another one"))
+            promise.reject(Unavailable("this node's disk failed; try another node"))
         finally:
-            promise.reject(Unavailable("the node ends"))  # counts only where there was no answer
+            promise.reject(Unavailable("the node is shutting down"))  # ignored if the promise is already done
 
     async def _paced(self, sending: _Sending, size_bytes: int, work: Callable[[_Sending], Any]) -> Answer:
-        """The answer, at its time."""
+        """Respond once the rate limit allows, or return "wait" if the delay would be too long."""
         now_ns = self._clock.monotonic_ns()
         if self._rate.wait_ns(now_ns) > self._settings.paced_ms * NS_PER_MS:
             return self._wait()
@@ -126,7 +126,7 @@ class SnapshotSender:
         return ["wait", self._settings.wait_ms], ()
 
     def _sending(self, key: tuple[int, int], log: GroupLog) -> _Sending:
-        """The transfer that the question belongs to; its log forgets nothing from now on."""
+        """Find or start the transfer for a request. Starting one pauses compaction of the log."""
         now_ns = self._clock.monotonic_ns()
         sending = self._sendings.get(key)
         if sending is None or sending.log is not log:
@@ -149,7 +149,7 @@ class SnapshotSender:
                 sending.let_go()
             if now_ns >= sending.until_ns:
                 self._end(sending)
-            else:  # the end may come nearer meanwhile
+            else:  # poll, because the deadline can move earlier
                 step_ns = self._settings.linger_ms * NS_PER_MS // 4
                 await self._clock.sleep_until(min(sending.until_ns, now_ns + step_ns))
 
@@ -163,15 +163,15 @@ class SnapshotSender:
 
     async def _state(self, index: int, position: int, size_bytes: int, sending: _Sending) -> Answer:
         log = sending.log
-        if position == 0:  # once for each transfer it is read as a whole, so that rot is found here
+        if position == 0:  # verify the whole state once per transfer, so the sender detects its own corruption
             await log.load_snapshot()
         found = await log.read_snapshot(position, size_bytes)
         if found is None:
-            raise Unavailable(f"group {log.group} has no snapshot to send now; ask again")
+            raise Unavailable(f"group {log.group} has no snapshot available; try again")
         row, piece = found
         head = ["state", row.index, row.term, row.state_bytes, row.state_crc, row.last_mark]
         if row.index != index and position:
-            piece = b""  # of another state than the pieces before
+            piece = b""  # the snapshot has changed since the previous chunk
         self._counters.state_bytes_sent += len(piece)
         return head, (piece,)
 
@@ -191,7 +191,7 @@ class SnapshotSender:
                 break
         if following is None:
             sending.until_ns = self._clock.monotonic_ns() + self._settings.linger_ms * NS_PER_MS
-            if self._sendings.get(sending.key) is sending:  # not if the disk took so long that it was given up
+            if self._sendings.get(sending.key) is sending:  # the transfer may have expired during a slow read
                 self._turns.end(sending.key)
                 self._paced_turns.end(sending.key)
         self._counters.entry_bytes_sent += sum(len(entry.payload) for entry in entries)

@@ -1,10 +1,7 @@
-"""What one node sends to replicas that are being added: no more in a second than it is told.
+"""Bandwidth limit for catch-up traffic to replicas that are being added.
 
-piece ──at_ns──> its time, behind that of the piece before ──> sent        (a follower in service asks nobody)
-
-A replica that is being added lacks everything, and nobody waits for it; a follower that lags is waited for. So the
-first kind shares one rate, and the second has none. The rate is asked for with each piece, and may change; what
-does not fit into it waits, and nothing is given up.
+New replicas need all data but do not delay commits, so they share one rate limit per node. Existing followers are
+never throttled. The limit can change at any time, and excess traffic is delayed, not dropped.
 """
 
 from __future__ import annotations
@@ -16,29 +13,29 @@ from replication.runtime.environment import Clock
 NS_PER_S = 1_000_000_000
 
 Key = tuple[int, ...]
-"""Who sends: one piece of each may wait at a time."""
+"""Identifies a stream of chunks. Each stream may have one chunk waiting."""
 
 
 class Rate:
-    """Promises each piece a time, one behind the other, so that the rate is kept over any stretch. Pure."""
+    """Assigns send times to chunks so that the byte rate stays within the limit."""
 
     def __init__(self, bytes_per_s: Callable[[], int | None]) -> None:
-        """`bytes_per_s`: as it is now; None: no limit."""
+        """Create the limiter. `bytes_per_s` returns the current limit, or None for unlimited."""
         self._bytes_per_s = bytes_per_s
         self._free_ns = 0
-        """When everything that was promised a time is sent."""
+        """The time at which all current reservations end."""
 
     def piece_bytes(self, most_bytes: int) -> int:
-        """How large a piece should be: what a second allows, or as much as it may be."""
+        """Return the chunk size to use: one second's worth of bytes, at most `max_bytes`."""
         rate = self._bytes_per_s()
         return most_bytes if rate is None else min(most_bytes, rate)
 
     def wait_ns(self, now_ns: int) -> int:
-        """How long a piece would wait that came now."""
+        """Return how long a new chunk would have to wait."""
         return max(0, self._free_ns - now_ns) if self._bytes_per_s() is not None else 0
 
     def at_ns(self, size_bytes: int, now_ns: int) -> int:
-        """When a piece of that size may be sent. It takes its time, whether it is sent or not."""
+        """Reserve bandwidth for a chunk and return its send time. The reservation counts even if unused."""
         rate = self._bytes_per_s()
         if rate is None:
             self._free_ns = now_ns
@@ -48,24 +45,24 @@ class Rate:
         return at_ns
 
     def give_back(self, size_bytes: int) -> None:
-        """A piece was so much smaller than it was thought to be."""
+        """Release the unused bytes of a reservation."""
         rate = self._bytes_per_s()
         if rate is not None:
             self._free_ns -= size_bytes * NS_PER_S // rate
 
 
 class Pacing:
-    """The rate of one node, and a clock to keep it by."""
+    """Delays a node's catch-up traffic according to its rate limit."""
 
     def __init__(self, clock: Clock, bytes_per_s: Callable[[], int | None] = lambda: None) -> None:
         self.rate = Rate(bytes_per_s)
         self._clock = clock
         self._waiting: dict[Key, None] = {}
         self.sent_bytes = 0
-        """All that was paced."""
+        """Total bytes that passed through `acquire`."""
 
     async def turn(self, key: Key, size_bytes: int) -> bool:
-        """Return when a piece may be sent; False: one of that key waits already, and this one is not to be."""
+        """Wait until a chunk may be sent. Return False immediately if `key` already has a chunk waiting."""
         if key in self._waiting:
             return False
         self._waiting[key] = None

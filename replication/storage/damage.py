@@ -1,16 +1,13 @@
-"""What storage says when the disk did not keep its word.
+"""Storage errors and the classification of damaged data.
 
-    none        everything that was synced can be read back
-    repairable  term and vote are known, and so is which entry the log ends with: what a replica has promised to
-                others stands. Payloads, whole entries before the last one, or the snapshot are gone; a snapshot
-                from the leader brings them back. Such a replica may vote, and follow; it must not lead
-    lost        a record may be gone that held a vote, or entries that were acknowledged and that nothing later
-                names. Under its id the replica could break promises that it has forgotten: it is to stay silent
-                for good. The same data directory may serve a replica with a new id, by a snapshot from the leader
+- none: all synced data is readable.
+- repairable: the term, vote and last log position are known, but payloads, earlier entries or the snapshot are
+  missing. The replica may vote and follow, but must not lead until a snapshot from the leader repairs it.
+- lost: a vote or acknowledged entries may be gone without a trace. The replica could violate Raft safety, so its
+  id must never be used again. The same directory may host a replacement replica with a new id.
 
-What makes damage a loss: blocks of the write-ahead log, or the newest directory of a snapshot file, that cannot be
-read, unless the log has both a hard state and an entry of the group behind them: the later word replaces the lost
-one, and entries up to that later one are merely missing.
+Unreadable WAL blocks, or an unreadable directory in the newest snapshot file, count as lost unless the WAL has
+both a later hard state and a later entry for the group. Those supersede the lost records.
 """
 
 from __future__ import annotations
@@ -23,16 +20,17 @@ from plait.wire.errors import StorageDamaged
 from replication.storage.wal_format import FORMAT_VERSION
 
 INDEX_UNKNOWN = (1 << 63) - 1
-"""Last index of a damaged range whose end nobody knows."""
+"""Last index of a range whose end is unknown."""
 
 DamageKind = Literal["none", "repairable", "lost"]
 
 
 class StorageFailed(Exception):
-    """A write or sync of this node's disk failed. Nothing is acknowledged any more and nothing is tried again:
-    the kernel may have dropped the pages (fsyncgate). The node ends; a restart syncs, reads and recovers.
+    """A disk write or sync failed, or the data directory cannot be opened.
 
-    Also raised for a data directory that cannot be opened."""
+    Writes are never retried or acknowledged afterwards, because the kernel may have dropped the dirty pages
+    (fsyncgate). The node exits and recovers on restart.
+    """
 
 
 class StorageLocked(Exception):
@@ -40,15 +38,14 @@ class StorageLocked(Exception):
 
 
 class InstallRefused(Exception):
-    """A snapshot from elsewhere is not installed; the log is what it was before."""
+    """A received snapshot was not installed. The log is unchanged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Part of a group's synced data that cannot be read back as it was written.
+    """A range of a group's synced data that is corrupt or missing.
 
-    The entries of indexes `first_index` to `last_index` (both included) are in doubt; 0 to INDEX_UNKNOWN where
-    not even that is known. Index 0 stands for the snapshot's state.
+    The index range is inclusive, and is 0 to INDEX_UNKNOWN if unknown. Index 0 stands for the snapshot state.
     """
 
     file: str
@@ -57,19 +54,19 @@ class Damage:
     first_index: int = 0
     last_index: int = INDEX_UNKNOWN
     lost: bool = True
-    """A vote, or the identity of acknowledged entries, may be gone with it."""
+    """Whether a vote, or the index and term of acknowledged entries, may have been lost."""
     hidden: bool = True
-    """Reading does not come across it: whoever reads by mark could miss an entry and not know."""
+    """Whether a read by offset could skip the damaged entries without noticing."""
     term: int = 0
-    """Of a single entry whose record is whole: its term; 0: unknown."""
+    """Term of a single damaged entry whose header is intact, or 0 if unknown."""
     segment: int = 0
-    """The segment file that cannot be read at all; 0: it is something else."""
+    """Number of the segment file if the whole file is unreadable, otherwise 0."""
 
     def __str__(self) -> str:
         return f"{self.what}, in {self.file} at byte {self.position}"
 
     def covers(self, other: Damage) -> bool:
-        """It says all that the other one says."""
+        """Return whether this damage includes `other` and is at least as severe."""
         return (
             self.file == other.file
             and self.first_index <= other.first_index
@@ -79,15 +76,15 @@ class Damage:
         )
 
     def behind(self, index: int) -> Damage:
-        """The part of it behind that index."""
+        """Return the part of the damaged range after `index`."""
         return replace(self, first_index=max(self.first_index, index + 1))
 
     def until(self, index: int) -> Damage:
-        """The part of it up to that index."""
+        """Return the part of the damaged range up to and including `index`."""
         return replace(self, last_index=min(self.last_index, index))
 
     def error(self, group: int) -> StorageDamaged:
-        """The error for whoever asked for what is damaged."""
+        """Build the error for a read of the damaged data."""
         return StorageDamaged(
             f"group {group}: {self}; nothing was served from there. Restore the file from a backup or a replica",
             group=group,
@@ -100,7 +97,7 @@ def incomplete(file: str, problem: str) -> StorageFailed:
     """Build the error for a data directory that has lost data of unknown groups."""
     return StorageFailed(
         f"{file} {problem}, so acknowledged messages may be lost. Restore the file, "
-        "or replace this node if it is part of a cluster (see docs/storage.md)"
+        "or replace this node if it is part of a cluster"
     )
 
 
@@ -113,7 +110,7 @@ def newer_format(file: str, version: int) -> StorageFailed:
 
 
 def kind_of(damages: Sequence[Damage]) -> DamageKind:
-    """What it means for the replica, all together."""
+    """Return the most severe kind among the given damages."""
     if not damages:
         return "none"
     return "lost" if any(damage.lost for damage in damages) else "repairable"

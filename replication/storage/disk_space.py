@@ -1,4 +1,4 @@
-"""How much room the disk has left, and a ballast to throw off when it has none."""
+"""Free disk space monitoring, and a ballast file that is deleted to make space in an emergency."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from replication.storage.settings import StorageSettings
 
 BALLAST = "ballast"
 Pressure = Literal["none", "busy", "low", "critical"]
-"""busy: flushing falls behind. low: publishing should stop. critical: only what frees space should go on."""
+"""Disk pressure: "busy" if flushing lags, "low" to stop publishes, "critical" to allow only work that frees space.
+"""
 
 
 class Space:
-    """The disk's free space. All methods block."""
+    """Tracks free disk space and the resulting pressure level. All methods block."""
 
     def __init__(self, disk: Disk, settings: StorageSettings) -> None:
         self._disk = disk
@@ -22,14 +23,14 @@ class Space:
         self.low_bytes = settings.low_space_bytes
         """Free space under which the pressure is "low"."""
         self.critical_bytes = settings.critical_space_bytes
-        """Free space under which it is "critical"."""
+        """Free space under which the pressure is "critical"."""
         self._has_ballast = BALLAST in disk.list("")
         self.pressure: Pressure = "none"
         self.free_bytes = 0
-        """As of the last look."""
+        """Free space at the last `poll`."""
 
     def look(self) -> None:
-        """Measure, and take in ballast again when there is plenty of room. Raises OSError."""
+        """Measure free space and recreate the ballast file if there is plenty. Raises OSError."""
         free_bytes = self.free_bytes = self._disk.free_bytes()
         if free_bytes < self.critical_bytes:
             self.pressure = "critical"
@@ -42,7 +43,7 @@ class Space:
                 self._take_ballast(wanted)
 
     def free(self) -> bool:
-        """The disk is full: throw the ballast off. True if there was any."""
+        """Delete the ballast file because the disk is full. Return whether the file existed."""
         self.pressure = "critical"
         if not self._has_ballast:
             return False

@@ -1,10 +1,7 @@
-"""Entries that follow one another, and the bytes that a log writes of them: made once, by their leader. Pure.
+"""Batches of consecutive entries that cache their WAL encoding.
 
-    leader:   propose ──> Run ──┬──> its own log            follower:   frame ──> Run ──> its own log
-                                └──> a frame for each follower
-
-Followers write the very bytes that came, the checksums of entries among them. What is cut out of a run is a list,
-and is encoded anew where it is written or sent.
+The leader encodes a batch once, for its own log and for all followers. Followers write the received bytes
+unchanged, including checksums. A slice of a batch is a plain list and has to be encoded again.
 """
 
 from __future__ import annotations
@@ -17,42 +14,42 @@ from replication.runtime.environment import Buffer
 from replication.storage.wal_format import encode_entries
 
 JOIN_BELOW_BYTES = 2_048
-"""Mean size of payloads that are joined to be written and sent: larger ones are not copied."""
+"""Payloads are joined into one buffer if their mean size is below this. Larger ones are not copied."""
 
 
 @dataclass(frozen=True, slots=True)
 class Encoded:
-    """Entries as they stand in a block of the write-ahead log (storage/format.py)."""
+    """Entries in the WAL block encoding (see `wal_format`)."""
 
     group: int
-    """The number in the records."""
+    """The group id encoded in the records."""
     records: bytes
     payloads: Sequence[Buffer]
-    """In one piece, or one for each entry that has one."""
+    """Either one joined buffer or one buffer per non-empty payload."""
     payload_bytes: int
 
 
 class Run(list[Entry]):
-    """Entries without gaps in their indexes; not to be changed."""
+    """Entries with consecutive indexes. Must not be modified."""
 
     __slots__ = ("encoded", "payload_bytes")
 
     def __init__(self, entries: Iterable[Entry], encoded: Encoded | None = None) -> None:
         super().__init__(entries)
         self.encoded = encoded
-        """Once it was written or sent, or as it came."""
+        """The cached encoding, set when the batch is received or first written or sent."""
         self.payload_bytes = _sum(self) if encoded is None else encoded.payload_bytes
 
 
 def payload_bytes_of(entries: Sequence[Entry]) -> int:
-    """The bytes of their payloads."""
+    """Return the total payload size of the entries."""
     return entries.payload_bytes if type(entries) is Run else _sum(entries)
 
 
 def encoded(group: int, entries: Sequence[Entry]) -> Encoded:
-    """The bytes of a group's entries; a run remembers them. Raises struct.error for what no record can hold.
+    """Encode entries, using an EntryBatch's cache. Raises struct.error if a field is out of range.
 
-    A log may have another number than its group has between nodes: then they are made for each.
+    A local log id can differ from the cluster-wide group id, in which case the batch is encoded for each.
     """
     if type(entries) is not Run:
         return _encode(group, entries)

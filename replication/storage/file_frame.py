@@ -1,9 +1,9 @@
-"""The frame of segment and snapshot files: content, and a directory of it, twice.
+"""File layout shared by segments and snapshots, with two copies of the header and directory.
 
-    header │ content ... │ directory │ to the next sector │ directory │ header
+    header │ content ... │ directory │ padding to the next sector │ directory │ header
 
-No single bad sector takes both copies of either, and the two ends are written by writes of their own, so no single
-write that is lost or goes astray does.
+The copies are in different sectors and written separately, so one bad sector or one lost or misdirected write
+cannot destroy both.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Unreadable(Exception):
 
 @dataclass(frozen=True, slots=True)
 class DirectoryHeader:
-    """Who a file is, and where its directory stands."""
+    """Identifies a file and locates its directory."""
 
     magic: bytes
     rows: int
@@ -41,19 +41,19 @@ class DirectoryHeader:
 
     @property
     def seed(self) -> int:
-        """What this file's checksums start from: bytes of another file never pass for its own."""
+        """The per-file checksum seed, which makes data from any other file fail verification."""
         return seed_of(self.salt, self.number)
 
 
 def seed_of(salt: int, number: int) -> int:
-    """The start of the checksums of a file with that salt and number."""
+    """Derive a file's checksum seed from its salt and number."""
     return crc32c(_SEED.pack(salt, number))
 
 
 def write_directory(
     file: File, magic: bytes, number: int, salt: int, content_end: int, rows: int, directory: bytes
 ) -> DirectoryHeader:
-    """Write both directories and both headers behind the content (blocking, not synced). Raises OSError."""
+    """Write both copies of the directory and header (blocking, not synced). Raises OSError."""
     second = align(content_end + len(directory))
     header = DirectoryHeader(
         magic,
@@ -73,7 +73,7 @@ def write_directory(
 
 
 def read_directory(file: File, magic: bytes) -> tuple[DirectoryHeader, memoryview]:
-    """A file's header and directory, by whichever copies are whole (blocking). Raises Unreadable."""
+    """Read an intact copy of the header and directory (blocking). Raises UnreadableDirectory."""
     for at in (0, _size(file) - HEADER_BYTES):
         header = _decode(_read(file, HEADER_BYTES, at), magic)
         if header is None:
@@ -82,7 +82,7 @@ def read_directory(file: File, magic: bytes) -> tuple[DirectoryHeader, memoryvie
             directory = _read(file, header.size_bytes, position)
             if len(directory) == header.size_bytes and crc32c(directory, header.seed) == header.crc:
                 return header, memoryview(directory)
-    raise Unreadable("header or directory is damaged, in both copies")
+    raise Unreadable("both copies of the header or directory are damaged")
 
 
 def _size(file: File) -> int:
@@ -92,7 +92,7 @@ def _size(file: File) -> int:
 def _read(file: File, size_bytes: int, position: int) -> bytes:
     try:
         return file.pread(size_bytes, position)
-    except OSError:  # a sector that cannot be read is as bad as one that is wrong: there is another copy
+    except OSError:  # treat a read error like corruption and use the other copy
         return b""
 
 

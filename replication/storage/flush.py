@@ -1,10 +1,9 @@
-"""From the write-ahead log to segments and snapshots: what is still needed of full log files moves on.
+"""Flushes live data from full write-ahead log (WAL) files to segment and snapshot files.
 
-    capture (loop) ─> barrier ─> segment files ─> snapshot file N ─> memory released ─> log files up to N unlinked
-                                 synced, renamed   the moment that counts
+    capture ─> WAL barrier ─> write segments ─> write snapshot file N ─> free memory ─> delete WAL files up to N
 
-Cut short anywhere before snapshot file N is durable, nothing happened: the log files are there still, and recovery
-removes the segments. What was consumed by now is never written a second time.
+The flush commits when snapshot file N is durable. After an earlier crash the WAL files still exist, and recovery
+deletes the new segments. Entries that are no longer needed are not copied.
 """
 
 from __future__ import annotations
@@ -38,36 +37,36 @@ from replication.storage.wal import Wal
 _logger = structlog.get_logger("plait.storage")
 
 PIECE_BYTES = 1 << 20
-"""As below, in bytes."""
+"""Maximum payload bytes encoded per thread call."""
 PIECE_ENTRIES = 1024
-"""What one call in the thread encodes: short, because it holds the interpreter's lock most of the time."""
+"""Maximum entries encoded per thread call. Kept small because encoding holds the GIL."""
 RETRY_MS = 1_000
-"""Wait after the disk had no room for a flush."""
+"""Delay before retrying a flush on a full disk."""
 LANE = "flush"
 
 
 @dataclass(slots=True)
 class Captured:
-    """What one group contributes to a flush, as of one moment."""
+    """A point-in-time capture of one group's data for a flush."""
 
     log: GroupLog
     row: SnapshotRow
     state: bytes | Steps[bytes] | None
-    """None: the state that the row before has is still the one that counts."""
+    """The new snapshot state, or None to keep the previous one."""
     entries: list[Entry]
     keep_above: int
     live: Sequence[Range] | None
     install: Install | None = None
-    """The snapshot from elsewhere that the row is of."""
+    """The received snapshot that this flush installs, if any."""
     rotten: Damage | None = None
-    """Set when the state of the row before turned out to be."""
+    """Set if the previous snapshot state turns out to be corrupt."""
     parts: list[Part] = field(default_factory=list)
     live_version: int = 0
     """The log's `live_version` at the capture."""
 
 
 def needed(entry: Entry, keep_above: int, live: Sequence[Range] | None) -> bool:
-    """True for entries behind the snapshot, and for those of which a mark is live (None: all are)."""
+    """Return whether an entry is after the snapshot or has a live offset. If `live` is None, all offsets are."""
     if entry.index > keep_above:
         return True
     return entry.span > 0 and (live is None or touches(live, entry.mark, entry.mark + entry.span - 1))
@@ -99,29 +98,29 @@ class Flusher:
         self._save_manifest = save_manifest
         self._work = trio.Event()
         self.rested = trio.Event()
-        """Set when nothing waits."""
+        """Set when no WAL file is waiting to be flushed."""
         self.rested.set()
         self.full: list[int] = []
-        """Log files that wait, oldest first."""
+        """Numbers of the WAL files to flush, oldest first."""
         self.damaged: dict[int, None] = {}
-        """Those of them that are kept under another name, because something in them is damaged."""
+        """Damaged WAL files, which are renamed after the flush instead of deleted."""
         self.flushes = 0
         self.out_of_space = False
 
     def add(self, number: int) -> None:
-        """A log file is full."""
+        """Queue a full WAL file for flushing."""
         self.full.append(number)
         self.now()
 
     def now(self) -> None:
-        """Flush what waits without waiting for more."""
+        """Start flushing the queued WAL files."""
         if self.full:
             if self.rested.is_set():
                 self.rested = trio.Event()
             self._work.set()
 
     async def run(self) -> None:
-        """Flush what is added until cancelled. Raises StorageFailed."""
+        """Flush queued WAL files until cancelled. Raises StorageFailed."""
         try:
             await self._run()
         finally:
@@ -142,7 +141,7 @@ class Flusher:
             self.rested.set()
 
     async def flush(self) -> None:
-        """Flush everything that waits. Raises OSError; then nothing has changed."""
+        """Flush all queued WAL files. Raises OSError, which leaves an uncommitted flush without effect."""
         through = self.full[-1]
         captured = await self._capture(through)
         await self._finish_states(captured, through)
@@ -164,10 +163,10 @@ class Flusher:
         self.flushes += 1
         self._installs.flushed(through)
 
-    # ---- what is to be written
+    # ---- capture
 
     async def _capture(self, through: int) -> list[Captured]:
-        """Of every group with something in the files, all at one moment; others have turns between groups."""
+        """Capture each group with data in WAL files up to `through`, yielding only between groups."""
         logs: dict[int, GroupLog] = {}
         for number, touched in self._touched.items():
             if number <= through:
@@ -180,17 +179,17 @@ class Flusher:
         return captured
 
     async def _finish_states(self, captured: list[Captured], through: int) -> None:
-        """Have the states that come in steps, as of the moment in which they were captured."""
+        """Finish serializing the incremental snapshots started by the capture."""
         turns = Turns(self._environment.clock)
         for at, item in enumerate(captured):
             try:
                 item.state = await turns.finish(item.state)
-            except Exception as error:  # as in `_checkpoint`
+            except Exception as error:  # a bug in one group must not stop the node
                 _report(item.log, error)
                 captured[at] = self._capture_log(item.log, through, anew=False)
 
     def _capture_log(self, log: GroupLog, through: int, *, anew: bool = True) -> Captured:
-        """`anew`: with a new snapshot, if there can be one."""
+        """Capture one group. If `new_snapshot` is set, also try to checkpoint its state machine."""
         if log.deleted:
             return Captured(
                 log,
@@ -247,7 +246,7 @@ class Flusher:
         await self._write_file(shared, through, written)
 
     async def _write_file(self, items: list[Captured], through: int, written: list[int]) -> None:
-        """One segment file; none if nothing in it is needed."""
+        """Write the groups' needed entries, if there are any, to one segment file."""
         new = NewSegment(self._environment, self._settings, self._segment_files, LANE)
         try:
             for piece in _pieces(items):
@@ -262,7 +261,7 @@ class Flusher:
         self._add_file(number, new)
 
     async def _write_staged(self, item: Captured, install: Install, through: int, written: list[int]) -> None:
-        """The files that a snapshot from elsewhere brought count with this flush."""
+        """Commit the segment files staged by a snapshot install as part of this flush."""
         for new in install.files:
             self._add_file(await new.commit(written, through), new)
             item.parts += new.parts
@@ -282,7 +281,7 @@ class Flusher:
     async def _write_snapshots(
         self, captured: list[Captured], through: int
     ) -> tuple[list[SnapshotRow], list[int]]:
-        """Snapshot file `through`; its rows, and the older files that are not needed any more."""
+        """Write snapshot file `through`. Return its rows and the numbers of the files it makes obsolete."""
         carried, old = self._snapshot_files.carried()
         groups = {item.log.group for item in captured}
         carried = [row for row in carried if row.group not in groups and not self._forgettable(row)]
@@ -298,7 +297,7 @@ class Flusher:
         rows: list[tuple[SnapshotRow, bytes]] = []
         for item in captured:
             state = item.state
-            assert not isinstance(state, Generator), "it was finished"
+            assert not isinstance(state, Generator), "the snapshot state is not fully serialized"
             if state is None:
                 assert item.log.snapshot_row is not None, "only a group with a snapshot can keep it"
                 state = files.read_state(item.log.snapshot_row)
@@ -317,14 +316,14 @@ class Flusher:
         return files.write(through, salt, rows), old
 
     def _forgettable(self, row: SnapshotRow) -> bool:
-        """A deleted group of which no file has anything any more."""
+        """Return whether `row` is the tombstone of a group that has no data left in any file."""
         return (
             row.deleted
             and not self._snapshot_files.has_other(row)
             and next(self._segment_files.parts_of(row.group), None) is None
         )
 
-    # ---- afterwards
+    # ---- after the commit
 
     async def _install(
         self, captured: list[Captured], written: list[SnapshotRow], old: list[int], through: int
@@ -338,7 +337,7 @@ class Flusher:
             if item.install is not None:
                 item.install.take_effect(item.row, item.parts)
             else:
-                log.install_parts(item.parts)  # also where the log was deleted since: a crash may undo that
+                log.install_parts(item.parts)  # even for a deleted log, because a crash may undo the deletion
                 if item.rotten is not None:
                     log.damaged(item.rotten)
             outdated = item.live_version != log.live_version  # by a purge or acks during the flush
@@ -350,7 +349,7 @@ class Flusher:
                 item.install.taken_effect()
             await turns.pause()
         self._segment_files.fresh.clear()
-        self._segment_files.changed = True  # the janitor skipped the fresh files
+        self._segment_files.changed = True  # the segment cleaner skipped the fresh files
         for number in [number for number in self._touched if number <= through]:
             del self._touched[number]
         self._snapshot_files.retired = old
@@ -359,7 +358,7 @@ class Flusher:
         self._snapshot_files.forgotten(old)
 
     def _hides(self, log: GroupLog, cut: Cut, through: int) -> bool:
-        """True while there is a segment in which the cut hides something."""
+        """Return whether a truncation may still hide entries in some segment."""
         if cut.through >= through:
             return True
         return any(
@@ -368,7 +367,7 @@ class Flusher:
         )
 
     async def _remove(self, through: int) -> None:
-        """The log files are not needed any more."""
+        """Remove the flushed WAL files up to `through`."""
         gone = [number for number in self.full if number <= through]
         await self._environment.tasks.offload("wal-files", partial(self._unlink, gone))
         self.full = [number for number in self.full if number > through]
@@ -388,11 +387,11 @@ class Flusher:
 
 
 Piece = list[tuple[Captured, int, int]]
-"""Stretches of captured entries that one call writes."""
+"""The (capture, start, end) slices of entries written by one thread call."""
 
 
 def _pieces(items: list[Captured]) -> Iterator[Piece]:
-    """All entries, in pieces of PIECE_BYTES or PIECE_ENTRIES."""
+    """Split the captured entries into chunks limited by CHUNK_BYTES and CHUNK_ENTRIES."""
     piece: Piece = []
     entries = size_bytes = 0
     for item in items:
@@ -426,7 +425,7 @@ def _checkpoint(log: GroupLog) -> Checkpoint | None:
         return None
     try:
         return log.source.checkpoint()
-    except Exception as error:  # one group's defect must not stop the node: without a checkpoint all of it is kept
+    except Exception as error:  # a bug in one group must not stop the node; its entries are kept
         _report(log, error)
         return None
 

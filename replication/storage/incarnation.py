@@ -1,9 +1,8 @@
-"""How many times a data directory was opened: a number that peers know a process by, and that must never fall.
+"""The incarnation number, which increases at every start and identifies a node's process to its peers.
 
-    life = sector with the number | its copy      each written and synced on its own, in place
-
-A crash between the two leaves the old number in one of them, and nobody has seen the new one yet. Should both be
-unreadable, the number of the write-ahead log's file stands in, which rises by at least one with every opening too.
+The file `life` holds the number in two sectors, each overwritten and synced separately. A crash between the writes
+is safe because the new number has not been used yet. If both copies are unreadable, the WAL file number is used,
+which also increases at every start.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ _CRC = Struct("<I")
 
 
 def begin_life(disk: Disk, log_file: int) -> tuple[int, int]:
-    """Count this opening, durably (blocking); its number, and the one before as far as it could be read, else 0.
+    """Durably increment the incarnation (blocking). Return the new number and the previous one, or 0 if unknown.
 
-    `log_file`: the number of the log file that this process begins, whose header is durable; it is the life's too
-    where the disk is too full for a file of its own. Raises OSError.
+    `log_file` is the number of this process's first WAL file, which must be durable. It also serves as the
+    incarnation if the disk is too full to create the file. Raises OSError.
     """
     if NAME in disk.list(""):
         file = disk.open(NAME)
@@ -65,7 +64,7 @@ def _encode(life: int) -> bytes:
 def _read(file: File, position: int) -> int:
     try:
         data = file.pread(_LIFE.size + _CRC.size, position)
-    except OSError:  # a sector that cannot be read is as bad as one that is wrong: there is another copy
+    except OSError:  # treat a read error like corruption and use the other copy
         return 0
     if len(data) < _LIFE.size + _CRC.size or crc32c(data[: _LIFE.size]) != _CRC.unpack_from(data, _LIFE.size)[0]:
         return 0

@@ -1,9 +1,8 @@
-"""The log of one group, as the rest of the house sees it.
+"""The durable log of one Raft group.
 
-    snapshot ≤ S │ live entries ≤ S, with gaps │ entries > S, without gaps
-                 └─ segments ─────────────────────────┴─ memory (and the write-ahead log) ─┘
-
-All state is in memory and changes on the loop only; what is in segment files is read when somebody asks for it.
+Up to the snapshot index, only entries with live offsets are kept, so there are gaps. Later entries are contiguous.
+Recent entries are in memory and in the write-ahead log (WAL); older ones are read from segment files on demand.
+All metadata is in memory and changes only on the event loop.
 """
 
 from __future__ import annotations
@@ -43,33 +42,33 @@ if TYPE_CHECKING:
 __all__ = ["GroupLog", "HardState", "LogStatistics", "Source"]
 
 REPLAY_BYTES = 256 * 1024
-"""Payload bytes of one read while a log is replayed."""
+"""Payload bytes per read when scanning the log."""
 SLICE_ENTRIES = 64
 """Entries given to a replay's sink before the time is looked at."""
 
 
 class Source(Protocol):
-    """Who can say what of a log is still needed."""
+    """Provides the checkpoints used to compact a log."""
 
     def checkpoint(self) -> Checkpoint | None:
-        """The state as of the last applied entry; None: not now. Asked when a log file is flushed."""
+        """Return the state as of the last applied entry, or None if unavailable. Called on each WAL flush."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogStatistics:
-    """Figures of one log."""
+    """Size and offset range of one log."""
 
     memory_bytes: int
     memory_entries: int
     segments: int
     segment_bytes: int
     first_mark: int
-    """First mark that is stored, or the next one where none is."""
+    """The first stored offset, or the next offset if the log has no records."""
     last_mark: int
 
 
 class GroupLog:
-    """One group's log. Made by Store."""
+    """One Raft group's log, created by Store."""
 
     def __init__(
         self,
@@ -88,31 +87,32 @@ class GroupLog:
         self.last_index = 0
         self.last_term = 0
         self.last_mark = 0
-        """The last mark that an entry covered; marks never fall."""
+        """The highest offset that any entry has covered."""
         self.damages: list[Damage] = []
         self.on_damage: Callable[[Damage], None] | None = None
-        """Called when damage is found while running, by a read or by the scrub."""
+        """Called when a read or the scrubber finds damage."""
         self.fail_over: Callable[[], Awaitable[None]] | None = None
-        """Awaited when `read_marks` hits damage. Raises a retriable error if another replica can serve it."""
+        """Awaited when `read_from_offset` hits damage. Raises a retriable error if another replica can serve."""
         self.deleted = False
         self.repaired: tuple[int, ...] = ()
-        """Segment files that cannot be read, from which nothing is missing: an install has brought it."""
+        """Unreadable segment files whose data a snapshot install has restored for this group."""
         self.tail = Tail()
         self.stretches = Stretches()
-        """What is in segments."""
+        """Locations of the entries stored in segments."""
         self.cuts: list[Cut] = []
         self.live: Sequence[Range] | None = None
-        """Marks still needed, as last heard from the source; None: nobody said, so all are."""
+        """The offsets last reported as still needed. None means all offsets."""
         self.live_version = 0
         """Counts the calls of `retain`."""
         self.source: Source | None = None
         self.condense: Condense | None = None
-        """What makes entries smaller of which few marks are live. Called in threads, for entries that the snapshot
-        covers; the result has the same place."""
+        """Removes dead records from an entry covered by the snapshot, keeping its index and offsets. Runs in a
+        thread.
+        """
         self.held = 0
-        """Above 0 somebody copies the snapshot: none is taken meanwhile, and nothing behind it is forgotten."""
+        """Number of snapshot transfers reading this log. While nonzero, no new snapshot is taken."""
         self.install: Install | None = None
-        """The snapshot from elsewhere that is being staged."""
+        """The snapshot install in progress, if any."""
         self._installs = installs
         self._wal = wal
         self._segments = segments
@@ -121,38 +121,38 @@ class GroupLog:
         self._touch = touch
         self._touched = 0
         self.truncations = 0
-        """How often entries were cut off or replaced: what was read before may be no part of the log any more."""
-        self._newest: Run | None = None  # what the log ends with, until its place is known: leaders send it next
+        """Counts truncations and installs, so that a read can detect that its result is stale."""
+        self._newest: Run | None = None  # the last batch, cached for replication until the WAL writer takes it
 
-    # ---- what is where
+    # ---- state
 
     @property
     def first_index(self) -> int:
-        """The first index behind the snapshot: from here on there are no gaps."""
+        """The first index after the snapshot. The log is contiguous from here."""
         return self.snapshot_index + 1
 
     @property
     def failed(self) -> bool:
-        """The node's disk takes nothing more: its process is about to end."""
+        """Whether the node's storage has stopped accepting writes."""
         return self._wal.failed is not None
 
     @property
     def damage(self) -> Damage | None:
-        """What is damaged; such a group must not serve."""
+        """The first known damage, or None if the log is intact."""
         return self.damages[0] if self.damages else None
 
     @property
     def damage_kind(self) -> DamageKind:
-        """What that means for the replica: see replication/storage/damage.py."""
+        """The severity of the log's damage, as defined in `storage.damage`."""
         return kind_of(self.damages)
 
     @property
     def parts(self) -> list[Part]:
-        """What is in segments, by rising index."""
+        """The log's segment parts, in index order."""
         return self.stretches.parts
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry behind the snapshot, or of the snapshot itself; None for any other index."""
+        """Return the term at `index`, or None if it is before the snapshot, past the end or lost to damage."""
         if index == self.snapshot_index:
             return self.snapshot_term
         if not self.snapshot_index < index <= self.last_index:
@@ -161,7 +161,7 @@ class GroupLog:
             return self.last_term
         for damage in self.damages:
             if damage.first_index <= index <= damage.last_index and (damage.hidden or damage.term):
-                return damage.term or None  # what seems to be there may have been truncated
+                return damage.term or None  # the stored entry may have been truncated
         entry = self.tail.find(index)
         if entry is not None:
             return entry.term
@@ -169,7 +169,6 @@ class GroupLog:
         return stretch.part.term_at(index) if stretch is not None and stretch.first <= index else None
 
     def statistics(self) -> LogStatistics:
-        """Figures for people and for admission."""
         first_mark = next((part.first_mark for part in self.parts if part.marks), None)
         if first_mark is None:
             first_mark = self.tail.first_mark()
@@ -185,10 +184,10 @@ class GroupLog:
     # ---- writing
 
     def append(self, entries: Sequence[Entry], hard_state: HardState | None, done: Done) -> None:
-        """Add entries behind the last one, and term and vote with them, all or nothing.
+        """Atomically append entries and an optional hard state. Payloads are not copied.
 
-        Reads see them at once. `done` is called on the loop when they are synced, in order of append, or with the
-        error after which nothing is written any more. The payloads are kept, not copied.
+        Reads see the entries immediately. `done` is called on the event loop, in append order, after the sync or
+        with a fatal storage error.
         """
         table: list[bytes] = []
         if hard_state is not None:
@@ -208,15 +207,17 @@ class GroupLog:
         self._wal.append(Append(self, table, records, payloads, payload_bytes, last_index, done))
 
     def truncate_after(self, index: int, done: Done) -> None:
-        """Forget the entries behind `index`, which must not be before the snapshot. `done` as for `append`."""
-        assert self.snapshot_index <= index <= self.last_index, "only what is behind the snapshot can be truncated"
+        """Remove the entries after `index` and call `done` when the truncation is durable."""
+        assert self.snapshot_index <= index <= self.last_index, (
+            "the truncation index must be between the snapshot and the last entry"
+        )
         assert self.install is None or not self.install.committing, "the log is being replaced"
         self._wal.clip(self, index)
         self.forget_after(index, self._wal.number - 1)
         self._wal.append(Append(self, [encode_note(TRUNCATE, self.group, index)], 1, done=done))
 
     def placed(self, number: int, last_index: int) -> None:
-        """Called by the writer: entries up to `last_index` (0: none) go to that file."""
+        """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
         if number != self._touched:
             self._touched = number
             self._touch(number, self)
@@ -225,13 +226,13 @@ class GroupLog:
             self.tail.placed(number, last_index)
 
     def attach(self, source: Source) -> None:
-        """From now on this source is asked for checkpoints."""
+        """Set the source of this log's checkpoints."""
         self.source = source
 
     def retain(self, live: Sequence[Range]) -> None:
-        """Only these marks are still needed of what the snapshot covers: files without any may go.
+        """Set the offsets that are still needed. Other entries covered by the snapshot may be deleted.
 
-        Threads read the sequence: it must not be changed afterwards.
+        Threads read `live`, so the caller must not modify it afterwards.
         """
         self.live = live
         self.live_version += 1
@@ -240,7 +241,10 @@ class GroupLog:
     # ---- reading
 
     def cached(self, first_index: int, max_bytes: int) -> list[Entry] | None:
-        """Entries from `first_index` on, without gaps, up to `max_bytes` but at least one; None: not in memory."""
+        """Return consecutive entries from `first_index`, or None if they are not in memory.
+
+        The result holds about `max_bytes` of payload, and at least one entry.
+        """
         entries: list[Entry] | None = self._newest
         fits = self._newest is not None and self._newest.payload_bytes <= max_bytes
         if not entries or entries[0].index != first_index or not fits:
@@ -248,7 +252,7 @@ class GroupLog:
         return self._sound(entries) or None if entries and self.damages else entries
 
     async def read(self, first_index: int, max_bytes: int) -> list[Entry]:
-        """As `cached`, from wherever they are; [] where there is no such entry. Raises StorageDamaged."""
+        """Read entries like `cached`, falling back to disk. Return [] if there are none. Raises StorageDamaged."""
         while True:
             entries = self.cached(first_index, max_bytes)
             if entries is not None:
@@ -262,24 +266,29 @@ class GroupLog:
                 entries = await self._segments.read_index(stretch.part, first_index, max_bytes)
             except Rotten as error:
                 if truncations != self.truncations:
-                    continue  # what has rotted may be no part of the log any more
+                    continue  # the corrupt entries may have been truncated
                 if error.first_index > stretch.last:
-                    return self._nothing(first_index)  # rot in what another part has anew
+                    return self._nothing(first_index)  # another part has replaced the corrupt entries
                 raise self._rotten(stretch, error).error(self.group)
             if truncations == self.truncations:
                 entries = _without_gaps(entries, first_index, stretch.last)
                 return self._sound(entries) or self._nothing(first_index)
 
     def cached_marks(self, mark: int, max_bytes: int) -> list[Entry] | None:
-        """Entries with a span, from the one that covers `mark` or the first behind it, up to `max_bytes` but at
-        least one; [] where there is none; None: not in memory."""
+        """Return the entries with records at or after `offset`, or None if they are not in memory.
+
+        The result holds about `max_bytes` of payload, and is empty only if there is no such entry.
+        """
         marked = self.stretches.marked
         if self.damages or (marked and marked[-1].valid_mark >= mark):
             return None
         return self.tail.from_mark(mark, max_bytes)
 
     async def read_marks(self, mark: int, max_bytes: int) -> list[Entry]:
-        """As `cached_marks`, from wherever they are. Raises StorageDamaged, or the error of `fail_over`."""
+        """Read entries like `cached_from_offset`, falling back to disk.
+
+        Raises StorageDamaged, or the error from `fail_over`.
+        """
         try:
             return await self._find_marks(mark, max_bytes)
         except StorageDamaged:
@@ -319,8 +328,11 @@ class GroupLog:
     async def live_piece(
         self, mark: int, max_bytes: int, skip: Sequence[Range] = ()
     ) -> tuple[list[Entry], int | None]:
-        """As `live_below`, but only as far as one read goes: what it found, and the mark to go on from (None: that
-        was all)."""
+        """Read one chunk of the live entries covered by the snapshot, starting at `offset`.
+
+        Returns the entries, which may be empty, and the offset to continue from, or None at the end. Indexes in
+        the sorted ranges `skip` are omitted. Raises StorageDamaged.
+        """
         while True:
             stretch = self.stretches.of_mark(mark, 0)
             if stretch is None:
@@ -337,10 +349,7 @@ class GroupLog:
                 return self._wanted(read, stretch.valid_mark + 1, skip)
 
     async def memberships(self) -> list[Entry]:
-        """The entries of KIND_MEMBERSHIP behind the snapshot, by rising index, but for those that are damaged.
-
-        What is in segments is read, in slices.
-        """
+        """Return the undamaged membership entries after the snapshot in index order, reading segments as needed."""
         found: list[Entry] = []
         index = self.snapshot_index + 1
         while index <= self.last_index and index < self._first_in_memory():
@@ -357,7 +366,7 @@ class GroupLog:
         return found
 
     async def load_snapshot(self) -> tuple[int, int, bytes] | None:
-        """(index, term, state) of the snapshot; None if there is none. Raises StorageDamaged."""
+        """Return the snapshot's (index, term, state), or None if there is none. Raises StorageDamaged."""
         self._check_index(0)
         row = self.snapshot_row
         if row is None or not row.has_state:
@@ -370,9 +379,9 @@ class GroupLog:
         raise self._found(self.rotten_snapshot(), 0).error(self.group)
 
     async def read_snapshot(self, position: int, max_bytes: int) -> tuple[SnapshotRow, bytes] | None:
-        """The row of the snapshot and a piece of its state, which is not checked (`load_snapshot` does that).
+        """Return the snapshot's metadata and a chunk of its state, without verifying the checksum.
 
-        None if there is none, or if it went away meanwhile. Raises StorageDamaged.
+        Returns None if there is no snapshot or it was replaced during the read. Raises StorageDamaged.
         """
         self._check_index(0)
         row = self.snapshot_row
@@ -382,16 +391,16 @@ class GroupLog:
         return (row, piece) if piece is not None and row is self.snapshot_row else None
 
     def begin_install(self, index: int, term: int, agreed_index: int) -> Install:
-        """Begin, or go on, to replace everything up to `index` by a snapshot from the leader: see Install.
+        """Start or resume replacing the log up to `index` with a snapshot from the leader.
 
-        The entries up to `agreed_index` are known to be the leader's too. Raises InstallRefused.
+        The log is known to match the leader's up to `agreed_index`. Raises InstallRefused.
         """
         return self._installs.begin(self, index, term, agreed_index)
 
     async def snapshot_now(self) -> None:
-        """Return when the snapshot is one that the source gave during this call, if it gave one.
+        """Rotate the WAL and wait for the flush, which takes a new snapshot if the source provides one.
 
-        Closes the write-ahead log's file for it. Raises StorageFull, StorageFailed.
+        Raises StorageFull or StorageFailed.
         """
         await self._installs.snapshot_now(self)
 
@@ -411,10 +420,10 @@ class GroupLog:
                 raise self._nowhere(index).error(self.group)
             index = entries[-1].index + 1
 
-    # ---- for the flush and the janitor
+    # ---- used by the flusher and the segment cleaner
 
     def damaged(self, damage: Damage) -> Damage:
-        """Note damage, once for each place."""
+        """Record and return `damage`, or return the known damage that already covers it."""
         for known in self.damages:
             if known.covers(damage):
                 return known
@@ -424,26 +433,26 @@ class GroupLog:
         return damage
 
     def rotten_snapshot(self) -> Damage:
-        """What to note when the snapshot's state cannot be read."""
+        """Build the Damage for an unreadable snapshot state."""
         row = self.snapshot_row
-        assert row is not None, "there is a snapshot"
+        assert row is not None, "the log has no snapshot"
         place = snapshot_name(row.number), row.state_position
         return Damage(*place, "the snapshot has rotted", 0, 0, lost=False, hidden=False)
 
     def last_before(self, through: int) -> tuple[int, int]:
-        """Index and term of the last entry that is not in files behind `through`, nor on its way to one."""
+        """Return the (index, term) at which the log ends as of WAL file `through`."""
         index = (self.tail.first_behind(through) or self.last_index + 1) - 1
         return index, self.term_at(index) or 0
 
     def rotten(self, stretch: Stretch, error: Rotten) -> None:
-        """Note what was found while a stretch was read, if it is part of the log still."""
+        """Record corruption found in an extent, if the entries still belong to the log."""
         index = max(error.first_index, stretch.first)
         now = self.stretches.of_index(index)
         if now is not None and now.part is stretch.part and now.first <= index:
             self._rotten(now, error)
 
     def install_parts(self, parts: Iterable[Part]) -> None:
-        """Add parts of segments, without what is no part of the log."""
+        """Add segment parts to the log, hiding any truncated entries in them."""
         found = list(parts)
         for part in found:
             for cut in self.cuts:
@@ -453,22 +462,22 @@ class GroupLog:
         self.stretches = Stretches([*self.parts, *found])
 
     def replace_parts(self, old: Sequence[Part], new: Sequence[Part]) -> None:
-        """Parts were rewritten, or are not needed any more."""
+        """Replace segment parts that were rewritten or are no longer needed."""
         self.stretches = Stretches(part for part in self.parts if not any(part is gone for gone in old))
         self.install_parts(new)
 
     def install_snapshot(self, row: SnapshotRow) -> None:
-        """A snapshot file is durable."""
+        """Advance the snapshot index and term once the snapshot file is durable."""
         self.snapshot_index, self.snapshot_term = row.index, row.term
         self._segments.changed = True
 
     def replaced(
         self, row: SnapshotRow, damages: Sequence[Damage], parts: Sequence[Part], *, keeps_rest: bool
     ) -> None:
-        """A snapshot that came from elsewhere is durable, as are the entries that came with it, in these parts.
+        """Switch to a received snapshot once it and its segment `parts` are durable.
 
-        What the log ends with from now on stands in the row; so does what of the older parts is no part of it.
-        `keeps_rest`: what follows the snapshot here stays.
+        `row` gives the new end of the log and the truncations of older parts. If `keeps_suffix` is set, local
+        entries after the snapshot are kept.
         """
         if not keeps_rest:
             self.tail.replaced(row.index)
@@ -484,17 +493,17 @@ class GroupLog:
 
     @property
     def snapshot_row(self) -> SnapshotRow | None:
-        """Where the snapshot and what goes with it are."""
+        """The metadata of this group's newest snapshot."""
         return self._snapshots.newest.get(self.group)
 
     def forget_after(self, index: int, through: int) -> None:
-        """Entries behind `index` are no part of the log; those in segments of flushes up to `through` neither."""
+        """Drop the entries after `index` from memory and hide them in segments from flushes up to `through`."""
         term = self.term_at(index) or 0
         self.truncations += 1
         self._newest = None
         self.tail.truncate_after(index)
         self.cuts = [cut for cut in self.cuts if cut.through > through or cut.index < index]
-        self.cuts.append(Cut(through, index))  # those that it implies were left out
+        self.cuts.append(Cut(through, index))  # supersedes the truncations removed above
         self.install_parts(self._take_parts())
         self.last_index, self.last_term = index, term
         left = [damage for damage in self.damages if damage.first_index <= index]
@@ -504,11 +513,11 @@ class GroupLog:
         parts, self.stretches = self.parts, Stretches()
         return parts
 
-    # ---- within
+    # ---- helpers
 
     def _extend(self, entries: Sequence[Entry]) -> int:
         index, last_mark = self.last_index, self.last_mark
-        for entry in entries:  # as `note_mark`, but a call for each entry would take as long as all the rest
+        for entry in entries:  # inlines `advance_offset`, because a call per entry would double the cost
             index += 1
             assert entry.index == index, "entries are appended without gaps"
             mark = entry.mark + (entry.span or 1) - 1
@@ -519,25 +528,27 @@ class GroupLog:
         return index
 
     def note_mark(self, entry: Entry) -> None:
-        """The log has this entry now."""
+        """Advance `last_offset` to cover `entry`."""
         self.last_mark = max(self.last_mark, entry.mark + (entry.span or 1) - 1)
 
     async def _read_marks(self, stretch: Stretch, mark: int, max_bytes: int) -> list[Entry]:
-        """What the stretch has from the mark on; worth nothing if the log was cut or replaced meanwhile."""
+        """Read an extent from `offset`. The caller must discard the result if the log was truncated meanwhile."""
         truncations = self.truncations
         try:
             entries = await self._segments.read_mark(stretch.part, mark, max_bytes, stretch.first)
         except Rotten as error:
             if truncations != self.truncations or error.first_index > stretch.last:
-                return []  # as in `read`
+                return []  # the corrupt entries were truncated or replaced
             raise self._rotten(stretch, error).error(self.group)
         return [entry for entry in entries if entry.index <= stretch.last]
 
     def _wanted(
         self, entries: Sequence[Entry], following: int | None, skip: Sequence[Range]
     ) -> tuple[list[Entry], int | None]:
-        """Those that are live, covered by the snapshot and not in `skip`, and the mark to go on from: `following`
-        where there are no entries."""
+        """Select the live entries that the snapshot covers and that are not in `skip`.
+
+        Also returns the offset to continue from, which is `next_offset` if `entries` is empty.
+        """
         if entries:
             last = entries[-1]
             following = last.mark + last.span if last.index <= self.snapshot_index else None
@@ -551,7 +562,7 @@ class GroupLog:
         return wanted, following
 
     def _first_in_memory(self) -> int:
-        """From here on all entries are in memory."""
+        """Return the index from which all entries are in memory."""
         chunks = self.tail.chunks
         first = self.last_index + 1
         for chunk in reversed(chunks):
@@ -568,7 +579,7 @@ class GroupLog:
         return self._found(damage, number)
 
     def _found(self, damage: Damage, segment: int) -> Damage:
-        """Note damage found at run time, also on disk, so that the next process knows of it at once."""
+        """Record damage found at run time, and write it to the WAL so that it is known after a restart."""
         known = self.damaged(damage)
         if known is damage and not self.deleted:
             note = encode_note(DAMAGE, self.group, damage.first_index, damage.last_index, segment)
@@ -581,7 +592,7 @@ class GroupLog:
                 raise damage.error(self.group)
 
     def _sound(self, entries: list[Entry]) -> list[Entry]:
-        """Those before the first that is damaged."""
+        """Return the entries before the first damaged one."""
         for damage in self.damages:
             at = max(damage.first_index - entries[0].index, 0) if entries else 0
             if at < len(entries) and entries[at].index <= damage.last_index:
@@ -589,13 +600,13 @@ class GroupLog:
         return entries
 
     def _check_marks(self) -> None:
-        """Marks cannot be placed around damage that reading does not come across."""
+        """Raise StorageDamaged if a read by offset could silently skip damaged entries."""
         for damage in self.damages:
             if damage.hidden:
                 raise damage.error(self.group)
 
     def _nothing(self, index: int) -> list[Entry]:
-        """There is no such entry: right before the snapshot and behind the end, damage between."""
+        """Return [] for an index that was compacted or is past the end. Otherwise raise StorageDamaged."""
         if self.snapshot_index < index <= self.last_index:
             raise self._nowhere(index).error(self.group)
         return []
@@ -611,9 +622,9 @@ def _inside(skip: Sequence[Range], stretch: Stretch) -> bool:
 
 
 Condense = Callable[[Entry, Sequence[Range]], Entry]
-"""Called with an entry and all live marks of its log."""
+"""Takes an entry and its log's live offsets, and returns the entry without its dead records."""
 Touch = Callable[[int, GroupLog], None]
-"""Called with a file number and a log when the log gets its first record in that file."""
+"""Called with a WAL file number and a log when the log first writes to that file."""
 
 
 def _without_gaps(entries: list[Entry], first_index: int, last_index: int) -> list[Entry]:

@@ -1,7 +1,4 @@
-"""One group's log, put together again piece by piece, in the order in which the pieces were written.
-
-restore_row ─> restore_parts ─> restore_entries, restore_rotten, restore_note, ... ─> missing, still_damaged
-"""
+"""Recovery steps for one group's log: restore its snapshot metadata, then its segments, then its WAL records."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ THE_SNAPSHOT = "the snapshot"
 
 
 def restore_row(log: GroupLog, row: SnapshotRow) -> None:
-    """Begin with what a snapshot file knows."""
+    """Initialize a log from its snapshot metadata."""
     log.hard_state = row.hard_state
     log.deleted = row.deleted
     log.snapshot_index, log.snapshot_term = row.index, row.term
@@ -32,7 +29,7 @@ def restore_row(log: GroupLog, row: SnapshotRow) -> None:
 
 
 def restore_parts(log: GroupLog, parts: list[Part]) -> None:
-    """Then with what is in segments."""
+    """Add the segment parts found on disk to a log."""
     log.install_parts(parts)
     last = log.stretches.last
     if last is not None and last.last > log.last_index:
@@ -41,7 +38,7 @@ def restore_parts(log: GroupLog, parts: list[Part]) -> None:
 
 
 def restore_entries(log: GroupLog, number: int, entries: list[Entry]) -> Range | None:
-    """Entries were read from write-ahead log file `number`; the indexes that are missing before or among them."""
+    """Add entries from WAL file `number`. Return the index range missing before or among them, if any."""
     missing: Range | None = None
     start = 0
     for at, entry in enumerate(entries):
@@ -60,7 +57,7 @@ def restore_entries(log: GroupLog, number: int, entries: list[Entry]) -> Range |
 
 
 def restore_rotten(log: GroupLog, number: int, index: int, term: int, mark: int) -> Range | None:
-    """The payload of an entry of that file has rotted; the indexes that are missing before it."""
+    """Advance the log past an entry with a corrupt payload. Return the index range missing before it, if any."""
     if index <= log.last_index:
         log.forget_after(index - 1, number - 1)
     missing = (log.last_index + 1, index - 1) if index > log.last_index + 1 else None
@@ -70,7 +67,7 @@ def restore_rotten(log: GroupLog, number: int, index: int, term: int, mark: int)
 
 
 def restore_note(log: GroupLog, number: int, note: Note) -> None:
-    """A hard state, a truncation or damage was read from that file."""
+    """Replay a hard state, truncation or damage record from WAL file `number`."""
     if note.type == HARD_STATE:
         log.hard_state = HardState(note.term, note.index)
     elif note.type == TRUNCATE:
@@ -82,7 +79,7 @@ def restore_note(log: GroupLog, number: int, note: Note) -> None:
 
 
 def missing(log: GroupLog) -> list[Range]:
-    """Indexes behind the snapshot that are nowhere."""
+    """Return the index ranges after the snapshot that are neither in segments nor in memory."""
     held = [(stretch.first, stretch.last) for stretch in log.stretches.all]
     held += [(chunk.first_index, chunk.last_index) for chunk in log.tail.chunks]
     index, found = log.snapshot_index + 1, list[Range]()
@@ -94,13 +91,13 @@ def missing(log: GroupLog) -> list[Range]:
 
 
 def still_damaged(log: GroupLog, damage: Damage, segments: SegmentFiles, snapshots: SnapshotFiles) -> bool:
-    """False if what a former process could not read can be read now (blocking): the disk refused it once."""
+    """Recheck damage recorded before the restart (blocking). Return False if the read error was transient."""
     if damage.lost or damage.hidden or damage.segment:
         return True
     if damage.last_index == 0:
         row = log.snapshot_row
         if row is None or damage.file not in (THE_SNAPSHOT, snapshot_name(row.number)):
-            return True  # what took its place since is empty
+            return True  # a later flush replaced the damaged state with an empty one
         return snapshots.read_state(row) is None
     first, last = damage.first_index, damage.last_index
     for stretch in log.stretches.all:

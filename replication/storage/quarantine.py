@@ -1,8 +1,7 @@
-"""Files that cannot be read, for as long as a log may need what was in them.
+"""Tracks unreadable segment and snapshot files until no log depends on them.
 
-A segment file without a directory, or a snapshot file without one, puts groups in doubt at every start. When a
-snapshot from elsewhere has repaired them all, durably, the file is given another name: people may still want to
-look at it, and no start takes it into account any more.
+A file with an unreadable directory marks groups as damaged at every start. Once all of those groups are durably
+repaired, the file is renamed, so recovery ignores it but an operator can still inspect it.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ from replication.storage.snapshots import SnapshotFiles
 
 @dataclass(slots=True)
 class UnreadableFile:
-    """One of them, and the groups that it puts in doubt."""
+    """An unreadable file and the groups that may have data in it."""
 
     name: str
     groups: dict[int, None]
     snapshot: int = 0
-    """Its number, if it is a snapshot file."""
+    """The snapshot file number, or 0 for a segment file."""
     segment: int = 0
-    """Its number, if it is a segment file."""
+    """The segment file number, or 0 for a snapshot file."""
 
 
 class Evidence:
-    """All of them."""
+    """The unreadable files of a node."""
 
     def __init__(self, snapshot_files: SnapshotFiles) -> None:
         self._snapshot_files = snapshot_files
@@ -37,7 +36,7 @@ class Evidence:
         self.files: list[UnreadableFile] = []
 
     def found(self, segments: Mapping[int, str], snapshots: Mapping[int, str], logs: Iterable[GroupLog]) -> None:
-        """These files were found unreadable; the logs are as they were put together from the others."""
+        """Register the unreadable files found by recovery and determine which logs they affect."""
         self._since = self._snapshot_files.covered
         self.files = [UnreadableFile(name, {}, segment=number) for number, name in segments.items()]
         self.files += [UnreadableFile(name, {}, number) for number, name in snapshots.items()]
@@ -48,12 +47,12 @@ class Evidence:
                     by_name[damage.file].groups[log.group] = None
 
     def settled(self, logs: Mapping[int, GroupLog]) -> list[UnreadableFile]:
-        """Those that no log of these needs any more."""
+        """Return the unreadable files that none of `logs` depends on any more."""
         return [file for file in self.files if not self._needed(file, logs)]
 
     def _needed(self, file: UnreadableFile, logs: Mapping[int, GroupLog]) -> bool:
         if file.snapshot and file.snapshot >= self._snapshot_files.covered:
-            return True  # its number alone says that the write-ahead log up to there was given up
+            return True  # the file's number still records how much of the WAL was flushed
         return any(self._needs(logs.get(group), file) for group in file.groups)
 
     def _needs(self, log: GroupLog | None, file: UnreadableFile) -> bool:
@@ -61,17 +60,17 @@ class Evidence:
             return False
         row = log.snapshot_row
         if row is None or row.number <= self._since:
-            return True  # nothing durable says that it is repaired
+            return True  # the repair is not durable yet
         return any(damage.file == file.name for damage in (*log.damages, *row.damages))
 
     def set_aside(self, disk: Disk, files: Iterable[UnreadableFile]) -> None:
-        """Give them other names (blocking). Raises OSError."""
+        """Rename files so that recovery ignores them (blocking). Raises OSError."""
         for file in files:
             disk.rename(file.name, file.name + ASIDE)
             disk.sync_folder(file.name.rpartition("/")[0])
 
     def forget(self, files: Iterable[UnreadableFile]) -> None:
-        """They have other names."""
+        """Stop tracking files that have been renamed."""
         for file in files:
             self.files.remove(file)
             if file.snapshot:

@@ -1,4 +1,4 @@
-"""Arithmetic of sorted ranges that do not overlap. Pure."""
+"""Operations on sorted, disjoint, inclusive integer ranges."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from replication.machine.interface import Range
 
 
 def touches(ranges: Sequence[Range], first: int, last: int) -> bool:
-    """True if one of the ranges has something between first and last."""
+    """Return whether any range overlaps [first, last]."""
     at = bisect_right(ranges, last, key=lambda item: item[0]) - 1
     return at >= 0 and ranges[at][1] >= first
 
 
 def count_within(ranges: Sequence[Range], first: int, last: int) -> int:
-    """How many numbers of the ranges lie between first and last."""
+    """Count the integers in `ranges` that lie in [first, last]."""
     count = 0
     for at in range(bisect_left(ranges, first, key=lambda item: item[1]), len(ranges)):
         low, high = ranges[at]
@@ -26,7 +26,7 @@ def count_within(ranges: Sequence[Range], first: int, last: int) -> int:
 
 
 def without(ranges: Iterable[Range], first: int, last: int) -> list[Range]:
-    """What is left when `first` to `last` are taken out."""
+    """Return the ranges with [first, last] removed."""
     left: list[Range] = []
     for low, high in ranges:
         if high < first or low > last:
@@ -40,11 +40,11 @@ def without(ranges: Iterable[Range], first: int, last: int) -> list[Range]:
 
 
 def within(ranges: Iterable[Range], first: int, last: int) -> list[Range]:
-    """What of them lies between first and last."""
+    """Return the intersection of the ranges with [first, last]."""
     return [(max(low, first), min(high, last)) for low, high in ranges if low <= last and high >= first]
 
 
 def range_of(ranges: Sequence[Range], number: int) -> Range | None:
-    """The range that has this number."""
+    """Return the range containing `number`, or None."""
     at = bisect_right(ranges, number, key=lambda item: item[0]) - 1
     return ranges[at] if at >= 0 and ranges[at][1] >= number else None

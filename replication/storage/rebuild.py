@@ -1,11 +1,8 @@
-"""From what recovery found on the disk to the logs of all groups. Memory only.
+"""Rebuilds all group logs in memory from the snapshots, segments and WAL records that recovery read.
 
-    snapshot rows ─> segments ─> write-ahead log, in order ─> what is missing, what is in doubt
-
-Where records are lost, a *doubt* is raised for every group that may have had some among them. Later records settle
-it: behind a later hard state no vote is in doubt, and behind a later entry everybody knows how the log went on, so
-that what lies between is merely missing (a snapshot from the leader brings it). A doubt that nothing settles is a
-loss: replication/storage/damage.py says what that means.
+When records are lost, every group that may have written one gets a SuspectedLoss. A later hard state shows that no
+vote was forgotten, and a later entry shows how the log continued. With both, the damage is repairable by a
+snapshot from the leader. Otherwise the replica is lost (see `storage.damage`).
 """
 
 from __future__ import annotations
@@ -36,27 +33,27 @@ from replication.storage.wal_scan import BadPayload, Block, Hole, Scan
 
 @dataclass(slots=True)
 class Doubt:
-    """Records of a group may have been lost here."""
+    """A place in the WAL where records of a group may have been lost."""
 
     damage: Damage
     hard_state: bool = False
-    """A hard state has been seen since."""
+    """Whether a later hard state was found."""
     entry_index: int | None = None
-    """The first entry that has been seen since."""
+    """Index of the first later entry found."""
 
     def outcome(self, log: GroupLog) -> Damage | None:
-        """What it comes to when everything was read; None: nothing that counts was lost."""
+        """Return the damage that remains after the whole WAL is replayed, or None if the loss is harmless."""
         if not self.hard_state or self.entry_index is None:
             return self.damage
         first, last = log.snapshot_index + 1, min(self.entry_index - 1, log.last_index)
         if first > last:
             return None
-        # also what seems to be there of it: a truncation may be among the lost
+        # Even readable entries in this range are suspect, because a truncation record may have been lost.
         return replace(self.damage, first_index=first, last_index=last, lost=False)
 
 
 class LogBuilder:
-    """Puts together what each group has."""
+    """Rebuilds the log of every group during recovery."""
 
     def __init__(
         self,
@@ -68,9 +65,9 @@ class LogBuilder:
         self.logs: dict[int, GroupLog] = {}
         self.deleted: dict[int, None] = {}
         self.touched: dict[int, dict[int, GroupLog]] = {}
-        """By file, the logs that have something in it."""
+        """The logs with records in each WAL file, by file number and group id."""
         self.forgot: Damage | None = None
-        """Records were lost of which nobody knows whose they were: whole groups may be missing."""
+        """Set if records of unknown groups were lost, in which case whole groups may be missing."""
         self._found = found
         self._snapshot_files = snapshot_files
         self._segment_files = segment_files
@@ -79,7 +76,7 @@ class LogBuilder:
         self._nameless: dict[int, Damage] = {}  # lost blocks by seq, until an echo names their groups
 
     def build(self) -> None:
-        """All of it, in the order in which it was written."""
+        """Replay all recovered data in write order."""
         self._rows()
         self._segments()
         lost = sorted(self._found.lost, key=lambda item: item[0])
@@ -114,12 +111,12 @@ class LogBuilder:
                 continue
             log = self.logs[group] = self._new_log(group)
             restore_row(log, row)
-            if row.number < unreadable:  # that file, or an older one of its kind, may have had a newer one
+            if row.number < unreadable:  # an unreadable file may have held a newer row
                 self._doubt(log, damage)
 
     def _segments(self) -> None:
         parts: dict[int, dict[tuple[int, ...], Part]] = {}
-        for file in self._segment_files.files.values():  # rising numbers: a rewritten part replaces its original
+        for file in self._segment_files.files.values():  # in file order, so a rewritten part replaces its original
             for part in file.parts:
                 parts.setdefault(part.group, {})[part.key] = part
         for group, found in parts.items():
@@ -144,7 +141,7 @@ class LogBuilder:
             if damage is not None and groups is not None:
                 self._named(file, groups, damage)
         for seq in [seq for seq in self._nameless if seq < block.seq - ECHO_BLOCKS]:
-            self._doubt_everyone(self._nameless.pop(seq))  # nobody will name it any more
+            self._doubt_everyone(self._nameless.pop(seq))  # too old for any later echo to name
         name = wal.file_name(file.number)
         for item in block.items:
             group = item[0] if isinstance(item, tuple) else item.group
@@ -203,7 +200,7 @@ class LogBuilder:
                 self._doubt(log, damage)
 
     def _log(self, group: int, damage: Damage) -> GroupLog:
-        """A group's log; where it should be known and is not, an empty one in doubt."""
+        """Return a group's log. For an unknown group, create an empty log with a suspected loss."""
         log = self.logs.get(group)
         if log is None:
             log = self.logs[group] = self._new_log(group)
@@ -215,7 +212,7 @@ class LogBuilder:
         self._doubts.pop(group, None)
         self.deleted[group] = None
 
-    # ---- what it comes to
+    # ---- damage assessment
 
     def _doubt(self, log: GroupLog, damage: Damage) -> None:
         self._doubts.setdefault(log.group, []).append(Doubt(damage))
@@ -233,12 +230,12 @@ class LogBuilder:
                 if damage is not None:
                     log.damaged(damage)
         for number, damage in self._found.lost_segments:
-            for log in self.logs.values():  # what is missing behind the snapshot shows by itself
+            for log in self.logs.values():  # gaps after the snapshot are detected below
                 if log.snapshot_index and number not in log.repaired:
                     log.damaged(replace(damage, first_index=1, last_index=log.snapshot_index))
         for log in self.logs.values():
             for first, last in missing(log):
                 if not any(known.first_index <= first and last <= known.last_index for known in log.damages):
                     log.damaged(Damage("segments", 0, "entries are missing", first, last, lost=False))
-        if self.forgot and self.touched:  # the flush that removes what tells of it writes down what is damaged
+        if self.forgot and self.touched:  # the flush that removes the damaged file must persist every log's damage
             self.touched[min(self.touched)].update(self.logs)

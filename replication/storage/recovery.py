@@ -1,12 +1,7 @@
-"""What a node finds on its disk when it starts.
+"""Crash recovery: reads the data directory at startup and truncates a torn write at the end of the WAL.
 
-    read_disk    (blocking)  folders and log files are synced, then read
-    finish_disk  (blocking)  a torn tail is cut, and that synced, when the file that says so is durable
-
-What the groups have of it is put together in replication/storage/rebuild.py.
-
-Every step may be cut short by another crash and done again: nothing is deleted but what a durable file makes
-needless.
+Files are synced before they are read. Data is deleted only after a durable file supersedes it, so recovery can
+itself crash and be repeated. `storage.rebuild` builds the group logs from the result.
 """
 
 from __future__ import annotations
@@ -38,11 +33,11 @@ from replication.storage.wal_format import (
 from replication.storage.wal_scan import BadPayload, Block, Scan, scan_file
 
 ASIDE = ".damaged"
-"""End of the name of a file that is kept for people only; its number is not given again."""
+"""Suffix of a damaged file kept for inspection. Its number is never reused."""
 AGAIN = ".again"
-"""End of a file's name for the moment between two."""
+"""Temporary suffix used while a file is renamed away and back."""
 SPARE_BYTES_KEPT = 1 << 20
-"""Unused bytes of a file that may stay in memory because its beginning is in use."""
+"""Maximum unused bytes of a WAL file buffer that recovered payloads may keep in memory."""
 LOST = "synced records of the write-ahead log are damaged"
 
 
@@ -57,28 +52,28 @@ class LogFile:
 
 @dataclass(slots=True)
 class Found:
-    """What was on the disk."""
+    """The result of reading a data directory."""
 
     files: list[LogFile] = field(default_factory=list)
-    """Not flushed yet, oldest first, none of them empty."""
+    """The non-empty WAL files that have not been flushed, oldest first."""
     continues: FileHeader = field(default_factory=lambda: FileHeader(1, 0, 0, 0, 0))
-    """What the header of the next file says."""
+    """The header for the next WAL file."""
     lost: list[tuple[int, Damage]] = field(default_factory=list)
-    """Damage that may be of any group, with the number of the file behind whose content it has its place."""
+    """Damage that may affect any group, each with the number of the WAL file that it follows."""
     lost_segments: list[tuple[int, Damage]] = field(default_factory=list)
-    """Segment files without a directory, by number."""
+    """Segment files with an unreadable directory, as (number, damage)."""
     last: Block | None = None
-    """The last block of all, for which nobody vouches: it is in none of the files, and goes into the next one."""
+    """The final WAL block. It may not be durable, so it is left out of `files` and copied to the next file."""
     cuts: list[tuple[int, int]] = field(default_factory=list)
-    """(file, end) of files to be cut to what they have of the log, when the next file is durable."""
+    """The (number, size) of WAL files to truncate once the next file is durable."""
     torn_file: str | None = None
-    """The file in which a write that was never confirmed was cut off."""
+    """The WAL file that ended in a torn, unacknowledged write, if any."""
     empty: list[int] = field(default_factory=list)
-    """Files that have nothing of it."""
+    """WAL files without any blocks."""
 
     @property
     def echo(self) -> Echo:
-        """The groups of the last blocks, for the first one of the next file to name."""
+        """The groups in the most recent blocks, to be echoed by the next file's first block."""
         if self.last is not None:
             return self.last.echo
         named: list[tuple[int, ...] | None] = []
@@ -93,7 +88,7 @@ class Found:
         return tuple(named)
 
     def first_block(self) -> FirstBlock | None:
-        """The last block as it is written again."""
+        """Encode the final recovered block for rewriting at the start of the next WAL file."""
         if self.last is None:
             return None
         block = FirstBlock(self.last.named() or ())
@@ -102,13 +97,10 @@ class Found:
                 block.table.append(encode_note(item.type, item.group, item.index, item.term, item.mark))
                 block.records += 1
             else:
-                assert not isinstance(item, BadPayload), "the last block is whole"
+                assert not isinstance(item, BadPayload), "the last block must be intact"
                 block.payload_bytes += encode_entries(*item, block.table, block.payloads)
                 block.records += len(item[1])
         return block
-
-
-# ---- the disk
 
 
 def read_disk(
@@ -124,7 +116,7 @@ def read_disk(
                 disk.unlink(f"{folder}/{name}")
             elif name.endswith(AGAIN):
                 disk.rename(f"{folder}/{name}", f"{folder}/{name.removesuffix(AGAIN)}")
-        disk.sync_folder(folder)  # names that the last process had not synced are certain from here on
+        disk.sync_folder(folder)  # make the previous process's directory changes durable
     numbers = file_numbers(disk, SNAPSHOT_FOLDER, ".snap")
     for number in numbers:
         snapshot_files.load(number)
@@ -142,7 +134,10 @@ def read_disk(
 
 
 def finish_disk(disk: Disk, found: Found) -> None:
-    """Cut what is behind the end of the log (blocking); the next file, which says where that is, is durable."""
+    """Truncate data past the end of the WAL and delete empty files (blocking).
+
+    The next WAL file, whose header records that end, must already be durable.
+    """
     for number, end in found.cuts:
         file = disk.open(wal.file_name(number))
         file.truncate(end)
@@ -153,10 +148,10 @@ def finish_disk(disk: Disk, found: Found) -> None:
 
 
 def _name_again(disk: Disk, folder: str, names: list[str]) -> None:
-    """Give files their names once more and sync that.
+    """Make directory entries durable by renaming each file away and back, then syncing the folder.
 
-    A folder's sync that failed may have lost names for good that this process still sees, and a later sync that
-    succeeds does not bring them back. Whoever deletes something because of such a file makes sure of it first.
+    After a failed directory sync, an entry can be visible but not on disk, and a later sync does not write it.
+    Call this before deleting data that these files supersede.
     """
     for name in names:
         disk.rename(name, name + AGAIN)
@@ -187,9 +182,9 @@ def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> Found:
 
 
 def _chain(contents: list[_LogContent], covered: int, found: Found) -> list[_LogContent]:
-    """The files that the log is in, oldest first: each says which one it continues.
+    """Follow the headers' back links and return the files that form the WAL, oldest first.
 
-    A file that is passed over was found without any block when its successor was made, and was not unlinked yet.
+    A file that the links skip was empty when its successor was created and has not been deleted yet.
     """
     chain: list[_LogContent] = []
     due: int | None = None
@@ -213,7 +208,7 @@ def _report_missing(content: _LogContent, found: Found) -> None:
 
 
 def _take_file(content: _LogContent, successor: _LogContent | None, found: Found) -> None:
-    """Scan a file and note where the log ends in it."""
+    """Scan one WAL file and add its blocks and end position to the recovery result."""
     after = found.continues
     header = content.header
     if header is None:
@@ -223,9 +218,9 @@ def _take_file(content: _LogContent, successor: _LogContent | None, found: Found
     else:
         scan = scan_file(content.data, header, successor.header if successor else None, content.unreadable)
         if successor is None and content.size_bytes - scan.end > SPARE_BYTES_KEPT and not content.unreadable:
-            # Payloads are slices of what was read: do not hold an almost empty file in memory for them.
+            # Payloads are views of the read buffer. Copy the used prefix so that the rest can be freed.
             whole, torn = scan_file(memoryview(bytes(content.data[: scan.end])), header, None), scan.torn
-            assert whole.end == scan.end, "the log ends where it ended before"
+            assert whole.end == scan.end, "the rescan must end at the same position"
             scan = whole
             scan.torn = torn
         if scan.torn and successor is not None:
@@ -250,7 +245,7 @@ def _take_file(content: _LogContent, successor: _LogContent | None, found: Found
 
 
 def set_aside(disk: Disk, number: int, *, keep: bool) -> None:
-    """Remove a write-ahead log file that was flushed (blocking), or only rename it where something is damaged."""
+    """Delete a flushed WAL file, or rename it for inspection if `keep` is set (blocking)."""
     name = wal.file_name(number)
     if keep:
         disk.rename(name, name + ASIDE)
@@ -259,7 +254,7 @@ def set_aside(disk: Disk, number: int, *, keep: bool) -> None:
 
 
 class _LogContent:
-    """The bytes of a file, synced before they are read: what the last process wrote is certain or gone."""
+    """The contents of a WAL file, synced before reading so that recovery does not rely on unsynced writes."""
 
     def __init__(self, disk: Disk, number: int) -> None:
         self.number = number
@@ -313,7 +308,7 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, found:
         origin = max((part.origin for part in file.parts), default=0)
         if origin <= covered:
             continue
-        if origin in unflushed:  # of a flush that was cut short: all of it is in the write-ahead log still
+        if origin in unflushed:  # left by an interrupted flush; the WAL still has the data
             orphans.append(number)
         else:
             found.lost.append((0, Damage(segment_name(number), 0, f"snapshot file {origin} is missing")))
@@ -326,7 +321,7 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, found:
 
 
 def _rewritten(segment_files: SegmentFiles) -> list[int]:
-    """Files with parts that stand in for older ones which are still there."""
+    """Return the segment files with rewritten parts whose originals still exist."""
     seen: dict[tuple[int, int, int], None] = {}
     found: dict[int, None] = {}
     for number, file in segment_files.files.items():

@@ -1,12 +1,10 @@
-"""Keeps segment files few and young: unlinks dead ones, merges small ones, rewrites those that are mostly dead.
+"""Segment compaction and scrubbing: deletes dead files, merges small ones and rewrites mostly dead ones.
 
-A part of a segment is dead when a durable snapshot covers it and none of its marks is live, or when its group is
-deleted. A new file has its parts under the same origins as the old ones: should both be found after a crash, the
-higher number counts.
+A segment part is dead if its group is deleted, or if a durable snapshot covers it and none of its offsets is live.
+A rewritten part keeps its key; if both copies survive a crash, the higher file number wins.
 
-Of an entry with few live marks only those are copied, where the log's owner knows how (GroupLog.condense). A part
-remembers how many of its marks lived when it was written, so that it is rewritten again only when most of them
-have died since, however much room the rest takes: all that is written is a small multiple of what was there once.
+`GroupLog.compact_entry`, if set, also removes dead records within entries. Each part stores how many records were
+live when it was written, and is rewritten only after most of those die. This bounds write amplification.
 """
 
 from __future__ import annotations
@@ -32,45 +30,45 @@ from replication.storage.settings import StorageSettings
 
 LANE = "compaction"
 READ_BYTES = 512 * 1024
-"""Bytes of one read during compaction."""
+"""Bytes per read during compaction."""
 COMPACT_FILES_MAX = 64
-"""Files that are rewritten into one at a time."""
+"""Maximum files merged in one compaction."""
 COMPACT_BYTES_MAX = 16 << 20
-"""Live bytes that are rewritten at a time, as estimated; a larger file is done alone."""
+"""Maximum estimated live bytes per compaction. A larger file is compacted alone."""
 COMPACT_READ_BYTES_MAX = 64 << 20
-"""Size of the files that are rewritten at a time; a larger file is done alone."""
+"""Maximum total input size per compaction. A larger file is compacted alone."""
 COMPACT_SPACE_PERCENT = 25
-"""Share of the free disk space that a rewritten file may take, before the old ones go."""
+"""Share of the free disk space that a compaction's output may use."""
 SMALL_FILE_BYTES = 256 * 1024
 """Size under which files are merged once there are SMALL_FILES_MAX of them."""
 SMALL_FILES_MAX = 16
-"""Small files from which on merging them is worth a new file."""
+"""Number of small files that triggers a merge."""
 SURVEY_RANGES = 1_000
-"""Ranges of live marks from which on a thread counts them."""
+"""With at least this many live ranges, live bytes are estimated in a thread."""
 
 
 @dataclass(slots=True)
 class Compaction:
-    """Figures of what the janitor does."""
+    """Segment compaction metrics."""
 
     removed: int = 0
-    """Files that were unlinked."""
+    """Number of segment files deleted."""
     rewritten: int = 0
-    """Files of which others were made, with what lived in them."""
+    """Number of segment files whose live entries were copied to a new file."""
     read_bytes: int = 0
     written_bytes: int = 0
     segment_bytes: int = 0
-    """In all files, as of the last round."""
+    """Total size of all segments at the last pass."""
     live_bytes: int = 0
-    """About how much of that is needed."""
+    """Estimated segment bytes that are still needed."""
 
 
 class NoRoom(Exception):
-    """What is being written takes more of the disk than it may."""
+    """The compaction output exceeded its share of the free disk space."""
 
 
 class Janitor:
-    """Looks after the segment files. `tidy` is called from time to time."""
+    """Deletes and compacts segment files. The store calls `clean` periodically."""
 
     def __init__(
         self,
@@ -89,14 +87,12 @@ class Janitor:
         self._logs = logs
         self._fail = fail
         self._save_manifest = save_manifest
-        self._damaged: dict[int, None] = {}  # files that are never rewritten: what is left in them is evidence
-        self._needs: dict[
-            int, int
-        ] = {}  # bytes that these turned out to need on the disk, when it had not so many
+        self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
+        self._needs: dict[int, int] = {}  # by file: output size at which compaction ran out of space
         self.compaction = Compaction()
 
     async def tidy(self) -> None:
-        """One round. Raises StorageFailed."""
+        """Run one pass of deletion and compaction. Raises StorageFailed."""
         if not self._files.changed and not self._files.retired:
             return
         self._files.changed = False
@@ -111,7 +107,7 @@ class Janitor:
             if error.errno != errno.ENOSPC:
                 raise self._fail(error)
 
-    # ---- what is dead
+    # ---- finding dead data
 
     async def _remove_retired(self) -> None:
         if retired := set(self._files.retired):
@@ -119,10 +115,10 @@ class Janitor:
             self.compaction.removed += await self._files.remove_retired(retired)
 
     async def _survey(self) -> dict[int, int]:
-        """Let go of dead parts and retire files without living ones; about how many bytes live in the others."""
+        """Drop dead parts, retire unused files and return the estimated live bytes of each remaining file."""
         live_bytes: dict[int, int] = {}
         turns = Turns(self._environment.clock)
-        # a flush may add files during this, and those of one under way have no logs yet
+        # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
         for log in self._logs():
             dead = [part for part in log.parts if is_dead(log, part)]
@@ -139,14 +135,14 @@ class Janitor:
         return live_bytes
 
     async def _estimates(self, log: GroupLog) -> list[tuple[int, int]]:
-        """For each part of a log its file, and about how many bytes of it are needed."""
+        """Return (file number, estimated live bytes) for each part of a log."""
         count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
         if log.live is None or len(log.live) < SURVEY_RANGES:
             return count()
         return await self._environment.tasks.offload(LANE, count)
 
     def _choose(self, live_bytes: Mapping[int, int]) -> list[int]:
-        """Files to rewrite into one."""
+        """Choose the files to merge in the next compaction."""
         candidates: list[int] = []
         small: list[int] = []
         room = self._room()
@@ -175,7 +171,7 @@ class Janitor:
         return chosen
 
     def _room(self) -> int:
-        """Bytes that a new file may take: the old ones go only when it is there."""
+        """Return the output size limit. Input files are deleted only after the output is durable."""
         return self._space.free_bytes * COMPACT_SPACE_PERCENT // 100
 
     # ---- rewriting
@@ -211,9 +207,9 @@ class Janitor:
         self._files.changed = True
 
     async def _copy(self, log: GroupLog, part: Part, new: NewSegment) -> None:
-        """Copy what is needed of a part, as fast as is allowed.
+        """Copy a part's needed entries at the configured rate.
 
-        Raises Rotten, and then the file is never touched again; NoRoom.
+        Raises OutOfSpace, or CorruptEntries, which excludes the file from further compaction.
         """
         for first, last in list(part.shown):
             index = first
@@ -222,7 +218,7 @@ class Janitor:
                     entries = await self._files.read_index(part, index, READ_BYTES)
                 except Rotten as error:
                     if error.first_index > last:
-                        break  # in what another part has anew
+                        break  # another part has replaced the corrupt entries
                     log.rotten(Stretch(part, first, last), error)
                     self._damaged[part.number] = None
                     raise
@@ -237,7 +233,7 @@ class Janitor:
                     raise NoRoom
 
     async def _pace(self, size_bytes: int) -> None:
-        """These were read: rest for as long as they may take, and know how much room there is meanwhile."""
+        """Sleep to enforce the compaction rate limit, and periodically refresh the free disk space."""
         self.compaction.read_bytes += size_bytes
         clock, settings = self._environment.clock, self._settings
         now_ns = clock.monotonic_ns()
@@ -247,10 +243,10 @@ class Janitor:
             await self._environment.tasks.offload("wal-files", self._space.look)
 
     def _replace(self, replaced: Sequence[tuple[GroupLog, Part]], parts: Sequence[Part]) -> None:
-        """The logs have their entries in the new file now."""
+        """Switch the logs to their rewritten parts."""
         made = {part.key: part for part in parts}
         for log, old in replaced:
-            if any(part is old for part in log.parts):  # else it was deleted or died meanwhile
+            if any(part is old for part in log.parts):  # the part may have been dropped during the rewrite
                 new = made.get(old.key)
                 log.replace_parts([old], [new] if new is not None else [])
 
@@ -276,7 +272,7 @@ def _add(
 
 
 def is_dead(log: GroupLog, part: Part) -> bool:
-    """True if nothing of the part is needed any more."""
+    """Return whether none of the part's entries is needed any more."""
     if part.valid_last > log.snapshot_index or log.damages:
         return False
     return not part.marks or (log.live is not None and not touches(log.live, part.first_mark, part.last_mark))
@@ -285,7 +281,7 @@ def is_dead(log: GroupLog, part: Part) -> bool:
 def _estimates(
     parts: Sequence[Part], live: Sequence[Range] | None, snapshot_index: int, *, damaged: bool
 ) -> list[tuple[int, int]]:
-    """By the share of their marks that are live still."""
+    """Estimate (file number, live bytes) for each part from its share of live offsets."""
     found: list[tuple[int, int]] = []
     for part in parts:
         size_bytes = part.size_bytes
@@ -297,7 +293,7 @@ def _estimates(
 
 
 class Scrubber:
-    """Reads old segments slowly, to find rot before a consumer does."""
+    """Reads segments slowly in the background to find corruption before a consumer does."""
 
     def __init__(
         self,
@@ -314,7 +310,7 @@ class Scrubber:
         self.rounds = 0
 
     async def run(self) -> None:
-        """Go round until cancelled."""
+        """Scrub all groups periodically until cancelled."""
         while self._bytes_per_s:
             await self._clock.sleep_until(self._clock.monotonic_ns() + SCRUB_PAUSE_MS * 1_000_000)
             for group in list(self._logs):
@@ -322,7 +318,7 @@ class Scrubber:
             self.rounds += 1
 
     async def scrub(self, group: int) -> None:
-        """Read all that a group has in segments; what has rotted is noted as its damage."""
+        """Verify all of a group's segment data and record any corruption as damage."""
         log = self._logs.get(group)
         index = 0
         while log is not None:
@@ -345,6 +341,6 @@ class Scrubber:
 
 
 SCRUB_PAUSE_MS = 3_600_000
-"""Rest between two rounds of the scrub."""
+"""Pause between scrub passes."""
 SCRUB_READ_BYTES = 128 * 1024
-"""What the scrub reads at a time."""
+"""Bytes per read during a scrub."""

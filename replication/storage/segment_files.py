@@ -1,6 +1,6 @@
-"""The segment files of a node: which there are, and reading them.
+"""Registry of a node's segment files, with cached file handles and sparse indexes.
 
-All reading goes through one lane, piece by piece, so that caches and open files have one user at a time.
+All reads run on one thread queue, so the caches need no locks.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ from replication.storage.segments import (
 )
 
 OPEN_FILES_MAX = 64
-"""Segment files that are kept open."""
+"""Maximum segment files kept open."""
 INDEX_POINTS_MAX = 100_000
-"""Points of sparse indexes that are kept in memory, 24 bytes each."""
+"""Maximum sparse index points cached in memory, at 24 bytes each."""
 CHECK_BYTES = 1 << 20
-"""What is read at a time to see whether damage is still there."""
+"""Bytes per read when rechecking recorded damage."""
 LANE = "segments"
 
 
 class SegmentFile:
-    """One file and what it has."""
+    """In-memory metadata of one segment file."""
 
     __slots__ = ("number", "parts", "pins", "salt_seed", "unreadable")
 
@@ -44,34 +44,34 @@ class SegmentFile:
         self.salt_seed = seed
         self.parts = parts
         self.pins = 0
-        """Reads under way or waiting; a file with any is not unlinked."""
+        """Number of running or queued reads. A pinned file is not deleted."""
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of its entries."""
+        """Total size of the file's entries."""
         return sum(part.size_bytes for part in self.parts)
 
 
 class SegmentFiles:
-    """All of them."""
+    """Tracks, reads and deletes a node's segment files."""
 
     def __init__(self, environment: Environment) -> None:
         self._disk = environment.disk
         self._tasks = environment.tasks
         self.files: dict[int, SegmentFile] = {}
         self.retired: dict[int, SegmentFile] = {}
-        """No log has a part in them any more; they go when their last reader has gone."""
+        """Files that no log uses. They are deleted after their last read finishes."""
         self.fresh: dict[int, None] = {}
-        """Files whose parts a flush has not given to all their logs yet: that no log has one says nothing."""
+        """Files from a running flush. They may look unused because their parts are not attached to logs yet."""
         self.changed = True
-        """True when files may have died or shrunk since the janitor last looked."""
+        """Whether data may have become reclaimable since the segment cleaner's last pass."""
         self.last_number = 0
         self._open: OrderedDict[int, File] = OrderedDict()
         self._indexes: OrderedDict[tuple[int, ...], SparseIndex] = OrderedDict()
         self._points = 0
 
     def load(self, number: int) -> SegmentFile | None:
-        """Read a file's directory (blocking); None if that is damaged."""
+        """Load a file's directory (blocking). Return None if the directory is damaged."""
         self.last_number = max(self.last_number, number)
         file = self._disk.open(file_name(number))
         try:
@@ -87,31 +87,31 @@ class SegmentFiles:
         return self.files[number]
 
     def add(self, number: int, salt: int, parts: list[Part]) -> None:
-        """A new file was written and is durable."""
+        """Register a new, durable segment file."""
         self.files[number] = SegmentFile(number, seed_of(salt, number), parts)
 
     def new_number(self) -> int:
-        """A number higher than all so far. On the loop only."""
+        """Allocate the next file number. Call only on the event loop."""
         self.last_number += 1
         return self.last_number
 
     def parts_of(self, group: int) -> Iterator[Part]:
-        """What a group has in files that are on the disk, also in those that are about to go."""
+        """Yield all of a group's parts on disk, including those in retired files."""
         for files in (self.files, self.retired):
             for file in files.values():
                 yield from (part for part in file.parts if part.group == group)
 
     async def read_index(self, part: Part, first_index: int, max_bytes: int) -> list[Entry]:
-        """See PartReader.from_index. Raises Rotten."""
+        """Read a part's entries from `first_index`, in a thread. Raises CorruptEntries."""
         return await self._read(part, partial(PartReader.from_index, first_index=first_index, max_bytes=max_bytes))
 
     async def read_mark(self, part: Part, mark: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
-        """See PartReader.from_mark. Raises Rotten."""
+        """Read a part's entries from `offset`, in a thread. Raises CorruptEntries."""
         read = partial(PartReader.from_mark, mark=mark, max_bytes=max_bytes, first_index=first_index)
         return await self._read(part, read)
 
     def reads_whole(self, part: Part, first_index: int, last_index: int) -> bool:
-        """True if these entries can be read (blocking; while the store is opened)."""
+        """Return whether all entries in the index range are readable (blocking; for recovery only)."""
         file = self.files[part.number]
         index = first_index
         while index <= last_index:
@@ -126,7 +126,7 @@ class SegmentFiles:
         return True
 
     def retire(self, number: int) -> None:
-        """No log needs the file any more."""
+        """Mark an unused file for deletion."""
         self.retired[number] = self.files.pop(number)
 
     async def remove_retired(self, numbers: Collection[int]) -> int:
@@ -139,15 +139,15 @@ class SegmentFiles:
         return len(gone)
 
     async def close(self) -> None:
-        """Close what is open."""
+        """Close all cached file handles."""
         await self._tasks.offload(LANE, self._close_all)
 
-    # ---- in the lane
+    # ---- on the thread queue
 
     async def _read(self, part: Part, read: partial[list[Entry]]) -> list[Entry]:
         file = self.files.get(part.number) or self.retired.get(part.number)
-        if file is None:  # the janitor takes nothing that a log has
-            raise NotFound("the group was deleted meanwhile, and its files with it; nothing was read")
+        if file is None:  # the cleaner never deletes files that an existing log uses
+            raise NotFound("the Raft group and its files were deleted; nothing was read")
         file.pins += 1
         try:
             return await self._tasks.offload(LANE, partial(self._read_part, file, part, read))
@@ -179,7 +179,7 @@ class SegmentFiles:
             try:
                 data = handle.pread(part.index_points * POINT_BYTES, part.index_position)
             except OSError:
-                data = b""  # the entries may well be readable: without an index they are read from the start
+                data = b""  # without an index, the part can still be scanned from its start
             points = decode_points(data, part, file.salt_seed)
             self._points += len(points)
         self._indexes[key] = points

@@ -1,4 +1,4 @@
-"""Reading entries out of a segment file, checked. Blocking, and nothing but that."""
+"""Blocking, checksum-verified reads of entries from a segment file."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from replication.storage.segments import Part, SparseIndex
 from replication.storage.wal_format import RECORD_BYTES, SECTOR_BYTES, EntryRow, decode_entry
 
 READ_BYTES_MIN = 64 * 1024
-"""Bytes that one read asks of the disk at the least: the next entries are likely wanted too."""
+"""Minimum read-ahead size."""
 READ_BYTES_MAX = 1 << 20
-"""Bytes that one read asks of the disk; an entry larger than that is read at once."""
+"""Maximum read-ahead size. A larger entry is still read in one call."""
 
 
 class Rotten(Exception):
-    """Entries `first_index` to `last_index` cannot be read back as they were written."""
+    """Entries `first_index` to `last_index` are corrupt or unreadable."""
 
     def __init__(self, position: int, what: str, first_index: int, last_index: int) -> None:
         super().__init__(what)
@@ -38,16 +38,16 @@ class PartReader:
         self._ahead = READ_BYTES_MIN
 
     def from_index(self, first_index: int, max_bytes: int) -> list[Entry]:
-        """Entries from `first_index` on, up to `max_bytes` of payload but at least one if there is one.
+        """Read about `max_bytes` of entries from `first_index`, and at least one if any exists.
 
-        Stops before a rotten one; raises Rotten if that is the first.
+        Stops before a corrupt entry, or raises CorruptEntries if the first entry is corrupt.
         """
         return self._collect(self._points.before_index(first_index), max_bytes, first_index, None)
 
     def from_mark(self, mark: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
-        """Entries with a span, from the one that covers `mark` or the next behind it; as `from_index`.
+        """Read the entries with records at or after `offset`, with the same limits as `from_index`.
 
-        None before `first_index`, which may be what lies behind a damaged place: that one is not read then.
+        Entries before `first_index` are skipped, which lets the caller avoid a damaged range.
         """
         points = self._points
         position = max(points.before_mark(mark), points.before_index(first_index))
@@ -82,7 +82,7 @@ class PartReader:
         return row
 
     def _bytes(self, position: int, size_bytes: int, seen: int) -> memoryview:
-        """Bytes of the file; read ahead of what is asked for."""
+        """Return bytes of the file through the read-ahead buffer."""
         at = position - self._window_start
         if not 0 <= at <= len(self._window) - size_bytes:
             self._fill(position, size_bytes, seen)
@@ -98,7 +98,7 @@ class PartReader:
             except OSError as error:
                 if size == size_bytes:
                     raise self._rot(position, f"the disk refuses to read ({error})", seen)
-            # A bad sector lies ahead: go on in small steps, so that what stands before it can be served.
+            # A bad sector lies ahead. Use small reads so that the entries before it can be served.
             self._ahead = SECTOR_BYTES
             size = size_bytes if size <= SECTOR_BYTES else max(SECTOR_BYTES, size_bytes)
         self._window_start = position
@@ -106,11 +106,11 @@ class PartReader:
             raise self._rot(position, "the file is cut short", seen)
 
     def _rot(self, position: int, what: str, seen: int) -> Rotten:
-        """From the entry behind `seen` on, up to where the sparse index knows its way again."""
+        """Build the error for the entries after `previous_index`, up to the next sparse index point."""
         last = self._points.last_index_around(position)
         return Rotten(position, what, seen + 1, max(last or self._part.last_index, seen + 1))
 
     def _index_before(self, position: int) -> int:
-        """An index that is smaller than that of the entry at one of the index's points."""
+        """Return the log index just before the sparse index point at `position`."""
         points = self._points
         return points.indexes[points.positions.index(position)] - 1

@@ -1,4 +1,4 @@
-"""A segment file under construction. It has a name that counts only when it is whole and synced."""
+"""Atomic creation of segment files: write to a temporary name, sync, then rename."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from replication.storage.settings import StorageSettings
 
 
 class NewSegment:
-    """A segment file under construction: made when the first entry comes, abandoned without a trace."""
+    """A segment being written. Its temporary file is created with the first entry."""
 
     def __init__(
         self, environment: Environment, settings: StorageSettings, segment_files: SegmentFiles, lane: str
     ) -> None:
-        """On the loop; what blocks runs in `lane`."""
+        """Allocate a file number on the event loop. Blocking work later runs on `thread_queue`."""
         self.salt = environment.random.getrandbits(64)
         self.number = segment_files.new_number()
         self.parts: list[Part] = []
@@ -32,12 +32,14 @@ class NewSegment:
 
     @property
     def size_bytes(self) -> int:
-        """Of the file so far."""
+        """Size of the file so far."""
         return self._writer.size_bytes if self._writer is not None else 0
 
     def add(self, group: int, origin: int, entries: Sequence[Entry], piece: int = 0, dead_marks: int = 0) -> None:
-        """Write entries (blocking); those of one group, origin and piece one behind the other. `dead_marks`: see
-        SegmentWriter.add. Raises OSError."""
+        """Write entries as in `SegmentWriter.add` (blocking). Raises OSError.
+
+        Calls with the same group, origin and sequence number must be consecutive.
+        """
         if not entries:
             return
         if self._writer is None:
@@ -49,20 +51,23 @@ class NewSegment:
         self._writer.add(entries, dead_marks)
 
     def save(self) -> None:
-        """Sync what was added (blocking). The file has no name yet that counts. Raises OSError."""
+        """Sync the temporary file (blocking). Raises OSError."""
         if self._writer is not None:
             self._writer.save()
 
     async def commit(self, written: list[int], origin: int | None = None) -> int | None:
-        """Make it durable; its number, which is also added to `written` as soon as it has its name. None: it is
-        empty, so there is none. `origin`: of all its parts, where it was not known before. Raises OSError."""
+        """Make the segment durable and return its number, or None if it is empty. Raises OSError.
+
+        The number is appended to `written` as soon as the file is renamed. `origin`, if given, is set on all
+        parts.
+        """
         if self._writer is None:
             return None
         await self._environment.tasks.offload(self._lane, partial(self._finish, written, origin))
         return self.number
 
     async def abandon(self) -> None:
-        """Leave no file behind, also where one is just being made."""
+        """Delete the temporary file, after any write in progress."""
         await self._environment.tasks.offload(self._lane, self._discard)
 
     @property
@@ -70,8 +75,8 @@ class NewSegment:
         return f"{segments.FOLDER}/{self.number:012d}.tmp"
 
     def _finish(self, written: list[int], origin: int | None) -> None:
-        assert self._writer is not None, "there is a writer when there are entries"
-        assert self._file is not None, "the writer has a file"
+        assert self._writer is not None, "the segment has no entries"
+        assert self._file is not None, "the segment file is not open"
         disk = self._environment.disk
         self.parts = self._writer.finish(origin)
         self._file.close()

@@ -1,9 +1,9 @@
-"""The bytes of a segment file: entries that left the write-ahead log, grouped by group, with a sparse index.
+"""Segment file format: entries flushed from the WAL, arranged by Raft group, with a sparse index.
 
     header │ part: entry entry entry ... │ part ... │ index points of all parts │ directory, twice │ header
 
-An entry is its record (checked with the file's seed) and its payload. A *part* is what one group has in one file;
-its row in the directory has everything that opening a store needs, so files are not read until somebody asks.
+Each entry is a checksummed header and a payload. A *part* is a sequence of entries from one group. The directory
+holds all part metadata, so startup does not have to read entries.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from replication.storage.wal_format import RECORD_BYTES, encode_entry
 FOLDER = "segments"
 MAGIC = b"PLAITSEG"
 WRITE_BYTES = 1 << 20
-"""Bytes collected before they are handed to the kernel."""
+"""Size of the write buffer."""
 JOIN_BELOW_BYTES = 4096
 """Average size of buffers below which a write joins them."""
 
@@ -35,7 +35,7 @@ POINT_BYTES = _POINT.size
 
 
 class SparseIndex:
-    """Where to begin to read: for some entries their index, the first mark at or behind them, their position."""
+    """Maps the log index and next offset of sampled entries to their file positions."""
 
     __slots__ = ("indexes", "marks", "positions")
 
@@ -48,80 +48,78 @@ class SparseIndex:
         return len(self.positions)
 
     def add(self, index: int, mark: int, position: int) -> None:
-        """Add a point behind the others."""
         self.indexes.append(index)
         self.marks.append(mark)
         self.positions.append(position)
 
     def before_index(self, index: int) -> int:
-        """The position from which to look for an index."""
+        """Return the file position from which to scan for `index`."""
         return self.positions[max(bisect_right(self.indexes, index) - 1, 0)]
 
     def before_mark(self, mark: int) -> int:
-        """The position from which to look for the entry that covers a mark."""
+        """Return the file position from which to scan for `offset`."""
         return self.positions[max(bisect_right(self.marks, mark) - 1, 0)]
 
     def last_index_around(self, position: int) -> int | None:
-        """The last index that may stand between this position and the next point; None: up to the end."""
+        """Return the last log index before the index point after `position`, or None if there is no such point."""
         at = bisect_right(self.positions, position)
         return self.indexes[at] - 1 if at < len(self.positions) else None
 
 
 @dataclass(slots=True)
 class Part:
-    """What one group has in one segment file."""
+    """A sequence of one group's entries in one segment file."""
 
     group: int
     origin: int
-    """The last write-ahead log file of the flush that its entries come from; kept by compaction, as is `piece`."""
+    """Number of the last WAL file in the flush that created this part. Compaction preserves it."""
     first_index: int
     last_index: int
     first_mark: int = 0
     last_mark: int = -1
     entries: int = 0
     piece: int = 0
-    """Tells parts of one group and origin from each other: an installed snapshot brings several."""
+    """Distinguishes parts with the same group and origin, which a snapshot install can create."""
     marks: int = 0
-    """Sum of the spans, less what was known to be needed no more when this was written."""
+    """Number of records that were live when the part was written."""
     position: int = 0
     size_bytes: int = 0
-    """Of records and payloads."""
+    """Total size of entry headers and payloads."""
     index_position: int = 0
     index_points: int = 0
     index_crc: int = 0
     terms: list[tuple[int, int]] = field(default_factory=list)
     """(first index, term) for each change of the term."""
     number: int = 0
-    """The segment file it is in."""
+    """Number of the segment file."""
     shown: list[Range] = field(default_factory=list)
-    """Indexes that are part of the log; others in the file were truncated later, or replaced by another part."""
+    """The index ranges that still belong to the log. Other entries were truncated or replaced."""
 
     @property
     def key(self) -> tuple[int, int, int]:
-        """What it stays when it is rewritten into another file."""
+        """The part's identity, which compaction preserves."""
         return self.group, self.origin, self.piece
 
     @property
     def valid_last(self) -> int:
-        """The last index that is part of the log; 0: none is."""
+        """The last index that still belongs to the log, or 0 if none does."""
         return self.shown[-1][1] if self.shown else 0
 
     def hide(self, first_index: int, last_index: int) -> None:
-        """These indexes are no part of the log any more, whatever the file has there."""
+        """Exclude an index range from the log without changing the file."""
         self.shown = without(self.shown, first_index, last_index)
 
     @property
     def end(self) -> int:
-        """Behind its last entry."""
+        """The file position after the last entry."""
         return self.position + self.size_bytes
 
     def term_at(self, index: int) -> int:
-        """The term of the entry of that index."""
         return self.terms[bisect_right(self.terms, index, key=lambda change: change[0]) - 1][1]
 
 
 class SegmentWriter:
-    """Writes one segment file, entries of one group after the other. Blocking; every call may raise OSError."""
+    """Writes a segment file part by part. All calls block and may raise OSError."""
 
     def __init__(self, file: File, number: int, salt: int, index_bytes: int) -> None:
         self._file = file
@@ -134,17 +132,20 @@ class SegmentWriter:
         self._buffers: list[Buffer] = []
         self._parts: list[Part] = []
         self._points: list[SparseIndex] = []
-        self._unmarked = 0  # points at the end of the part whose mark is not known yet
+        self._unmarked = 0  # trailing index points whose offset is not known yet
 
     def begin(self, group: int, origin: int, piece: int = 0) -> None:
-        """The entries that follow belong to this group."""
+        """Start a new part for `group`."""
         self._end_part()
         self._parts.append(Part(group, origin, 0, 0, piece=piece, position=self._position, number=self._number))
         self._points.append(SparseIndex())
 
     def add(self, entries: Sequence[Entry], dead_marks: int = 0) -> None:
-        """Add entries, by rising index. `dead_marks`: how many marks of theirs nobody needs any more; each entry
-        has one that is needed, or none at all."""
+        """Append entries in index order.
+
+        `dead_records` counts their records that are no longer needed. Each entry with records must have a live
+        one.
+        """
         part, points, seed = self._parts[-1], self._points[-1], self._seed
         for entry in entries:
             if not points or self._position - points.positions[-1] >= self._index_bytes:
@@ -172,19 +173,16 @@ class SegmentWriter:
 
     @property
     def size_bytes(self) -> int:
-        """Of the file so far."""
+        """Size of the file so far."""
         return self._position
 
     def save(self) -> None:
-        """Sync what was added so far."""
+        """Write and sync the entries added so far."""
         self._flush()
         self._file.sync()
 
     def finish(self, origin: int | None = None) -> list[Part]:
-        """Write what is left, index and directory, and sync; the parts as a reader needs them.
-
-        `origin`: of all parts, where it was not known before.
-        """
+        """Write the index and directory, sync, and return the parts. `origin`, if given, is set on all parts."""
         self._end_part()
         for part in self._parts:
             part.origin = part.origin if origin is None else origin
@@ -227,7 +225,7 @@ class SegmentWriter:
 
 
 def encode_part(part: Part) -> bytes:
-    """A row of the directory."""
+    """Encode a part's directory row."""
     fixed = _PART.pack(
         part.group,
         part.origin,
@@ -249,7 +247,7 @@ def encode_part(part: Part) -> bytes:
 
 
 def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
-    """All rows of a directory that is whole."""
+    """Decode the parts from a verified directory."""
     parts: list[Part] = []
     at = 0
     for _ in range(rows):
@@ -265,7 +263,7 @@ def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
 
 
 def decode_points(data: Buffer, part: Part, seed: int) -> SparseIndex:
-    """A part's sparse index. Where it is damaged, the one that has a single point: slow, and as right."""
+    """Decode a part's sparse index. If it is corrupt, return a one-point index, which is slower but correct."""
     points = SparseIndex()
     if len(data) != part.index_points * POINT_BYTES or crc32c(data, seed) != part.index_crc:
         points.add(part.first_index, part.first_mark, part.position)
@@ -276,5 +274,4 @@ def decode_points(data: Buffer, part: Part, seed: int) -> SparseIndex:
 
 
 def file_name(number: int) -> str:
-    """Name of a segment file."""
     return f"{FOLDER}/{number:012d}.seg"

@@ -1,4 +1,4 @@
-"""What can be set about storage."""
+"""Storage engine settings."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ class StorageSettings:
     wal_file_bytes: int = 32 * MEBIBYTE
     """Preallocated size of a write-ahead log file; a full one is flushed to segments."""
     wal_file_entries: int = 65_536
-    """Entries after which a file counts as full: bounds the memory that many tiny entries take."""
+    """Maximum entries per WAL file. Bounds the memory used by many small entries."""
     wal_write_bytes: int = 8 * MEBIBYTE
-    """Bytes of one group commit."""
+    """Maximum bytes per group commit."""
     wal_files_waiting_max: int = 2
-    """Full files that may wait for their flush before `Store.pressure` says "busy"."""
+    """Full WAL files that may await flushing before `Store.pressure` becomes "busy"."""
     seal_after_ms: int = 50
-    """Idle time after which a seal block says that everything before it is synced."""
+    """Idle time before a seal block is written to record that all earlier blocks are synced."""
     segment_own_bytes: int = 4 * MEBIBYTE
-    """Bytes of one group in one flush from which on it gets a segment file of its own."""
+    """A group with at least this many bytes in a flush gets its own segment file."""
     segment_index_bytes: int = 64 * 1024
     """Distance between two points of a segment's sparse index."""
     compact_below_percent: int = 25
     """A segment file with less than this share of live bytes is rewritten."""
     compact_bytes_per_s: int = 32 * MEBIBYTE
-    """Speed at which segment files are read in order to be rewritten."""
+    """Read rate limit for segment compaction."""
     low_space_bytes: int = 256 * MEBIBYTE
-    """Free disk space under which `Store.pressure` says "low"."""
+    """Free disk space below which `Store.pressure` is "low"."""
     critical_space_bytes: int = 96 * MEBIBYTE
-    """Free disk space under which it says "critical"."""
+    """Free disk space below which `Store.pressure` is "critical"."""
     ballast_bytes: int = 16 * MEBIBYTE
-    """Size of a file that is given up when the disk is full, so that the flush that frees space can be done."""
+    """Size of the reserve file that is deleted when the disk is full, so that a flush can still run."""
     janitor_interval_ms: int = 1_000
-    """Time between two looks at dead files, free space and files worth compacting."""
+    """Interval between segment cleaner passes and free space checks."""
     scrub_bytes_per_s: int = 4 * MEBIBYTE
-    """Speed at which old files are read to find rot before a consumer does; 0: never."""
+    """Read rate limit for background checksum verification. 0 disables scrubbing."""

@@ -1,12 +1,11 @@
-"""A snapshot from elsewhere takes the place of a log's beginning, with the entries that it needs.
+"""Atomically replaces the start of a log with a snapshot and live entries received from the leader.
 
-    begin ─> add, add, ... (staged: segment files without a name that counts)
-          ─> commit ─> the write-ahead log's file is closed ─> flush: its snapshot file has the new row
-                                                                └─ the one moment at which the install counts
+Entries are staged in temporary segment files. `commit` rotates the WAL, and the install takes effect when the
+resulting flush's snapshot file is durable. After an earlier crash, recovery finds the old log and deletes the
+staged files.
 
-Cut short anywhere before that snapshot file is durable, nothing happened: recovery finds the old log, and removes
-what was staged. Behind it the log is the new one. Entries that are here already are not brought again; where they
-are damaged, or may be no part of the leader's log, they are hidden in the same moment.
+Intact local entries are reused. Entries that are damaged or may conflict with the leader's log are hidden in the
+same atomic step.
 """
 
 from __future__ import annotations
@@ -34,36 +33,35 @@ from replication.storage.wal_format import TOUCH, encode_note
 
 LANE = "install"
 STAGE_FILE_BYTES = 64 << 20
-"""Size of a staged segment file from which on the next one is begun: compaction works file by file."""
+"""Size at which a new staging file is started, because compaction works on whole files."""
 STAGE_PIECE_BYTES = 1 << 20
-"""Payload that one call in the thread writes: it holds the interpreter's lock most of the time."""
+"""Payload bytes written per thread call. Kept small because encoding holds the GIL."""
 
 
 class Install:
-    """One snapshot on its way into one log. Made by GroupLog.begin_install.
+    """One snapshot install in progress, created by `GroupLog.begin_install`.
 
-    Calls come one at a time. While `commit` runs nothing may be appended to the log but hard states, and nothing
-    truncated.
+    Calls must not overlap. During `commit`, the log must not be truncated and may append only hard states.
     """
 
     def __init__(self, desk: Installs, log: GroupLog, index: int, term: int, agreed_index: int) -> None:
         self.index = index
         self.term = term
         self.files: list[NewSegment] = []
-        """What is staged, by rising index."""
+        """The staged segment files, in index order."""
         self.state: bytes | None = None
         self.live: Sequence[Range] | None = None
         self.committing = False
         self.staged_bytes = 0
-        """Payload that was staged."""
+        """Payload bytes staged so far."""
         self.last_staged = 0
         """Index of the last entry that was staged."""
         self.next_mark: int | None = None
-        """The mark behind it; None: none was staged."""
+        """The offset after the last staged entry, or None if nothing is staged."""
         self.broken = False
-        """What was staged is unusable: the disk refused something."""
+        """Whether the staged files are unusable, for example after a disk error."""
         self.in_flush = False
-        """A flush is writing it: only that flush can still refuse it."""
+        """Whether a flush is writing this install. If so, only that flush may reject it."""
         self._desk = desk
         self._log = log
         self._agreed_index = agreed_index
@@ -71,27 +69,27 @@ class Install:
         self._repaired = [damage.segment for damage in self._known if damage.segment]
         self._limit = self._kept_until()
         self.present = self._present()
-        """Indexes whose live entries are here and intact: they need not be brought."""
-        self._firsts: list[int] = []  # first index of each staged piece
+        """Index ranges whose live entries are intact locally and need not be fetched."""
+        self._firsts: list[int] = []  # first index of each staged part
         self._last_mark = 0
-        self._number: int | None = None  # the log file whose flush lets it take effect
+        self._number: int | None = None  # the WAL file whose flush commits this install
         self._ended = trio.Event()
         self._error: Exception | None = None
         self._then: Callable[[], None] = lambda: None
 
-    # ---- what is here
+    # ---- local entries
 
     @property
     def keeps_rest(self) -> bool:
-        """The log has the snapshot's last entry itself: what follows it stays."""
+        """Whether the log contains the snapshot's last entry, so that later entries are kept."""
         return self._limit == self.index
 
     def has(self, index: int) -> bool:
-        """True if the entry of this index, should it be live, is here already and intact."""
+        """Return whether the entry at `index` is already staged or need not be fetched."""
         return index <= self.last_staged or range_of(self.present, index) is not None
 
     def _kept_until(self) -> int:
-        """Up to here the log is the leader's."""
+        """Return the index up to which the local log matches the leader's."""
         log = self._log
         if log.damage_kind == "lost":
             return 0
@@ -107,16 +105,16 @@ class Install:
     # ---- staging
 
     async def add(self, entries: Sequence[Entry]) -> None:
-        """Stage entries by rising index, with gaps; those that are here already are passed over.
+        """Stage entries in index order, skipping those already present. Gaps are allowed.
 
-        Raises StorageFull, and then only `abandon` is left; StorageFailed; InstallRefused.
+        Raises StorageFailed, InstallRefused or StorageFull. After StorageFull, the caller must call `abandon`.
         """
         fresh = [entry for entry in entries if not self.has(entry.index)]
         piece: list[Entry] = []
         size_bytes = 0
         for entry in fresh:
             if entry.index > self.index:
-                raise InstallRefused(f"entry {entry.index} is behind the snapshot at {self.index}")
+                raise InstallRefused(f"entry {entry.index} is after the snapshot at {self.index}")
             piece.append(entry)
             size_bytes += len(entry.payload)
             if size_bytes >= STAGE_PIECE_BYTES:
@@ -126,7 +124,7 @@ class Install:
             await self._stage(piece, size_bytes)
 
     async def _stage(self, entries: list[Entry], size_bytes: int) -> None:
-        self._check()  # before each piece: whoever abandons this clears away only what there is by then
+        self._check()  # `abandon` would not delete files created after it ran
         full: NewSegment | None = None
         if self.files and self.files[-1].size_bytes >= STAGE_FILE_BYTES:
             full = self.files[-1]
@@ -139,7 +137,7 @@ class Install:
         self.staged_bytes += size_bytes
 
     def _runs(self, entries: list[Entry], *, begin: bool) -> list[tuple[int, list[Entry]]]:
-        """The entries by piece: one ends where something follows that is here already."""
+        """Group entries by part number. A new part starts after each range that is present locally."""
         runs: list[tuple[int, list[Entry]]] = []
         last = self.last_staged
         for entry in entries:
@@ -155,30 +153,30 @@ class Install:
 
     async def _offload(self, work: Callable[[], None]) -> None:
         try:
-            with trio.CancelScope(shield=True):  # what was staged is known exactly, or never used
+            with trio.CancelScope(shield=True):  # cancellation would leave the staged contents unknown
                 await self._desk.offload(work)
         except OSError as error:
             self.broken = True
             if error.errno != errno.ENOSPC:
                 raise self._desk.fail(error)
-            raise StorageFull("the disk has no room for the snapshot that was being fetched; nothing was changed")
+            raise StorageFull("not enough disk space to receive the snapshot; nothing was changed")
 
     async def abandon(self) -> None:
-        """Leave nothing behind. Not while `commit` runs."""
+        """Abort the install and delete its staged files. Must not be called during `commit`."""
         assert not self.committing, "an install that is being committed cannot be abandoned"
         if self._log.install is self:
             self._log.install = None
         self.broken = True
         files, self.files = self.files, []
         if self._desk.failed is not None:
-            return  # the next process clears it away
+            return  # recovery deletes the files
         try:
             for file in files:
                 await file.abandon()
         except OSError as error:
             raise self._desk.fail(error)
 
-    # ---- taking effect
+    # ---- commit
 
     async def commit(
         self,
@@ -187,13 +185,13 @@ class Install:
         last_mark: int,
         then: Callable[[], None] = lambda: None,
     ) -> None:
-        """Let the snapshot, with what was staged, take the place of everything up to its index.
+        """Durably replace the log up to the snapshot's index. Waits for a flush and cannot be cancelled.
 
-        It has happened, durably, when this returns. `live`: marks still needed (None: nobody knows yet, so all
-        are). `last_mark`: the last one that the leader's log covers. `then` is called in the moment in which the
-        log becomes the new one, before anybody else can look. It takes a flush; it cannot be cancelled.
-        Raises StorageFull, InstallRefused (the group was deleted): the log is what it was and the install is
-        abandoned. StorageFailed: the next process knows.
+        `live` lists the offsets still needed, or is None for all. `last_offset` is the last offset in the leader's
+        log. `on_installed` runs atomically with the switch.
+
+        StorageFull and InstallRefused abandon the install and leave the log unchanged. After StorageFailed, the
+        outcome is unknown until recovery.
         """
         self._check()
         self.state, self.live, self._last_mark, self._then = state, live, last_mark, then
@@ -220,26 +218,26 @@ class Install:
             raise self._desk.failed
 
     def written(self, number: int) -> None:
-        """Everything of the log so far is in files up to that number."""
+        """Record the WAL file whose flush will commit this install."""
         self._number = number
 
     def due(self, through: int) -> bool:
-        """The flush of files up to `through` lets it take effect. Refused where the log has a later snapshot."""
+        """Return whether the flush up to `through` commits this install. Reject the install if it is outdated."""
         if self._ended.is_set() or self._number is None or self._number > through:
             return False
         if self.index < self._log.snapshot_index:
             self._desk.leave(self)
-            self.end(InstallRefused(f"the log has a snapshot at {self._log.snapshot_index} by now"))
+            self.end(InstallRefused(f"the log already has a newer snapshot at {self._log.snapshot_index}"))
             return False
         return True
 
     def end(self, error: Exception | None) -> None:
-        """It has taken effect, or never will."""
+        """Wake `commit` with success or an error."""
         self._error = error
         self._ended.set()
 
     def captured(self, through: int) -> list[Entry]:
-        """The log's entries in files up to `through` that stay part of it."""
+        """Return the entries in WAL files up to `through` that survive the install."""
         entries = self._log.tail.captured(through)
         kept = [*self.present, (self.index + 1, INDEX_UNKNOWN)] if self.keeps_rest else self.present
         found: list[Entry] = []
@@ -249,11 +247,11 @@ class Install:
         return found
 
     def piece_of(self, entry: Entry) -> int:
-        """The piece for one of those entries: pieces do not overlap, and those staged have the odd numbers."""
+        """Return the part number for a surviving local entry. Local parts are even and staged parts are odd."""
         return 2 * bisect_right(self._firsts, entry.index)
 
     def row(self, through: int) -> SnapshotRow:
-        """What snapshot file `through` is to say; from here on the flush decides."""
+        """Build the group's row for snapshot file `through`, handing the install over to the flush."""
         self.in_flush = True
         log = self._log
         last, mark = (self.index, self.term), self._last_mark
@@ -274,17 +272,17 @@ class Install:
         )
 
     def take_effect(self, row: SnapshotRow, parts: Sequence[Part]) -> None:
-        """The snapshot file is durable."""
+        """Switch the log to the snapshot once the snapshot file is durable."""
         self._log.replaced(row, self._damages_left(), parts, keeps_rest=self.keeps_rest)
 
     def taken_effect(self) -> None:
-        """The log is the new one in everything."""
+        """Report success after the log has been fully updated."""
         self._desk.leave(self)
         self.end(None)
         self._then()
 
     def _cuts(self, through: int) -> tuple[Cut, ...]:
-        """What of older segments is no part of the log any more."""
+        """Return the truncations that hide replaced entries in older segments."""
         cuts = list(self._log.cuts)
         if not self.keeps_rest:
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._limit]
@@ -293,7 +291,7 @@ class Install:
         return (*cuts, *(Cut(through, first - 1, last) for first, last in holes))
 
     def _damages_left(self) -> tuple[Damage, ...]:
-        """What stays damaged: behind the snapshot, or found since this began."""
+        """Return the damage that remains: ranges after the snapshot, and any found since the install began."""
         left: list[Damage] = []
         for damage in self._log.damages:
             if damage not in self._known:
@@ -304,14 +302,14 @@ class Install:
         return tuple(left)
 
     def continues(self, former: Install) -> bool:
-        """What a former attempt has staged is what this one would have by now."""
+        """Return whether this install can reuse the files staged by an earlier attempt."""
         if former.broken or former.committing or former.last_staged > self.index:
             return False
         end = former.last_staged
         return within(former.present, 1, end) == within(self.present, 1, end)
 
     def inherit(self, former: Install) -> None:
-        """Go on with what it has staged."""
+        """Take over the files staged by an earlier attempt."""
         self.files, former.files = former.files, []
         self.staged_bytes, self.last_staged, self.next_mark = (
             former.staged_bytes,
@@ -323,7 +321,7 @@ class Install:
 
 
 class Installs:
-    """All installs of a node: what they need of it, and who waits for a flush."""
+    """Coordinates a node's snapshot installs and forced snapshots with WAL flushes."""
 
     def __init__(
         self, environment: Environment, settings: StorageSettings, segment_files: SegmentFiles, wal: Wal
@@ -339,11 +337,11 @@ class Installs:
 
     @property
     def failed(self) -> StorageFailed | None:
-        """Set when nothing is written any more."""
+        """The error that stopped the WAL, if any."""
         return self._wal.failed
 
     def begin(self, log: GroupLog, index: int, term: int, agreed_index: int) -> Install:
-        """See GroupLog.begin_install."""
+        """Start an install, reusing an earlier attempt's staged files if possible. Raises InstallRefused."""
         former = log.install
         if former is not None and former.committing:
             raise InstallRefused("another snapshot is being installed")
@@ -351,7 +349,9 @@ class Installs:
             raise InstallRefused(f"the log has a snapshot at {log.snapshot_index}, which is not before {index}")
         hidden = log.term_at(index) is None and agreed_index < index < log.last_index
         if hidden and term <= log.last_term and log.damage_kind != "lost":
-            raise InstallRefused(f"damage hides whether what follows entry {index} here is the leader's too")
+            raise InstallRefused(
+                f"damage prevents checking whether the entries after {index} match the leader's log"
+            )
         install = log.install = Install(self, log, index, term, agreed_index)
         if former is not None:
             if install.continues(former):
@@ -361,12 +361,12 @@ class Installs:
         return install
 
     def forget(self, log: GroupLog) -> None:
-        """The group was deleted."""
+        """Abandon the install of a deleted group, unless it is already committing."""
         if log.install is not None and not log.install.committing:
             self._environment.tasks.spawn("install/abandon", log.install.abandon)
 
     async def snapshot_now(self, log: GroupLog) -> None:
-        """See GroupLog.snapshot_now."""
+        """Force a flush that includes `log` and wait for it. Raises StorageFull or StorageFailed."""
         synced = trio.Event()
         self._close_file(log, lambda number: self._flushes.append((number, synced)), synced.set)
         await synced.wait()
@@ -376,16 +376,16 @@ class Installs:
             raise _full()
 
     def submit(self, log: GroupLog, install: Install) -> None:
-        """Have it take effect."""
+        """Queue an install and trigger the flush that commits it."""
         self._waiting.append(install)
         self._close_file(log, install.written, lambda: self._refuse(self._wal.failed or _full(), [install]))
 
     def leave(self, install: Install) -> None:
-        """It has taken effect, or never will."""
+        """Remove a finished or rejected install from the queue."""
         self._waiting.remove(install)
 
     def _close_file(self, log: GroupLog, written: Callable[[int], None], refuse: Callable[[], None]) -> None:
-        """Close the file that everything appended to the log so far is in, once it is; its number is told then."""
+        """Sync the log's pending appends, pass the WAL file's number to `written`, then rotate the file."""
 
         def done(error: Exception | None) -> None:
             if error is not None or self._over:
@@ -401,7 +401,7 @@ class Installs:
         self._wal.append(Append(log, [encode_note(TOUCH, log.group)], 1, done=done))
 
     def flushed(self, through: int) -> None:
-        """A flush of files up to `through` is done."""
+        """Wake the callers waiting for the flush of WAL files up to `through`."""
         for install in [install for install in self._waiting if install.due(through)]:
             self.leave(install)
             install.end(InstallRefused("the group was deleted"))
@@ -410,20 +410,20 @@ class Installs:
             synced.set()
 
     def no_room(self) -> None:
-        """The disk is full: what is staged and in no flush must go."""
+        """Reject the queued installs that are not being flushed, because the disk is full."""
         self._refuse(_full(), [install for install in self._waiting if not install.in_flush])
 
     def flush_failed(self) -> None:
-        """The disk is too full for a flush, which has not happened."""
+        """Reject all queued installs after a flush ran out of disk space."""
         self._refuse(_full(), self._waiting)
 
     def end(self) -> None:
-        """Nothing is flushed any more."""
+        """Reject all queued and future installs because the flusher has stopped."""
         self._over = True
         self._refuse(self._wal.failed or StorageFailed("the store was closed"), self._waiting)
 
     def _refuse(self, error: Exception, installs: Sequence[Install]) -> None:
-        """Those of them that still wait: one may be told that the disk is full, and then that it failed."""
+        """Fail the given installs, skipping any already rejected, and wake all callers waiting for a flush."""
         for install in [install for install in installs if install in self._waiting]:
             self.leave(install)
             install.end(error)
@@ -432,20 +432,20 @@ class Installs:
             synced.set()
 
     def new_file(self) -> NewSegment:
-        """A file to stage entries in."""
+        """Create a segment for staging entries."""
         return NewSegment(self._environment, self._settings, self._segment_files, LANE)
 
     async def offload(self, work: Callable[[], None]) -> None:
-        """Run it in the lane of installs."""
+        """Run blocking work on the install thread queue."""
         await self._environment.tasks.offload(LANE, work)
 
     def fail(self, error: OSError) -> StorageFailed:
-        """The disk failed: the node ends."""
+        """Report a fatal disk error and return the exception to raise."""
         return self._wal.fail(error)
 
 
 def _full() -> StorageFull:
-    return StorageFull("the disk has no room to install or take a snapshot; nothing was changed")
+    return StorageFull("not enough disk space to install or take a snapshot; nothing was changed")
 
 
 def _write(full: NewSegment | None, new: NewSegment, group: int, runs: list[tuple[int, list[Entry]]]) -> None:

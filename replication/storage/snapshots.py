@@ -1,13 +1,13 @@
-"""Snapshot files: what has to outlive the write-ahead log, of many groups in one file.
+"""Snapshot files, each holding the state and metadata of many Raft groups.
 
     header │ state of group 7 │ state of group 9 │ ... │ directory, twice │ header
 
-The row of a group in the directory holds its term and vote, the place of its state, the entry that its log ended
-with, what of its segments is no part of the log any more, and what is damaged. File N says that everything in
-write-ahead log files up to N is in segments and snapshots: writing it is the one moment at which a flush counts.
-Of several rows of a group the newest file's counts. A file goes when it has none that counts; few that are left
-are carried over into the next file. A deleted group leaves a row behind for as long as any file has something of
-it: group ids are never used again, and nothing is deleted for want of metadata.
+A group's directory row holds its term and vote, state location, last entry, truncations and damage. Writing file N
+commits the flush of all WAL files up to N.
+
+A group's newest row is the current one. A file with few current rows is deleted after they are copied to the next
+file. A deleted group keeps a tombstone row while any file has its data. Group ids are never reused, and data is
+never deleted just because its metadata is missing.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from replication.storage.wal_format import HardState
 FOLDER = "snapshots"
 MAGIC = b"PLAITSNP"
 CARRY_BYTES_MAX = 4 << 20
-"""Bytes of old snapshots that one flush carries over into its own file."""
+"""Maximum bytes that one flush copies from old snapshot files."""
 CARRY_BELOW_BYTES = 64 * 1024
-"""Old files whose rows that count take less than this are given up, whatever their share."""
+"""An old file is merged into the next one if its current rows are smaller than this."""
 CARRY_BELOW_PERCENT = 25
-"""So are those in which they take less than this share."""
+"""An old file is also merged if its current rows make up less than this share of it."""
 READ_TRIES = 2
-"""How often the disk is asked for a state: to give one up is to give up its group."""
+"""Attempts to read a snapshot state before its group is marked as damaged."""
 
 DELETED = 1
 HAS_STATE = 2
@@ -51,8 +51,7 @@ _DAMAGE = Struct("<QQQQQIII")
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Entries behind `index`, up to `last`, in segments of flushes up to `through` are no part of the log: they
-    were truncated, or a snapshot that was installed has replaced them."""
+    """Hides truncated or replaced entries with indexes in (index, last] in segments from flushes up to `through`."""
 
     through: int
     index: int
@@ -61,7 +60,7 @@ class Cut:
 
 @dataclass(slots=True)
 class SnapshotRow:
-    """What a snapshot file knows of one group."""
+    """One group's metadata in a snapshot file."""
 
     group: int
     hard_state: HardState
@@ -71,22 +70,22 @@ class SnapshotRow:
     term: int = 0
     last_mark: int = 0
     last_index: int = 0
-    """The last entry of the log behind that flush; 0: not known."""
+    """The log's last index as of the flush, or 0 if unknown."""
     last_term: int = 0
     cuts: tuple[Cut, ...] = ()
     damages: tuple[Damage, ...] = ()
-    """What is damaged; such a group stays out of service over restarts."""
+    """Known damage, stored so that it survives restarts."""
     repaired: tuple[int, ...] = ()
-    """See GroupLog."""
+    """Unreadable segment files whose data a snapshot install has restored for this group."""
     state_position: int = 0
     state_bytes: int = 0
     state_crc: int = 0
     number: int = 0
-    """The file that it is in."""
+    """Number of the snapshot file."""
 
     @property
     def size_bytes(self) -> int:
-        """About what it takes in its file."""
+        """Approximate size on disk, including the state."""
         more = len(self.cuts) * _CUT.size + len(self.damages) * 2 * _DAMAGE.size
         more += len(self.repaired) * _NUMBER.size
         return self.state_bytes + 2 * (_ROW.size + _MORE.size + more)
@@ -99,7 +98,7 @@ class SnapshotFiles:
         self._disk = environment.disk
         self._tasks = environment.tasks
         self.files: dict[int, dict[int, SnapshotRow]] = {}
-        """By number, by group."""
+        """Rows by file number and group id."""
         self.newest: dict[int, SnapshotRow] = {}
         self.sizes: dict[int, int] = {}
         self.unreadable: dict[int, None] = {}
@@ -113,13 +112,13 @@ class SnapshotFiles:
         return max(self.files, default=0)
 
     def load(self, number: int) -> None:
-        """Read a file's directory (blocking); files in rising order. Raises OSError."""
+        """Load a file's directory (blocking). Call in ascending file order. Raises OSError."""
         file = self._disk.open(file_name(number))
         try:
             header, directory = read_directory(file, MAGIC)
             size_bytes = file.size()
         except Unreadable:
-            self._take(number, [], 0)  # its number alone says that the log up to there was given up
+            self._take(number, [], 0)  # the file's number still records how much of the WAL was flushed
             self.unreadable[number] = None
             return
         finally:
@@ -127,14 +126,14 @@ class SnapshotFiles:
         self._take(number, decode_rows(directory, header.rows, number), size_bytes)
 
     async def read(self, row: SnapshotRow) -> bytes | None:
-        """A group's state; None if it is damaged."""
+        """Read a group's state in a thread. Return None if it is damaged."""
         return await self._tasks.offload("segments", partial(self.read_state, row))
 
     def carried(self) -> tuple[list[SnapshotRow], list[int]]:
-        """Rows to carry over into the next file, and the files that can go when that is durable."""
+        """Return the rows to copy into the next snapshot file, and the old files that this makes obsolete."""
         rows: list[SnapshotRow] = []
         files: list[int] = []
-        left = 0 if self.unreadable else CARRY_BYTES_MAX  # a row must not look younger than what puts it in doubt
+        left = 0 if self.unreadable else CARRY_BYTES_MAX  # a copied row would look newer than the unreadable file
         for number, found in self.files.items():
             if number in self.unreadable:
                 continue
@@ -148,11 +147,11 @@ class SnapshotFiles:
         return rows, files
 
     def has_other(self, row: SnapshotRow) -> bool:
-        """True if another file has a row of the same group."""
+        """Return whether another file has a row for the same group."""
         return any(row.group in rows for number, rows in self.files.items() if number != row.number)
 
     def write(self, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]]) -> list[SnapshotRow]:
-        """Write file `number` and make it durable (blocking); the rows as they are in it. Raises OSError."""
+        """Durably write file `number` and return the rows with their locations (blocking). Raises OSError."""
         name = f"{FOLDER}/{number:012d}.tmp"
         file = self._disk.create(name)
         try:
@@ -166,16 +165,16 @@ class SnapshotFiles:
         try:
             self._disk.rename(name, file_name(number))
             self._disk.sync_folder(FOLDER)
-        except OSError as error:  # whether the flush counts is unknown now: nobody may take it back and try again
-            raise OSError(errno.EIO, f"{name} may or may not have its name: {error}")
+        except OSError as error:  # the flush may have committed, so it must not be rolled back or retried
+            raise OSError(errno.EIO, f"the rename of {name} may not be durable: {error}")
         return written
 
     def added(self, number: int, rows: list[SnapshotRow]) -> None:
-        """A file was written and is durable."""
+        """Register a new, durable snapshot file."""
         self._take(number, rows, sum(row.size_bytes for row in rows))
 
     def forgotten(self, numbers: Sequence[int]) -> None:
-        """Files were unlinked."""
+        """Drop the metadata of removed files."""
         for number in numbers:
             for row in self.files.pop(number).values():
                 if self.newest.get(row.group) is row:
@@ -194,7 +193,7 @@ class SnapshotFiles:
         self.sizes[number] = size_bytes
 
     def read_state(self, row: SnapshotRow) -> bytes | None:
-        """A group's state (blocking); None if it is damaged, or the disk refuses to read it more than once."""
+        """Read a group's state (blocking). Return None if it is corrupt or the read fails repeatedly."""
         for _ in range(READ_TRIES):
             try:
                 state = self._read_state(row, 0, row.state_bytes)
@@ -204,7 +203,7 @@ class SnapshotFiles:
         return None
 
     async def read_piece(self, row: SnapshotRow, position: int, size_bytes: int) -> bytes | None:
-        """Some bytes of a group's state, not checked; None where the disk refuses."""
+        """Read a chunk of a group's state without verifying it. Return None on a disk error."""
         size_bytes = max(min(size_bytes, row.state_bytes - position), 0)
         try:
             return await self._tasks.offload("segments", partial(self._read_state, row, position, size_bytes))
@@ -213,7 +212,7 @@ class SnapshotFiles:
 
     def _read_state(self, row: SnapshotRow, position: int, size_bytes: int) -> bytes:
         if not size_bytes:
-            return b""  # what stands there is somebody else's
+            return b""  # the position belongs to other data, which may be unreadable
         file = self._disk.open(file_name(row.number))
         try:
             return file.pread(size_bytes, row.state_position + position)
@@ -240,7 +239,7 @@ def _write(file: File, number: int, salt: int, rows: Sequence[tuple[SnapshotRow,
 
 
 def encode_row(row: SnapshotRow) -> bytes:
-    """A row of the directory."""
+    """Encode a group's directory row."""
     fixed = _ROW.pack(
         row.group,
         (DELETED if row.deleted else 0) | (HAS_STATE if row.has_state else 0) | KNOWS_LAST,
@@ -274,7 +273,7 @@ def _encode_damage(damage: Damage) -> bytes:
 
 
 def decode_rows(directory: memoryview, count: int, number: int) -> list[SnapshotRow]:
-    """All rows of a directory that is whole."""
+    """Decode the rows of a verified directory."""
     rows: list[SnapshotRow] = []
     at = 0
     for _ in range(count):
@@ -284,7 +283,7 @@ def decode_rows(directory: memoryview, count: int, number: int) -> list[Snapshot
 
 
 def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRow, int]:
-    """The row that begins there, and where the next one does."""
+    """Decode one row and return it with the position of the next."""
     group, flags, term, vote, index, snapshot_term, mark, position, size, crc, cuts, damage = _ROW.unpack_from(
         directory, at
     )
@@ -312,7 +311,7 @@ def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRo
 
 
 def _decode_more(row: SnapshotRow, directory: memoryview, at: int) -> int:
-    """What later versions added; where the next row begins."""
+    """Decode a row's extension fields and return the position of the next row."""
     row.last_index, row.last_term, cuts, damages, repaired = _MORE.unpack_from(directory, at)
     at += _MORE.size
     row.cuts = tuple(Cut(*_CUT.unpack_from(directory, at + n * _CUT.size)) for n in range(cuts))
@@ -333,5 +332,4 @@ def _decode_more(row: SnapshotRow, directory: memoryview, at: int) -> int:
 
 
 def file_name(number: int) -> str:
-    """Name of a snapshot file."""
     return f"{FOLDER}/{number:012d}.snap"

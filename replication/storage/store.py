@@ -1,9 +1,9 @@
-"""All that one node keeps on its disk: one write-ahead log for all groups, segments, snapshots.
+"""A node's storage engine: one write-ahead log (WAL) shared by all Raft groups, plus segments and snapshots.
 
-    GroupLog ── append ──> Wal ──(file full)──> Flusher ──> segments/, snapshots/ <── Janitor, Scrubber
+    GroupLog ── append ──> Wal ──(file full)──> Flusher ──> segments/, snapshots/ <── SegmentCleaner, Scrubber
        └──────── read ──── memory, SegmentFiles
 
-`open` recovers, `run` works until `close`. A data directory belongs to one process.
+`open` locks and recovers the data directory. `run` does the background work until `close`.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ _logger = structlog.get_logger("plait.storage")
 
 LOCK = "lock"
 RECOVERED_REST_MS = 2_000
-"""Time that groups have to attach before recovered log files are flushed, if there are many."""
+"""Delay before flushing a large recovered WAL, so that groups can attach and provide checkpoints."""
 
 
 @dataclass(frozen=True, slots=True)
 class StorageStatistics:
-    """Figures of a node's storage."""
+    """Storage totals across all groups of a node."""
 
     groups: int
     damaged_groups: int
     memory_bytes: int
-    """Payloads of entries that are not flushed yet."""
+    """Payload bytes of entries that are not flushed yet."""
     memory_entries: int
     wal_files_waiting: int
     wal_bytes_written: int
@@ -68,14 +68,14 @@ class StorageStatistics:
 
 @dataclass(frozen=True, slots=True)
 class StorageFigures:
-    """What can be told at once, however many groups there are."""
+    """Storage metrics that can be collected in constant time."""
 
     free_bytes: int
     wal_syncs: int
     wal_bytes: int
     wal_sync_ns: int
     wal_sync_under_way_ns: int
-    """How long the write that is under way takes already; 0: none is."""
+    """Duration so far of the WAL sync in flight, or 0 if there is none."""
     wal_slow_syncs: int
     wal_files_waiting: int
     flushes: int
@@ -85,7 +85,7 @@ class StorageFigures:
 
 
 class Store:
-    """The storage of one node. Make it with `open`."""
+    """The storage of one node. Create it with `Store.open`."""
 
     def __init__(self, environment: Environment, settings: StorageSettings) -> None:
         self._environment = environment
@@ -97,23 +97,23 @@ class Store:
         self._logs: dict[int, GroupLog] = {}
         self._running = self._closed = False
         self._stopped = trio.Event()
-        self._dying: dict[int, GroupLog] = {}  # deleted, but not durably: a crash may bring them back
+        self._dying: dict[int, GroupLog] = {}  # deletion not durable yet, so a crash may undo it
         self._deleted: dict[int, None] = {}
         self._touched: dict[int, dict[int, GroupLog]] = {}
         self._recovered: dict[int, None] = {}
         self.life = 0
-        """How many times this directory was opened, this time included; it only ever rises. 1: it was new."""
+        """Increases each time the directory is opened, starting at 1."""
         self.empty_at_open = False
-        """Nothing was in the directory, and nothing is known to be missing: no promise was ever made from it."""
+        """Whether the directory was empty with no sign of data loss, so the node never voted or acknowledged."""
         self.forgot: Damage | None = None
-        """Records were lost of which nobody knows whose they were: whole groups may be missing."""
+        """Set if records of unknown groups were lost, in which case whole groups may be missing."""
 
     @classmethod
     async def open(cls, environment: Environment, settings: StorageSettings | None = None) -> Store:
-        """Recover what is in the data directory. Appends are taken at once, and written when `run` runs.
+        """Lock and recover the data directory. Appends are queued until `run` starts.
 
-        Raises StorageLocked if another process has it open, StorageFailed if the disk cannot be read or written,
-        or the directory is incomplete or of a newer format.
+        Raises StorageLocked if another process has the directory open. Raises StorageFailed on a disk error, or if
+        the directory is incomplete or has a newer format.
         """
         store = cls(environment, settings or StorageSettings())
         offload = environment.tasks.offload
@@ -179,7 +179,7 @@ class Store:
         finish_disk(self._environment.disk, found)
         builder = LogBuilder(found, self._snapshot_files, self._segment_files, self._new_log)
         builder.build()
-        for log in builder.logs.values():  # the disk may have refused a read once, and not now
+        for log in builder.logs.values():  # earlier read errors may have been transient
             files = self._segment_files, self._snapshot_files
             log.damages = [damage for damage in log.damages if still_damaged(log, damage, *files)]
         self._logs.update(builder.logs)
@@ -197,7 +197,7 @@ class Store:
         self.empty_at_open = nothing and known < self._wal.number
 
     def _report(self, found: Found) -> None:
-        """Tell people what was found."""
+        """Log the torn writes and damage that recovery found."""
         if found.torn_file is not None:
             _logger.warning("a torn write at the end of the log was cut off", file=found.torn_file)
         for log in self._logs.values():
@@ -207,29 +207,28 @@ class Store:
     # ---- groups
 
     def groups(self) -> Sequence[int]:
-        """The ids of all groups, also of damaged ones."""
+        """Return the ids of all groups, including damaged ones."""
         return list(self._logs)
 
     def has(self, group: int) -> bool:
-        """Whether there is a group of that id."""
         return group in self._logs
 
     def log(self, group: int) -> GroupLog:
-        """A group's log. Raises KeyError if there is none."""
+        """Return a group's log. Raises KeyError for an unknown group."""
         return self._logs[group]
 
     def create(self, group: int) -> GroupLog:
-        """A new group; its id must never have been used. It exists durably as soon as an append to it does."""
-        assert group not in self._logs, "a group's id is given once"
+        """Create a log under an id that was never used. The log is durable once its first append is."""
+        assert group not in self._logs, "the group already exists"
         assert group not in self._deleted, "the id of a deleted group is never used again"
         log = self._logs[group] = self._new_log(group)
         self._wal.append(Append(log, [encode_note(CREATE, group)], 1))
         return log
 
     def delete(self, group: int, done: Done) -> None:
-        """Forget a group and all its data. `done` is called when that is durable, or with the error.
+        """Delete a group and its data. Raises KeyError for an unknown group.
 
-        Raises KeyError if there is none.
+        `done` is called when the deletion is durable or has failed.
         """
         log = self._dying[group] = self._logs.pop(group)
         log.deleted = True
@@ -244,13 +243,13 @@ class Store:
 
         self._wal.append(Append(log, [encode_note(DELETE, group)], 1, done=deleted, deletes=True))
 
-    # ---- how it is doing
+    # ---- status
 
     @property
     def pressure(self) -> Pressure:
-        """What the disk can take: "busy" when flushing falls behind, "low" and "critical" when space runs out.
+        """Disk pressure: "busy" when flushing lags, "low" or "critical" when space runs out.
 
-        Appends always work; whoever admits new work looks here first.
+        The store does not reject appends under pressure, so admission control must check this first.
         """
         if self._wal.no_room or self._flusher.out_of_space:
             return "critical"
@@ -260,16 +259,15 @@ class Store:
         return "busy" if waiting > self._settings.wal_files_waiting_max else "none"
 
     def want_space(self, low_bytes: int, critical_bytes: int) -> None:
-        """Free space below which `pressure` says "low", and "critical", from the next look on."""
+        """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""
         self._space.low_bytes, self._space.critical_bytes = low_bytes, critical_bytes
 
     @property
     def failure(self) -> str:
-        """Why nothing is written any more; "" while all is well, and behind an orderly end."""
+        """The disk failure that stopped writes, or an empty string if healthy or closed cleanly."""
         return str(self._wal.failed) if self._wal.failed is not None and not self._wal.closed else ""
 
     def figures(self, now_ns: int) -> StorageFigures:
-        """Figures for metrics."""
         wal = self._wal
         return StorageFigures(
             free_bytes=self._space.free_bytes,
@@ -286,7 +284,7 @@ class Store:
         )
 
     def statistics(self) -> StorageStatistics:
-        """Figures for people. Takes time in proportion to the number of groups."""
+        """Compute storage totals. The cost is linear in the number of groups."""
         logs = self._logs.values()
         return StorageStatistics(
             groups=len(self._logs),
@@ -304,10 +302,10 @@ class Store:
             snapshot_files=len(self._snapshot_files.files),
         )
 
-    # ---- work
+    # ---- background work
 
     async def run(self) -> None:
-        """Write, flush and tidy until closed. Raises StorageFailed when the disk fails; then the node must end."""
+        """Write, flush and compact until closed. Raises StorageFailed on a disk error; the node must then exit."""
         if self._closed:
             return
         self._running = True
@@ -321,14 +319,14 @@ class Store:
             failed, others = group.split(StorageFailed)
             if others is not None:
                 raise
-            assert failed is not None, "a group that is split has something on one side"
+            assert failed is not None, "an exception group cannot be empty"
             error = _first(failed)
             raise error from error.__cause__
         finally:
             self._stopped.set()
 
     async def close(self) -> None:
-        """Write what waits and a last seal, then let go of the directory, when `run` has returned."""
+        """Write pending appends, seal the WAL, wait for `run` to return and unlock the directory."""
         self._closed = True
         await self._wal.close()
         if self._running:
@@ -345,11 +343,11 @@ class Store:
         await self._flusher.rested.wait()
 
     async def tidy(self) -> None:
-        """One round of the janitor, now. Raises StorageFailed."""
+        """Run one segment cleaner pass now. Raises StorageFailed."""
         await self._janitor.tidy()
 
     async def scrub(self, group: int) -> None:
-        """Read now all that a group has in segments; what has rotted is noted as its damage."""
+        """Verify a group's segment data now and record any corruption as damage."""
         await self._scrubber.scrub(group)
 
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
@@ -357,7 +355,7 @@ class Store:
             await work()
         except StorageFailed:
             if self._wal.closed:
-                return  # a flush met the end of the log; the next process does it again
+                return  # shutdown interrupted a flush, which is repeated after the restart
             if self._wal.failed is None:
                 raise
             raise self._wal.failed
@@ -378,7 +376,7 @@ class Store:
             await self._set_aside()
 
     async def _set_aside(self) -> None:
-        """Rename unreadable files that nobody needs any more."""
+        """Rename the unreadable files that no log depends on any more."""
         logs = {log.group: log for log in self._with_data()}
         settled = self._evidence.settled(logs) if self._evidence.files else []
         if settled:
@@ -397,7 +395,7 @@ class Store:
         )
 
     def _with_data(self) -> list[GroupLog]:
-        """The logs whose files must stay."""
+        """Return the logs whose files must be kept, including those whose deletion is not durable yet."""
         return [*self._logs.values(), *self._dying.values()]
 
     def _new_log(self, group: int) -> GroupLog:
@@ -422,5 +420,5 @@ def _first(group: BaseExceptionGroup[StorageFailed]) -> StorageFailed:
     found: BaseException = group
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]
-    assert isinstance(found, StorageFailed), "the group was split by that class"
+    assert isinstance(found, StorageFailed), "the exception group must contain only StorageFailed"
     return found

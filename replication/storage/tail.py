@@ -1,10 +1,8 @@
-"""A group's entries that are in memory: everything of write-ahead log files that are not flushed yet.
+"""The in-memory tail of a group's log: all entries not yet flushed from the WAL.
 
-    chunk (file 7) │ chunk (file 8) │ chunk (file 9, being written) … entries on their way to the disk
-
-A chunk holds a run of entries without gaps in their indexes, all of one file. Which file an entry goes to is
-known when the writer takes it (`placed`), not when it is appended: what is not placed yet stands at the end of the
-last chunk and is split off when its place turns out to be another file.
+Each chunk holds consecutive entries from one WAL file. An entry is assigned to a file when the WAL writer takes
+it, not when it is appended. Unassigned entries wait at the end of the last chunk and are split off if they go to a
+different file.
 """
 
 from __future__ import annotations
@@ -16,11 +14,11 @@ from collections.abc import Sequence
 from replication.machine.interface import KIND_MEMBERSHIP, Entry
 
 NOT_PLACED = 0
-"""File number of a chunk none of whose entries is placed yet."""
+"""File number of a chunk that has not been assigned to a WAL file."""
 
 
 class Chunk:
-    """A run of entries in one file."""
+    """Consecutive entries in one WAL file."""
 
     __slots__ = ("ends", "entries", "first_index", "memberships", "number", "size_bytes", "spots")
 
@@ -28,9 +26,9 @@ class Chunk:
         self.number = number
         self.first_index = first_index
         self.entries: list[Entry] = []
-        self.ends = array("q")  # last mark of each entry that has a span, in order
-        self.spots = array("Q")  # where in `entries` that entry is
-        self.memberships: list[int] = []  # indexes of entries of that kind
+        self.ends = array("q")  # last offset of each entry that has records
+        self.spots = array("Q")  # positions of those entries in `entries`
+        self.memberships: list[int] = []  # log indexes of membership entries
         self.size_bytes = 0
 
     @property
@@ -38,7 +36,6 @@ class Chunk:
         return self.first_index + len(self.entries) - 1
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries that follow the last one."""
         spot = len(self.entries)
         size_bytes = 0
         for entry in entries:
@@ -53,7 +50,7 @@ class Chunk:
         self.size_bytes += size_bytes
 
     def cut(self, keep: int) -> list[Entry]:
-        """Keep the first `keep` entries; the others."""
+        """Keep the first `keep` entries, and remove and return the rest."""
         gone = self.entries[keep:]
         del self.entries[keep:]
         spanned = bisect_left(self.spots, keep)
@@ -65,14 +62,14 @@ class Chunk:
 
 
 class Tail:
-    """The chunks of one group, oldest first."""
+    """The unflushed entries of one group, in chunks from oldest to newest."""
 
     __slots__ = ("chunks", "placed_index")
 
     def __init__(self) -> None:
         self.chunks: list[Chunk] = []
         self.placed_index = 0
-        """The last entry whose file is known. Entries behind it are all in the last chunk."""
+        """The last index assigned to a WAL file. All later entries are in the last chunk."""
 
     @property
     def size_bytes(self) -> int:
@@ -81,18 +78,18 @@ class Tail:
 
     @property
     def entries(self) -> int:
-        """How many entries are in memory."""
+        """Number of entries in memory."""
         return sum(len(chunk.entries) for chunk in self.chunks)
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries at the end, not placed yet."""
+        """Append entries that are not assigned to a WAL file yet."""
         chunks = self.chunks
         if not chunks or chunks[-1].last_index + 1 != entries[0].index:
             chunks.append(Chunk(NOT_PLACED, entries[0].index))
         chunks[-1].append(entries)
 
     def restore(self, number: int, entries: Sequence[Entry]) -> None:
-        """Add entries without gaps between them that were read from a file."""
+        """Append consecutive entries recovered from WAL file `number`."""
         chunks = self.chunks
         if not chunks or chunks[-1].number != number or chunks[-1].last_index + 1 != entries[0].index:
             chunks.append(Chunk(number, entries[0].index))
@@ -100,7 +97,7 @@ class Tail:
         self.placed_index = entries[-1].index
 
     def placed(self, number: int, last_index: int) -> None:
-        """Entries up to `last_index` that had no place yet are in that file."""
+        """Assign the unassigned entries up to `last_index` to WAL file `number`."""
         if last_index <= self.placed_index or not self.chunks:
             return
         last = self.chunks[-1]
@@ -116,7 +113,6 @@ class Tail:
         self.placed_index = last_index
 
     def truncate_after(self, index: int) -> None:
-        """Forget the entries behind `index`."""
         while self.chunks and self.chunks[-1].last_index > index:
             keep = index - self.chunks[-1].first_index + 1
             if keep > 0:
@@ -126,12 +122,12 @@ class Tail:
         self.placed_index = min(self.placed_index, index)
 
     def replaced(self, index: int) -> None:
-        """Everything so far was replaced by something that ends with `index` and is not here."""
+        """Drop all entries because a snapshot at `index` has replaced them."""
         self.chunks = []
         self.placed_index = index
 
     def captured(self, through: int) -> list[Entry]:
-        """The entries in files up to number `through`, as they are now."""
+        """Return a new list of the entries in WAL files up to `through`."""
         found: list[Entry] = []
         for chunk in self.chunks:
             if chunk.number == NOT_PLACED or chunk.number > through:
@@ -140,7 +136,7 @@ class Tail:
         return found
 
     def first_behind(self, through: int) -> int | None:
-        """The first index that is in a file behind `through` or has no place yet; None: there is none."""
+        """Return the first index that is unassigned or in a WAL file after `through`, or None."""
         for chunk in self.chunks:
             if chunk.number == NOT_PLACED or chunk.number > through:
                 return chunk.first_index
@@ -149,11 +145,11 @@ class Tail:
         return None
 
     def release(self, through: int) -> None:
-        """Forget the entries in files up to number `through`: they are in segments now, or dead."""
+        """Drop the entries in WAL files up to `through`, which have been flushed."""
         chunks = self.chunks
         while chunks and NOT_PLACED != chunks[0].number <= through:
             first = chunks.pop(0)
-            if self.placed_index < first.last_index:  # the last chunk, with entries that have no place yet
+            if self.placed_index < first.last_index:  # the last chunk still has unassigned entries
                 keep = max(self.placed_index - first.first_index + 1, 0)
                 rest = Chunk(NOT_PLACED, first.first_index + keep)
                 rest.append(first.cut(keep))
@@ -161,14 +157,14 @@ class Tail:
                 break
 
     def find(self, index: int) -> Entry | None:
-        """The entry of that index, if it is here."""
+        """Return the entry at `index`, or None if it is not in memory."""
         for chunk in reversed(self.chunks):
             if index >= chunk.first_index:
                 return chunk.entries[index - chunk.first_index] if index <= chunk.last_index else None
         return None
 
     def memberships(self, first_index: int) -> list[Entry]:
-        """The entries of KIND_MEMBERSHIP from `first_index` on."""
+        """Return the membership entries at or after `first_index`."""
         return [
             chunk.entries[index - chunk.first_index]
             for chunk in self.chunks
@@ -177,7 +173,7 @@ class Tail:
         ]
 
     def from_index(self, first_index: int, max_bytes: int) -> list[Entry] | None:
-        """Entries without a gap from `first_index` on, up to `max_bytes` but at least one; None: not here."""
+        """Return about `max_bytes` of consecutive entries from `first_index`, or None if not in memory."""
         found: list[Entry] = []
         for chunk in self.chunks:
             if chunk.last_index < first_index:
@@ -194,14 +190,14 @@ class Tail:
         return found or None
 
     def first_mark(self) -> int | None:
-        """The first mark of the first entry here that has a span."""
+        """Return the first record offset in memory, or None if there are no records."""
         for chunk in self.chunks:
             if chunk.spots:
                 return chunk.entries[chunk.spots[0]].mark
         return None
 
     def from_mark(self, mark: int, max_bytes: int) -> list[Entry]:
-        """Entries with a span from the one that covers `mark`, or the next behind it, up to `max_bytes`."""
+        """Return about `max_bytes` of entries with records at or after `offset`."""
         found: list[Entry] = []
         for chunk in self.chunks:
             if not chunk.ends or chunk.ends[-1] < mark:

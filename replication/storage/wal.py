@@ -1,11 +1,8 @@
-"""The write-ahead log of a node: one sequential write and one sync commit what all groups have waiting.
+"""The write-ahead log (WAL) writer, with group commit across all Raft groups of a node.
 
-    append ─┐                        ┌─ done, in order
-    append ─┼─> pending ─> one block ┴─ write + fdatasync in the lane "wal"
-    append ─┘   (collects while the block before is being synced)
-
-A full file is closed and handed on (`on_full`); the next one was prepared meanwhile. Any failing write or sync
-ends everything: all that waits is told, nothing is tried again, and StorageFailed leaves `run`.
+Appends queue up while the previous block syncs, then go to disk as one block with one write and one fdatasync. A
+full file is passed to `on_full` and replaced by a preallocated spare. A failed write or sync is fatal and never
+retried: all pending appends fail and `run` raises StorageFailed.
 """
 
 from __future__ import annotations
@@ -42,18 +39,18 @@ from replication.storage.wal_format import (
 
 FOLDER = "wal"
 WAL_BLOCK_RECORDS = 2048
-"""Records of one group commit: bounds the time that building it and answering for it holds the loop."""
+"""Maximum records per group commit. Bounds the event loop time spent on one block."""
 JOIN_PARTS = 64
-"""Parts of a write from which on small ones are joined: the kernel takes few large ones faster."""
+"""A write with more small buffers than this joins them, because the kernel handles few large buffers faster."""
 JOIN_BELOW_BYTES = 2048
-"""Average size of parts that counts as small."""
+"""Average buffer size below which buffers are joined."""
 SMALL_FILE_BYTES = 1 << 20
-"""Size of a file where the disk has no room for one of the usual size."""
+"""Fallback WAL file size when the disk is nearly full."""
 SPARE_RETRY_MS = 1_000
-"""Wait after the disk had no room for the next file."""
+"""Delay before retrying to preallocate the next file on a full disk."""
 
 SLOW_SYNC_MS = 1_000
-"""A write with its sync that takes so long is counted and logged: every publish waited for it."""
+"""A write and sync that takes this long is counted and logged, because it delays every publish."""
 
 _logger = structlog.get_logger("plait.storage")
 
@@ -61,16 +58,16 @@ Done = Callable[[Exception | None], None]
 
 
 class Log(Protocol):
-    """A group's log, as the writer sees it."""
+    """The part of GroupLog that the WAL writer uses."""
 
     group: int
 
     def placed(self, number: int, last_index: int) -> None:
-        """Entries up to `last_index` (0: no entries) go to file `number`."""
+        """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
 
 
 class Append:
-    """What is written together or not at all."""
+    """Records that are written to the WAL atomically."""
 
     __slots__ = ("deletes", "done", "last_index", "log", "payload_bytes", "payloads", "records", "table")
 
@@ -96,16 +93,15 @@ class Append:
 
     @property
     def size_bytes(self) -> int:
-        """What it takes in a block."""
+        """Encoded size in a WAL block."""
         return self.records * RECORD_BYTES + self.payload_bytes
 
 
 @dataclass(slots=True)
 class FirstBlock:
-    """The last block that recovery found, to be written once more: the next file begins with it.
+    """The last recovered block, rewritten with the same sequence number at the start of the next file.
 
-    Nobody vouches for the last block of a log: a former process may have failed to sync it, and reads may have
-    seen it in a cache that the disk never got. It is as it was, under the number that it had.
+    The previous process may have failed to sync this block, so recovery may have read it only from the page cache.
     """
 
     groups: tuple[int, ...] = ()
@@ -116,7 +112,7 @@ class FirstBlock:
 
 
 class Wal:
-    """The writer of the log, continuing where recovery found its end."""
+    """Appends blocks to the WAL, starting at the end that recovery found."""
 
     def __init__(
         self,
@@ -127,9 +123,9 @@ class Wal:
         free_space: Callable[[], bool],
         save_manifest: Callable[[], Awaitable[None]],
     ) -> None:
-        """`continues` is the header of the first file to write; its salt is drawn anew.
+        """Create the writer. `next_header` is the header of its first file, apart from the salt.
 
-        `free_space` gives up ballast when a file does not fit on the disk; True if it is worth another try.
+        `free_space` deletes the ballast file when the disk is full and returns whether it freed anything.
         """
         self._environment = environment
         self._settings = settings
@@ -143,9 +139,9 @@ class Wal:
         self._ended = trio.Event()
         self._closing = False
         self.closed = False
-        """True behind an orderly end of `run`."""
+        """Whether `run` has finished cleanly."""
         self._started = False
-        self._sealed = True  # nothing was written that a seal would have to vouch for
+        self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
         self._header = continues
         self._seed = 0
@@ -158,32 +154,32 @@ class Wal:
         self._spare_taken = trio.Event()
         self._rotate_from = 0
         self.on_no_room: Callable[[], None] = lambda: None
-        """Called when there is no room on the disk for the next file."""
+        """Called when the disk is too full to preallocate the next file."""
         self.failed: StorageFailed | None = None
         self.no_room = False
-        """True while there is no room on the disk for the next file."""
+        """True while the disk is too full to preallocate the next file."""
         self.allocated_bytes = 0
-        """Size of the current file when it was begun."""
+        """Initial size of the current file."""
         self.synced_seq = 0
         """The last block with records that this process has synced."""
         self.bytes_written = 0
         self.blocks_written = 0
         self.sync_ns = 0
-        """Time that writing and syncing them took."""
+        """Total time spent writing and syncing blocks."""
         self.sync_began_ns = 0
-        """When the one that is under way began; 0: none is."""
+        """Start time of the sync in flight, or 0 if there is none."""
         self.slow_syncs = 0
-        """Those that took SLOW_SYNC_MS or longer."""
+        """Number of syncs that took at least SLOW_SYNC_MS."""
 
     @property
     def number(self) -> int:
-        """The file that is being written, or the first one to come."""
+        """Number of the current WAL file, or of the first one before `start`."""
         return self._header.number
 
     def append(self, item: Append) -> None:
-        """Have it written with whatever else waits. `done` is called on the loop, in order of append.
+        """Queue records for the next group commit. `item.done` is called on the event loop, in append order.
 
-        Behind a failure `done` gets the error at once.
+        If the WAL has already failed, `item.done` is called immediately with the error.
         """
         if self.failed is not None:
             if item.done is not None:
@@ -193,7 +189,7 @@ class Wal:
         self._wake.set()
 
     def clip(self, log: Log, index: int) -> None:
-        """What waits of this log was truncated behind `index`."""
+        """Cap the last index of a log's pending appends after a truncation at `index`."""
         for item in self._pending:
             if item.log is log:
                 item.last_index = min(item.last_index, index)
@@ -207,12 +203,12 @@ class Wal:
             raise self.failed
 
     def rotate(self, number: int) -> None:
-        """Close file `number`, as soon as the next one is ready, as if it were full; it has something in it."""
+        """Request early rotation of the non-empty file `number`, as soon as a spare file is ready."""
         self._rotate_from = max(self._rotate_from, number)
         self._wake.set()
 
     async def close(self) -> None:
-        """Write what waits and a last seal; return when `run` has ended."""
+        """Write pending appends and a final seal, then wait for `run` to finish."""
         self._closing = True
         self._wake.set()
         if self._started:
@@ -224,14 +220,14 @@ class Wal:
             await self._environment.tasks.offload("wal", file.close)
 
     async def start(self, first: FirstBlock | None, echo: Echo) -> None:
-        """Begin the first file, with that block in it. Raises OSError."""
+        """Create this process's first WAL file, starting with block `first` if given. Raises OSError."""
         self._echo = echo
         await self._open_next(FIRST_BLOCK, first)
 
     async def run(self) -> None:
         """Write until closed. Raises StorageFailed."""
         if self._started:
-            return  # it was closed before this task had its first turn
+            return  # `close` ran before this task started
         self._started = True
         try:
             while await self._rest():
@@ -248,7 +244,7 @@ class Wal:
             self._ended.set()
 
     async def keep_spare(self) -> None:
-        """Have the next file ready before it is needed, until cancelled. Raises StorageFailed."""
+        """Keep the next WAL file preallocated until cancelled. Raises StorageFailed."""
         while True:
             if self._spare is None:
                 await self._prepare_spare()
@@ -263,12 +259,12 @@ class Wal:
     # ---- the writer
 
     async def _rest(self) -> bool:
-        """Wait for work; seal when there is none for a while. False: closed, and all is written."""
+        """Wait for work, writing a seal when idle. Return False once the WAL is closing and fully written."""
         while self.failed is None and not self._pending and not self._rotation_due():
             if self._closing:
                 if self._sealed:
                     return False
-                await self._write_seal()  # what is appended meanwhile is written, too
+                await self._write_seal()  # appends that arrive during the seal are still written
                 continue
             self._wake = trio.Event()
             if self._sealed:
@@ -283,11 +279,11 @@ class Wal:
         return True
 
     def _rotation_due(self) -> bool:
-        """Somebody wants the file closed, and that cannot fail for want of room."""
+        """Return whether a rotation was requested and a spare file is ready for it."""
         return self._rotate_from >= self.number and self._position > FIRST_BLOCK and self._spare is not None
 
     def _take(self) -> list[Append] | None:
-        """What goes into the next block, at least one append; None if the file is full."""
+        """Dequeue at least one append for the next block, or return None if the file is full."""
         empty = self._position == FIRST_BLOCK
         if self._entries >= self._settings.wal_file_entries and not empty:
             return None
@@ -318,14 +314,14 @@ class Wal:
                 await self._write_block(batch, table, payloads, groups)
                 self.synced_seq = self._seq
         except OSError:
-            self._pending.extendleft(reversed(batch))  # they are told first
+            self._pending.extendleft(reversed(batch))  # `fail` must notify these appends first
             raise
         for item in batch:
             if item.done is not None:
-                item.done(self.failed)  # set if something else failed meanwhile: then nothing succeeds any more
+                item.done(self.failed)  # a concurrent disk failure fails these appends too
 
     def _place(self, batch: list[Append]) -> tuple[int, ...]:
-        """Tell the logs where their entries go; the groups of the block, as its echo will name them."""
+        """Assign the batch's entries to the current file and return the block's group ids for later echoes."""
         number = self._header.number
         groups: dict[int, None] = {}
         for item in batch:
@@ -353,7 +349,7 @@ class Wal:
             flags, self._seq + 1, self._seq, self._position, records, echo_count, payload_bytes, table_crc=0
         )
         parts = encode_block(header, self._seed, table, echo, payloads)
-        assert self._file is not None, "the writer runs with an open file"
+        assert self._file is not None, "no WAL file is open"
         clock = self._environment.clock
         began_ns = self.sync_began_ns = clock.monotonic_ns()
         await self._environment.tasks.offload("wal", partial(_write_and_sync, self._file, parts, self._position))
@@ -370,16 +366,16 @@ class Wal:
             _logger.warning("slow sync", ms=took_ns // 1_000_000, bytes=size_bytes, slow_syncs=self.slow_syncs)
 
     async def _write_seal(self) -> None:
-        """A full file grows by its seal: else rot in its last block could pass for a torn write."""
+        """Write a seal block, even in a full file, so corruption in the last block is not taken for a torn write."""
         try:
             await self._write_block([], [], [], (), FLAG_SEAL)
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
-            self._sealed = True  # nothing was to be saved; the next file's header will vouch for this one
+            self._sealed = True  # no data is at risk, and the next file's header also acts as a seal
 
     def fail(self, error: OSError) -> StorageFailed:
-        """Fence everything: nothing that was not synced by now ever will be. The error to raise."""
+        """Stop the WAL permanently, fail all pending appends and return the exception to raise."""
         if self.failed is None:
             self.failed = StorageFailed(f"this node's disk failed and nothing more is written: {error}")
             self.failed.__cause__ = error
@@ -393,7 +389,7 @@ class Wal:
     # ---- files
 
     async def _rotate(self) -> int:
-        """Close the full file and open the next; the number of the full one."""
+        """Switch to the next WAL file and return the number of the closed one."""
         full, old = self._header.number, self._file
         self._next = FileHeader(full + 1, 0, full, self._seq, self._position)
         size_bytes = BLOCK_HEADER_BYTES
@@ -406,7 +402,7 @@ class Wal:
         return full
 
     async def _open_next(self, least_bytes: int, first: FirstBlock | None) -> None:
-        """Begin the next file, with room for at least `least_bytes`."""
+        """Start the next WAL file with a size of at least `min_bytes`."""
         salt = self._environment.random.getrandbits(64)
         after = self._next
         header = FileHeader(after.number, salt, after.previous_number, after.previous_seq, after.previous_end)
@@ -420,7 +416,8 @@ class Wal:
         start = partial(self._start_file, header, least_bytes, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)
         self._header, self.allocated_bytes = header, self._size_bytes
-        self._sealed = True  # the header vouches for everything before, and the file's name for its first block
+        # the header seals earlier blocks, and the rename proves that the first block is synced
+        self._sealed = True
 
     def _first_parts(self, first: FirstBlock) -> list[Buffer]:
         count, echo = encode_echo(self._echo)
@@ -432,7 +429,7 @@ class Wal:
         return parts
 
     def _advance(self, header: BlockHeader, groups: tuple[int, ...]) -> None:
-        """A block was written."""
+        """Advance the write position and sequence number past a block."""
         self._position = header.end
         self._size_bytes = max(self._size_bytes, header.end)
         self._seq = header.seq
@@ -443,10 +440,10 @@ class Wal:
     def _start_file(
         self, header: FileHeader, least_bytes: int, spare: tuple[File, str] | None, parts: list[Buffer]
     ) -> tuple[File, int]:
-        """Blocking. The header is durable under the file's name before any other block is written."""
+        """Write and sync a new file's header and first block, then rename the file durably (blocking)."""
         disk = self._environment.disk
         file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", least_bytes)
-        for place in FILE_HEADER_PLACES:  # one write each: a write that goes astray spares the other
+        for place in FILE_HEADER_PLACES:  # separate writes, so that one misdirected write cannot lose both copies
             file.pwrite([encode_file_header(header)], place)
         if parts:
             file.pwrite(parts, FIRST_BLOCK)
@@ -456,7 +453,7 @@ class Wal:
         return file, file.size()
 
     def _create(self, name: str, least_bytes: int) -> tuple[File, str]:
-        """A file of the usual size; where the disk is full without ballast, or else a smaller one."""
+        """Preallocate a WAL file. If the disk is full, delete the ballast, then try smaller sizes."""
         usual_bytes = max(self._settings.wal_file_bytes, least_bytes)
         small_bytes = min(max(SMALL_FILE_BYTES, least_bytes), usual_bytes)
         for size_bytes in (usual_bytes, usual_bytes, small_bytes):
@@ -477,7 +474,7 @@ class Wal:
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise self.fail(error)
-            self.no_room = True  # the writer can still try, when it needs the file; until then admission refuses
+            self.no_room = True  # admission rejects new work; the writer tries again when it needs the file
             self.on_no_room()
 
     def _make_spare(self, name: str) -> tuple[File, str]:
@@ -487,7 +484,6 @@ class Wal:
 
 
 def file_name(number: int) -> str:
-    """Name of a write-ahead log file."""
     return f"{FOLDER}/{number:012d}.wal"
 
 

@@ -1,16 +1,15 @@
-"""The bytes of a write-ahead log file. Pure.
+"""Write-ahead log (WAL) file format. All numbers are little-endian.
 
-    file   = header sector | its copy | block | block | ... | zeros
-    block  = header | table of records | groups of the blocks before ("echo") | payloads | zeros to the next sector
+    file   = header sector | header copy | block | block | ... | zeros
+    block  = header | record table | group ids of previous blocks ("echo") | payloads | padding to the next sector
 
-A block is one group commit. It starts on a sector of its own, so that writing it never touches a sector that
-holds synced data. Its header and table are checked with a seed from the file's random salt: whatever an older life
-of the same disk space left there is never taken for a block. The table has one fixed-size record for each item,
-with its own checksum and the payload's: rot in a payload still names the group and index that it hit, rot in one
-record spares the others, and the groups of a block that is lost whole are named by the next one's echo.
-`durable_seq` says which blocks were synced when this one was written: that tells a torn write from rot.
+A block is one group commit. Blocks are sector-aligned, so a write never touches synced data. Header and table
+checksums are seeded from the file's random salt, so stale disk contents cannot pass as a block.
 
-All numbers are little-endian.
+Each fixed-size record has its own checksum and one for its payload. A corrupt payload can therefore be traced to
+its group and index, and a corrupt record does not affect the others. If a whole block is lost, the next block's
+echo names its groups. `durable_seq` is the last block synced before this one was written, which distinguishes torn
+writes from corruption.
 """
 
 from __future__ import annotations
@@ -24,23 +23,23 @@ from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer
 
 SECTOR_BYTES = 4096
-"""Blocks begin at multiples of this: no write touches a sector with synced data."""
+"""Block alignment, which keeps writes out of sectors that hold synced data."""
 FORMAT_VERSION = 1
 FILE_MAGIC = b"PLAITWAL"
 FILE_HEADER_PLACES = (0, SECTOR_BYTES)
-"""Where a file's header sector stands, twice."""
+"""Positions of the two copies of the file header."""
 FIRST_BLOCK = 2 * SECTOR_BYTES
-"""Where a file's first block begins."""
+"""Position of a file's first block."""
 BLOCK_MAGIC = b"PBLK"
 FLAG_SEAL = 1
-"""The block has no records: it only says that everything before it is synced."""
+"""Marks an empty block whose only purpose is to record that all earlier blocks are synced."""
 ECHO_BLOCKS = 2
-"""Blocks whose groups an echo names, the last one first."""
+"""Number of previous blocks whose group ids each block repeats."""
 ECHO_GROUPS_MAX = 4096
-"""Groups that an echo names; where the blocks before had more, it names none (ECHO_UNKNOWN)."""
+"""Maximum group ids in an echo. If the previous block has more, the count is ECHO_UNKNOWN."""
 ECHO_UNKNOWN = 0xFFFF_FFFF
 ECHO_DELETED = 1 << 63
-"""Bit that an echo sets in the number of a group that the block deleted."""
+"""Bit set on an echoed group id if the block deleted that group."""
 _ECHO_NEXT_BLOCK = (1 << 64) - 1
 
 ENTRY = 1
@@ -49,10 +48,10 @@ TRUNCATE = 3
 CREATE = 4
 DELETE = 5
 DAMAGE = 6
-TOUCH = 7  # says nothing: the flush of the file is to take the group's state
+TOUCH = 7  # no-op that includes the group in this file's flush
 
 Echo = tuple[tuple[int, ...] | None, ...]
-"""Groups of each of the blocks before, the last one first; None for a block whose groups are unknown."""
+"""Group ids of each previous block, newest first. None stands for a block whose groups are unknown."""
 
 _FILE_HEADER = Struct("<8sHHIQQQQQ")
 _BLOCK_HEADER = Struct("<4sHHQQQIIII")
@@ -69,7 +68,7 @@ _ZEROS = bytes(SECTOR_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What a Raft replica must not forget: its term, and whom it voted for in it (0: nobody)."""
+    """A Raft replica's persistent term and vote. `vote` is 0 if the replica has not voted in this term."""
 
     term: int = 0
     vote: int = 0
@@ -77,26 +76,26 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class FileHeader:
-    """The first sectors of a write-ahead log file: who it is and where the log comes from."""
+    """Identifies a WAL file and links it to the previous one."""
 
     number: int
     salt: int
     previous_number: int
-    """The file that the log continues from; 0: none."""
+    """Number of the previous WAL file, or 0 if there is none."""
     previous_seq: int
-    """The last block of the log before this file; this file's first block has the next number."""
+    """Sequence number of the last block before this file."""
     previous_end: int
-    """Where the log ends in that file. Whatever stands behind is no part of it."""
+    """End position of the log in the previous file. Any later bytes are ignored."""
 
     @property
     def seed(self) -> int:
-        """What this file's checksums start from."""
+        """The seed for this file's checksums."""
         return crc32c(_SEED.pack(self.salt, self.number))
 
 
 @dataclass(slots=True)
 class BlockHeader:
-    """The fixed part of a block."""
+    """The fixed-size header of a WAL block."""
 
     flags: int
     seq: int
@@ -110,36 +109,36 @@ class BlockHeader:
 
     @property
     def table_bytes(self) -> int:
-        """Size of table and echo."""
+        """Combined size of the record table and the echo."""
         return self.records * RECORD_BYTES + (0 if self.echo == ECHO_UNKNOWN else self.echo * ECHO_GROUP_BYTES)
 
     @property
     def end(self) -> int:
-        """Where the next block begins."""
+        """Position of the next block."""
         return align(self.position + BLOCK_HEADER_BYTES + self.table_bytes + self.payload_bytes)
 
 
 @dataclass(slots=True)
 class Note:
-    """A record that is no entry."""
+    """A WAL record other than a log entry. The meaning of its fields depends on `type`."""
 
     type: int
     group: int
     index: int
-    """A hard state's vote; the last index that a truncation keeps; the first one that is damaged."""
+    """The vote (HARD_STATE), the last index kept (TRUNCATE) or the first damaged index (DAMAGE)."""
     term: int
-    """A hard state's; the last index that is damaged."""
+    """The term (HARD_STATE) or the last damaged index (DAMAGE)."""
     mark: int = 0
-    """The segment file in which there is damage; 0: in the snapshot."""
+    """Number of the damaged segment file, or 0 if the damage is elsewhere."""
 
 
 def align(size_bytes: int) -> int:
-    """The next multiple of SECTOR_BYTES."""
+    """Round up to a multiple of SECTOR_BYTES."""
     return (size_bytes + SECTOR_BYTES - 1) & -SECTOR_BYTES
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """The header sector of a file; it is written to both FILE_HEADER_PLACES."""
+    """Encode a file header, padded to one sector."""
     body = _FILE_HEADER.pack(
         FILE_MAGIC,
         FORMAT_VERSION,
@@ -155,7 +154,7 @@ def encode_file_header(header: FileHeader) -> bytes:
 
 
 def decode_file_header(data: Buffer) -> FileHeader | None:
-    """The header of a file from its first sectors, by whichever copy is whole; None if neither is."""
+    """Decode an intact copy of the file header, or return None if both copies are damaged."""
     for at in FILE_HEADER_PLACES:
         end = at + _FILE_HEADER.size
         if len(data) < end + _CRC.size:
@@ -170,7 +169,7 @@ def decode_file_header(data: Buffer) -> FileHeader | None:
 
 
 def encode_entries(group: int, entries: Iterable[Entry], table: list[bytes], payloads: list[Buffer]) -> int:
-    """Add the records of entries to a table under construction; the bytes of their payloads."""
+    """Append the encoded entries to `table` and `payloads`, and return the total payload size."""
     size_bytes = 0
     pack = _RECORD.pack
     pack_crc = _CRC.pack
@@ -189,7 +188,7 @@ def encode_entries(group: int, entries: Iterable[Entry], table: list[bytes], pay
 
 
 def encode_entry(group: int, entry: Entry, seed: int) -> bytes:
-    """The record that stands before an entry's payload in a segment file."""
+    """Encode the header that precedes an entry's payload in a segment file."""
     payload = entry.payload
     row = _RECORD.pack(
         ENTRY, entry.kind, 0, entry.span, group, entry.index, entry.term, entry.mark, len(payload), crc32c(payload)
@@ -198,11 +197,11 @@ def encode_entry(group: int, entry: Entry, seed: int) -> bytes:
 
 
 EntryRow = tuple[int, int, int, int, int, int, int, int]
-"""kind, span, group, index, term, mark, length of the payload, its checksum."""
+"""(kind, record count, group, index, term, base offset, payload length, payload checksum)."""
 
 
 def decode_entry(data: memoryview, at: int, seed: int) -> EntryRow | None:
-    """The record at a position of a segment file; None if it is damaged or not whole in `data`."""
+    """Decode an entry header from a segment file, or return None if it is corrupt or incomplete."""
     if len(data) - at < RECORD_BYTES:
         return None
     kind_of, kind, _, span, group, index, term, mark, length, payload_crc, crc = _RECORD_WITH_CRC.unpack_from(
@@ -214,13 +213,13 @@ def decode_entry(data: memoryview, at: int, seed: int) -> EntryRow | None:
 
 
 def encode_note(record_type: int, group: int, index: int = 0, term: int = 0, mark: int = 0) -> bytes:
-    """A record without payload: a hard state (vote as index), a truncation, a creation, a deletion, damage."""
+    """Encode a WAL record without a payload. ControlRecord describes the fields."""
     row = _RECORD.pack(record_type, 0, 0, 0, group, index, term, mark, 0, 0)
     return row + _CRC.pack(crc32c(row))
 
 
 def encode_echo(blocks: Echo) -> tuple[int, bytes]:
-    """Count and bytes of the echo that names the groups of the blocks before."""
+    """Encode the group ids of previous blocks and return (count, bytes)."""
     numbers: list[int] = []
     for groups in blocks:
         if groups is None or len(numbers) + len(groups) > ECHO_GROUPS_MAX:
@@ -234,10 +233,7 @@ def encode_echo(blocks: Echo) -> tuple[int, bytes]:
 def encode_block(
     header: BlockHeader, seed: int, table: Sequence[bytes], echo: bytes, payloads: Sequence[Buffer]
 ) -> list[Buffer]:
-    """All parts of a block, to be written at its position; fills in the header's `table_crc`.
-
-    The payloads are not copied.
-    """
+    """Encode a block as a list of buffers, without copying payloads. Sets `header.table_crc`."""
     rows = b"".join((*table, echo))
     header.table_crc = crc32c(rows, seed)
     body = _BLOCK_HEADER.pack(
@@ -258,7 +254,7 @@ def encode_block(
 
 
 def decode_block_header(data: Buffer, position: int, seed: int) -> BlockHeader | None:
-    """The header of the block that begins at `position`; None if there is none."""
+    """Decode the block header at `position`, or return None if there is no valid one."""
     end = position + _BLOCK_HEADER.size
     if data[position : position + 4] != BLOCK_MAGIC or len(data) < end + _CRC.size:
         return None
@@ -272,7 +268,7 @@ def decode_block_header(data: Buffer, position: int, seed: int) -> BlockHeader |
 
 
 def table_of(data: memoryview, header: BlockHeader, seed: int) -> memoryview | None:
-    """A block's table and echo; None if they are damaged."""
+    """Return a block's record table and echo, or None if their checksum fails."""
     start = header.position + BLOCK_HEADER_BYTES
     table = data[start : start + header.table_bytes]
     if len(table) != header.table_bytes or crc32c(table, seed) != header.table_crc:
@@ -281,7 +277,7 @@ def table_of(data: memoryview, header: BlockHeader, seed: int) -> memoryview | N
 
 
 def decode_echo(table: memoryview, header: BlockHeader) -> Echo:
-    """The groups of the blocks before, as far as they are named, from a table that is whole."""
+    """Decode the group ids of previous blocks from a verified table."""
     blocks: list[tuple[int, ...]] = []
     groups: list[int] = []
     if header.echo != ECHO_UNKNOWN:
@@ -295,17 +291,16 @@ def decode_echo(table: memoryview, header: BlockHeader) -> Echo:
 
 
 Row = tuple[int, int, int, int, int, int, int, int, int, int, int]
-"""A record as it stands in a table: type, kind, flags, span, group, index, term, mark, length and checksum of the
-payload, own checksum."""
+"""(type, kind, flags, record count, group, index, term, base offset, payload length, payload CRC, record CRC)."""
 
 
 def decode_rows(table: memoryview, count: int) -> list[Row]:
-    """The records of a table that is whole."""
+    """Decode the records of a verified table."""
     return list(_RECORD_WITH_CRC.iter_unpack(table[: count * RECORD_BYTES]))
 
 
 def decode_rows_left(data: memoryview, header: BlockHeader) -> list[Row | None]:
-    """The records of a damaged table, None for each that is damaged itself."""
+    """Decode the records of a damaged table, with None for each corrupt record."""
     found: list[Row | None] = []
     start = header.position + BLOCK_HEADER_BYTES
     for at in range(start, start + header.records * RECORD_BYTES, RECORD_BYTES):

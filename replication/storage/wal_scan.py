@@ -1,12 +1,11 @@
-"""Reading a write-ahead log file back: what is whole, what is torn, what has rotted. Pure.
+"""Parses a WAL file and distinguishes torn writes from corruption. Does no I/O.
 
-    block ✔ │ block ✔ │ bad │ nothing valid behind     ->  torn: a write that was never acknowledged; the log ends
-    block ✔ │ bad │ block ✔ (durable_seq >= the bad)   ->  a hole: synced data was lost; never cut, never skipped
+A bad block is corrupt if a later block, or the next file's header, shows that it was synced. Such a block is
+reported as damage and never truncated or silently skipped. If the rest of the file has no such evidence, the block
+is a torn, unacknowledged write and the log ends there.
 
-A bad block is torn exactly if no later block says that it was synced (S3); the whole rest of the file is searched
-before that is decided (S4), and a later file's header is such a word too, for everything before its own beginning.
-The last block of all, without a successor, is ambiguous and taken as torn; the seal narrows that window to the
-50 ms behind the last commit.
+A bad final block is ambiguous and treated as torn. Seal blocks limit this window to `seal_after_ms` after the last
+commit.
 """
 
 from __future__ import annotations
@@ -38,32 +37,31 @@ from replication.storage.wal_format import (
 
 @dataclass(slots=True)
 class BadPayload:
-    """An entry whose payload has rotted. Its record is whole."""
+    """An entry with an intact header and a corrupt payload."""
 
     group: int
     index: int
     term: int
     mark: int
-    """The last mark that it covers."""
+    """The last offset that the entry covers."""
     position: int
 
 
 @dataclass(slots=True)
 class Block:
-    """A block of the log."""
+    """A decoded WAL block."""
 
     position: int
     seq: int
     items: list[tuple[int, list[Entry]] | Note | BadPayload]
-    """(group, entries), notes and entries that have rotted, in order."""
+    """(group, entries) pairs, control records and corrupt entries, in write order."""
     echo: Echo
-    """Groups of the blocks before."""
+    """Group ids of the previous blocks."""
     lost_records: int = 0
-    """Records whose group is unknown, because table and record are damaged."""
+    """Number of corrupt records, whose groups are unknown."""
 
     @property
     def bad_payloads(self) -> list[BadPayload]:
-        """Its entries that have rotted."""
         return [item for item in self.items if isinstance(item, BadPayload)]
 
     @property
@@ -71,11 +69,11 @@ class Block:
         return not self.lost_records and not self.bad_payloads
 
     def groups(self) -> tuple[int, ...]:
-        """The groups that the block has something of, each once, in order."""
+        """Return the distinct group ids in this block, in order."""
         return tuple(dict.fromkeys(item[0] if isinstance(item, tuple) else item.group for item in self.items))
 
     def named(self) -> tuple[int, ...] | None:
-        """The groups as the next block's echo names them; None: unknown."""
+        """Return this block's group ids in echo form, or None if some are unknown."""
         if self.lost_records:
             return None
         gone = {item.group for item in self.items if isinstance(item, Note) and item.type == DELETE}
@@ -84,7 +82,7 @@ class Block:
 
 @dataclass(slots=True)
 class Hole:
-    """Blocks `first_seq` to `last_seq` that were synced and are gone, whose groups this place does not tell."""
+    """A range of synced WAL blocks that are missing or unreadable."""
 
     position: int
     first_seq: int
@@ -93,24 +91,24 @@ class Hole:
 
 @dataclass(slots=True)
 class Scan:
-    """What one file holds."""
+    """The result of scanning one WAL file."""
 
     items: list[Block | Hole] = field(default_factory=list)
     end: int = FIRST_BLOCK
-    """Where the log ends in this file."""
+    """Position at which the log ends in this file."""
     last_seq: int = 0
-    """The last block of the log up to here."""
+    """Sequence number of the last block so far."""
     torn: bool = False
-    """There was something behind the end, which is no part of the log."""
+    """Whether a torn write follows `end`."""
 
 
 def scan_file(
     data: memoryview, header: FileHeader, successor: FileHeader | None, unreadable: Sequence[Range] = ()
 ) -> Scan:
-    """All blocks of a file.
+    """Scan all blocks of a WAL file.
 
-    `successor` is the header of the file that continues it: then everything up to where that one says was synced.
-    `unreadable` are ranges of bytes that the disk refused to read (they are zeros in `data`): never taken as torn.
+    `successor` is the next file's header, which records how much of this file was synced. `unreadable` lists the
+    byte ranges that failed to read. They are zeros in `data` and are never treated as torn writes.
     """
     return _Scanner(data, header, successor, unreadable).run()
 
@@ -137,7 +135,7 @@ class _Scanner:
         return scan
 
     def _step(self) -> bool:
-        """Take what is at the end of what was read so far. False: the log ends there."""
+        """Scan the next block. Return False at the end of the log."""
         scan = self._scan
         position, expected = scan.end, scan.last_seq + 1
         header = self._header(position)
@@ -156,7 +154,7 @@ class _Scanner:
         return True
 
     def _skip(self, position: int, expected: int) -> bool:
-        """There is no block where one is due."""
+        """Handle a missing block. Return True if a later block lets the scan continue."""
         later = self._find(position + SECTOR_BYTES, expected)
         if later is not None:
             self._hole(later.seq - 1, later.position)
@@ -175,7 +173,7 @@ class _Scanner:
         scan.end, scan.last_seq = end, max(last_seq, scan.last_seq)
 
     def _lose_rest(self, expected: int) -> bool:
-        """The disk refuses what may be the last blocks: nobody can say that they were torn."""
+        """Report the rest of the file as lost, because unreadable blocks may have been synced."""
         end = len(self._data)
         self._hole(expected + (end - self._scan.end) // SECTOR_BYTES, end)
         return False
@@ -186,7 +184,7 @@ class _Scanner:
         return self._find(header.position + SECTOR_BYTES, header.seq) is not None
 
     def _find(self, position: int, seq: int) -> BlockHeader | None:
-        """The first later block that says that block `seq` was synced."""
+        """Find the first later block that proves block `seq` was synced."""
         while position < self._limit:
             header = self._header(position)
             if header is not None and header.seq > seq and header.durable_seq >= seq:
@@ -213,19 +211,19 @@ class _Scanner:
         start = header.position + BLOCK_HEADER_BYTES + header.table_bytes
         _read_payloads(self._data, start, start + header.payload_bytes, rows, lost, block)
         if table is None and not block.lost_records:
-            block.lost_records = 1  # the echo alone is damaged, or the table's checksum: not whole either
+            block.lost_records = 1  # only the echo or the table checksum is corrupt, which still counts as damage
         return block
 
 
 def _read_payloads(
     data: memoryview, position: int, end: int, rows: Sequence[Row | None], lost: int, block: Block
 ) -> None:
-    """Check and slice the payloads that stand one behind the other, as far as their places are known."""
+    """Verify a block's payloads and add them to `block.items`, as far as their positions are known."""
     items, run, of_group = block.items, list[Entry](), -1
     block.lost_records = lost
     for at, row in enumerate(rows):
         if row is None:
-            if lost > 1:  # everything behind is at an unknown place
+            if lost > 1:  # the positions of later payloads are unknown
                 _bad_rest(rows[at:], position, block)
                 return
             position += end - position - sum(later[8] for later in rows[at:] if later is not None)
