@@ -448,7 +448,10 @@ async def _examine_group(log: GroupLog, states: list[LogState], random: Random) 
     snapshot = await log.load_snapshot()
     machine = Machine.restored(*snapshot) if snapshot else Machine()
     first, replayed = machine.index + 1, list[Entry]()
-    await log.replay(machine.index, replayed.extend)
+    while (index := first + len(replayed)) <= log.last_index:
+        entries = await log.read(index, 256 * 1024)
+        assert entries, f"entry {index} is missing"
+        replayed += entries
     term, vote = log.hard_state.term, log.hard_state.vote
     state = _match(states, log, machine, replayed, (term, vote))
     live = state.machine().live

@@ -209,13 +209,9 @@ async def test_many_small_files_become_one(autojump_clock: MockClock) -> None:
         await store.tidy()
         await store.tidy()
         assert len(segments(disk)) < 5
-        found = []
-        await log.replay(0, found.extend)
-        assert [entry.index for entry in found] == list(range(1, 21))
+        assert [index for index, *_ in await replayed(log)] == list(range(1, 21))
     async with opened(killed(disk)) as store:
-        found = []
-        await store.log(1).replay(0, found.extend)
-        assert [entry.index for entry in found] == list(range(1, 21))
+        assert [index for index, *_ in await replayed(store.log(1))] == list(range(1, 21))
 
 
 async def test_a_deleted_groups_files_go(autojump_clock: MockClock) -> None:

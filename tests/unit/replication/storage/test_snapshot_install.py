@@ -279,7 +279,7 @@ async def test_a_rotten_snapshot_is_replaced_by_one_of_the_same_index(autojump_c
         await append(log, batches(1, 20))
         source.index, source.live, source.state = 20, [(0, 50)], b"the state of group 1"
         await fill_file(store, log)
-        live = await log.live_below(0, 1 << 20)
+        live = await live_below(log, 0, 1 << 20)
     disk = killed(disk)
     rot(disk, b"the state of group 1", "snapshots")
     async with opened(disk) as store:
@@ -573,6 +573,16 @@ async def test_a_snapshot_can_be_asked_for(autojump_clock: MockClock) -> None:
         assert await by_mark(store.log(1)) == plain(batches(1, 20))
 
 
+async def live_below(
+    log: GroupLog, offset: int | None, max_bytes: int, skip: list[tuple[int, int]] | None = None
+) -> list[Entry]:
+    """Return the first non-empty chunk of live entries, as the snapshot sender reads them."""
+    entries: list[Entry] = []
+    while offset is not None and not entries:
+        entries, offset = await log.live_piece(offset, max_bytes, skip or ())
+    return entries
+
+
 async def test_a_sender_reads_what_is_live_below_its_snapshot(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
@@ -582,14 +592,14 @@ async def test_a_sender_reads_what_is_live_below_its_snapshot(autojump_clock: Mo
         source.index, source.live = 20, [(0, 59), (100, 5_000)]
         await log.snapshot_now()
         await append(log, batches(31, 40))
-        assert [e.index for e in await log.live_below(0, 250)] == [1, 2, 3]
+        assert [e.index for e in await live_below(log, 0, 250)] == [1, 2, 3]
         found, mark = [], 40
-        while entries := await log.live_below(mark, 1 << 20):
+        while entries := await live_below(log, mark, 1 << 20):
             found += [entry.index for entry in entries]
             mark = entries[-1].mark + entries[-1].span
         assert found == [4, 5, *range(10, 21)]
-        assert [e.index for e in await log.live_below(0, 1 << 20, [(1, 12), (14, 19)])] == [13, 20]
-        assert await log.live_below(210, 1 << 20) == []
+        assert [e.index for e in await live_below(log, 0, 1 << 20, [(1, 12), (14, 19)])] == [13, 20]
+        assert await live_below(log, 210, 1 << 20) == []
         row, piece = await log.read_snapshot(1, 3) or (None, b"")
         assert row is not None
         assert (row.index, row.state_bytes, piece) == (20, 5, b"tat")

@@ -115,7 +115,9 @@ def plain(entries: Sequence[Entry] | None) -> list[tuple[int, int, int, int, int
 
 async def replayed(log: GroupLog, after_index: int = 0) -> list[tuple[int, int, int, int, int, bytes]]:
     found: list[Entry] = []
-    await log.replay(after_index, found.extend)
+    while entries := await log.read(after_index + 1 + len(found), 256 * 1024):
+        found += entries
+    assert after_index + len(found) >= log.last_index
     return plain(found)
 
 
