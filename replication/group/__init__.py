@@ -1,0 +1,1 @@
+"""The driver that runs one replica of a Raft group."""

@@ -378,10 +378,6 @@ class Group(Actor):
         for replica in self._voice.replicas_on(node_id):
             self.post((RaftCore.unreachable, replica))
 
-    def members_on(self) -> list[int]:
-        """Return the other nodes that host a member of this group."""
-        return sorted({node for replica, node in self.membership.members().items() if replica != self.replica})
-
     def followers(self) -> list[Follower]:
         """Return each follower's replication status, or [] if this replica is not the leader."""
         return followers(self.core, self.host.clock.monotonic_ns()) if self.core is not None else []

@@ -1,0 +1,1 @@
+"""Actors and the interfaces to time, disk and network."""

@@ -1,0 +1,1 @@
+"""Snapshot transfer between nodes."""

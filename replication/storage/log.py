@@ -15,8 +15,7 @@ import trio
 
 from plait.wire.errors import StorageDamaged
 from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Range
-from replication.machine.time_slice import Turns
-from replication.runtime.environment import Buffer, Clock
+from replication.runtime.environment import Buffer
 from replication.storage.damage import Damage, DamageKind, kind_of
 from replication.storage.entry_batch import Run, encoded
 from replication.storage.extents import Stretch, Stretches
@@ -43,8 +42,6 @@ __all__ = ["GroupLog", "HardState", "LogStatistics", "Source"]
 
 REPLAY_BYTES = 256 * 1024
 """Payload bytes per read when scanning the log."""
-SLICE_ENTRIES = 64
-"""Entries given to a replay's sink before the time is looked at."""
 
 
 class Source(Protocol):
@@ -77,7 +74,6 @@ class GroupLog:
         segments: SegmentFiles,
         snapshots: SnapshotFiles,
         installs: Installs,
-        clock: Clock,
         touch: Touch,
     ) -> None:
         self.group = group
@@ -117,7 +113,6 @@ class GroupLog:
         self._wal = wal
         self._segments = segments
         self._snapshots = snapshots
-        self._clock = clock
         self._touch = touch
         self._touched = 0
         self.truncations = 0
@@ -312,19 +307,6 @@ class GroupLog:
                 return entries
             behind = stretch.last
 
-    async def live_below(self, mark: int, max_bytes: int, skip: Sequence[Range] = ()) -> list[Entry]:
-        """Entries with a live mark, at or below the snapshot, by rising index: from the one that covers `mark` or
-        the first behind it, up to `max_bytes` but at least one; [] where there is none.
-
-        Indexes in `skip` (sorted ranges) are left out. Raises StorageDamaged.
-        """
-        following: int | None = mark
-        while following is not None:
-            entries, following = await self.live_piece(following, max_bytes, skip)
-            if entries:
-                return entries
-        return []
-
     async def live_piece(
         self, mark: int, max_bytes: int, skip: Sequence[Range] = ()
     ) -> tuple[list[Entry], int | None]:
@@ -349,7 +331,7 @@ class GroupLog:
                 return self._wanted(read, stretch.valid_mark + 1, skip)
 
     async def memberships(self) -> list[Entry]:
-        """Return the undamaged membership entries after the snapshot in index order, reading segments as needed."""
+        """Return the undamaged membership entries after the snapshot in index order."""
         found: list[Entry] = []
         index = self.snapshot_index + 1
         while index <= self.last_index and index < self._first_in_memory():
@@ -403,22 +385,6 @@ class GroupLog:
         Raises StorageFull or StorageFailed.
         """
         await self._installs.snapshot_now(self)
-
-    async def replay(self, after_index: int, sink: Callable[[list[Entry]], None]) -> None:
-        """Give all entries behind `after_index` to `sink`, in order, in slices between which others have a turn.
-
-        Raises StorageDamaged when it comes to one that cannot be read.
-        """
-        index = after_index + 1
-        turns = Turns(self._clock)
-        while index <= self.last_index:
-            entries = await self.read(index, REPLAY_BYTES)
-            for at in range(0, len(entries), SLICE_ENTRIES):
-                sink(entries[at : at + SLICE_ENTRIES])
-                await turns.pause()
-            if not entries:
-                raise self._nowhere(index).error(self.group)
-            index = entries[-1].index + 1
 
     # ---- used by the flusher and the segment cleaner
 

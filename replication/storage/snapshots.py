@@ -51,7 +51,7 @@ _DAMAGE = Struct("<QQQQQIII")
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Hides truncated or replaced entries with indexes in (index, last] in segments from flushes up to `through`."""
+    """Hides truncated or replaced indexes (index, last] in segments from flushes up to `through`."""
 
     through: int
     index: int

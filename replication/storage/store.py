@@ -399,15 +399,7 @@ class Store:
         return [*self._logs.values(), *self._dying.values()]
 
     def _new_log(self, group: int) -> GroupLog:
-        return GroupLog(
-            group,
-            self._wal,
-            self._segment_files,
-            self._snapshot_files,
-            self._installs,
-            self._environment.clock,
-            self._touch,
-        )
+        return GroupLog(group, self._wal, self._segment_files, self._snapshot_files, self._installs, self._touch)
 
     def _touch(self, number: int, log: GroupLog) -> None:
         self._touched.setdefault(number, {})[log.group] = log

@@ -366,7 +366,7 @@ class Wal:
             _logger.warning("slow sync", ms=took_ns // 1_000_000, bytes=size_bytes, slow_syncs=self.slow_syncs)
 
     async def _write_seal(self) -> None:
-        """Write a seal block, even in a full file, so corruption in the last block is not taken for a torn write."""
+        """Write a seal, even in a full file, so corruption in the last block is not taken for a torn write."""
         try:
             await self._write_block([], [], [], (), FLAG_SEAL)
         except OSError as error:
