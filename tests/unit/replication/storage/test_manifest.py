@@ -32,7 +32,7 @@ def newest(disk: SimDisk, suffix: str) -> str:
     return max(name for name in disk.names() if name.endswith(suffix))
 
 
-@pytest.mark.parametrize("module", ["format", "directory", "manifest"])
+@pytest.mark.parametrize("module", ["wal_format", "file_frame", "manifest"])
 async def test_newer_format_is_refused_untouched(module: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(f"replication.storage.{module}.FORMAT_VERSION", 2)
