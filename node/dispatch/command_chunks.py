@@ -46,6 +46,19 @@ WHOLE = frozenset(
 )
 """Commands that do as much at a time as an entry may: each has one of its own."""
 
+FIRST_RUNS = 10
+"""Runs that the first step of a command goes through. Mostly that is all, and others fit into the same entry."""
+STEPS_TOGETHER = 16
+"""Steps of one command that are proposed together, at the most, when there is much to do."""
+
+IN_STEPS = {
+    Command.DUE: Command.DUE_STEP,
+    Command.CONSUMER_GONE: Command.CONSUMER_GONE_STEP,
+    Command.NODE_RESTARTED: Command.NODE_RESTARTED_STEP,
+    Command.END_TRANSACTION: Command.END_TRANSACTION,
+}
+"""What does the same in steps, once all nodes know it."""
+
 Waiter = Callable[[Any], None]
 """Called with what a proposed part came to, or with a PlaitError."""
 Waiting = tuple[list[Any], Waiter]
@@ -147,20 +160,6 @@ class _Together:
             self._waiter(self._error or Settled(self._records, tidy(self._lost)))
 
 
-FIRST_RUNS = 10
-"""Runs that the first step of a command goes through. Mostly that is all, and others fit into the same entry."""
-STEPS_TOGETHER = 16
-"""Steps of one command that are proposed together, at the most, when there is much to do."""
-
-IN_STEPS = {
-    Command.DUE: Command.DUE_STEP,
-    Command.CONSUMER_GONE: Command.CONSUMER_GONE_STEP,
-    Command.NODE_RESTARTED: Command.NODE_RESTARTED_STEP,
-    Command.END_TRANSACTION: Command.END_TRANSACTION,
-}
-"""What does the same in steps, once all nodes know it."""
-
-
 def have(commands: list[Waiting], command: list[Any], waiter: Waiter, features: int) -> None:
     """Have a command applied, in steps if it may take long; `waiter` is told once, when all is done.
 
@@ -202,9 +201,9 @@ def _go_on(commands: list[Waiting], step: list[Any], waiter: Waiter, runs: int, 
             waiter(None)
 
     together = min(together, STEPS_TOGETHER)
-    commands.extend(([*step, runs], _ignore) for _ in range(together - 1))
+    commands.extend(([*step, runs], ignore_result) for _ in range(together - 1))
     commands.append(([*step, runs], told))  # it is applied after the others
 
 
-def _ignore(_: Any) -> None:
+def ignore_result(_: Any) -> None:
     """Whoever waits is told of the last one."""

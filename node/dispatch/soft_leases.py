@@ -27,7 +27,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX, SETTLING, Waiter, Waiting, together
+from node.dispatch.command_chunks import ENTRY_RANGES_MAX, SETTLING, Waiter, Waiting, ignore_result, together
 from node.records.entries import LEASE_POSITIONS, Command
 from node.structures.ranges import Range
 from plait.wire.errors import PlaitError
@@ -217,7 +217,7 @@ class SoftLeases:
         whose = [Command.MAKE_DURABLE, consumer.subscription, consumer.consumer_id, lease.lease_ms]
         commands = [[*whose, ranges, lease_id, lease.leased_ms] for ranges in _in_portions(lease)]
         last = commands.pop()  # all are proposed, or none
-        return [*((command, _ignore) for command in commands), (last, partial(self._written, lease))]
+        return [*((command, ignore_result) for command in commands), (last, partial(self._written, lease))]
 
     def _written(self, lease: SoftLease, result: Any) -> None:
         """It is the log's: what of it is free now, or was acknowledged before, is promised no more."""
@@ -253,7 +253,3 @@ def _in_portions(lease: SoftLease) -> Iterator[list[Range]]:
         portion.append((first, last))
         left -= cost
     yield portion
-
-
-def _ignore(_: Any) -> None:
-    """Whoever waits is told of the last portion."""

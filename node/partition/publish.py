@@ -11,21 +11,22 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from cluster.admission.limits import NO_BACKLOG, Backlog
 from cluster.admission.outcomes import Admit, Answer, Evict, Permit, Refuse
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import FEATURES, SPECIALS_FEATURE, check_features
+from cluster.model.features import DEPTH_FEATURE, FEATURES, SPECIALS_FEATURE, check_features
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.attributes import Special
 from node.partition.counters import Traffic
 from node.records.decompress import BATCH_OPEN_BYTES
 from node.records.delivery_options import Wish, asked_of, specials_of, wishes_of
-from node.records.entries import KIND_BATCH, encode_batch
+from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.records.validation import LOOK_HERE_RECORDS, check_keys
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from node.state.forward_dedup import NO_ORIGIN, Forgotten, Origin, Stored
-from node.state.machine import PartitionState
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, InFlight, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned
 from plait.wire.errors import BadRequest, Closed, OutcomeUnknown, Overloaded, PlaitError
@@ -428,9 +429,14 @@ def _with_keys(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish
     return []
 
 
-def unknown(name: str) -> OutcomeUnknown:
-    """What a proposer is told whose entry may or may not be committed."""
-    return OutcomeUnknown(
-        f"{name} lost its leadership while the request was under way: it may or may not be done; "
-        "an idempotent producer may send it again"
-    )
+def eviction_command(state: PartitionState, outcome: Evict, publishing: Publishing) -> list[Any]:
+    """Build the command that drops or dead-letters the oldest records of a full queue.
+
+    The incoming records are never evicted, so a queue whose other records are all leased stays over its limit.
+    The command removes no more than the excess at apply time: the incoming batch may be a duplicate, and the
+    size of the evicted records is not known earlier.
+    """
+    by_bytes = -(-outcome.size_bytes // max(1, state.mean_record_bytes()))
+    kind = Command.DEAD_LETTER if outcome.to_dead_letter else Command.DROP
+    keeps = [outcome.keeps] if publishing.features() >= DEPTH_FEATURE else []
+    return [kind, QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishing.proposed_next, *keeps]

@@ -13,21 +13,19 @@ served.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import structlog
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings
 from node.dispatch.dispatcher import Consumer
+from node.partition.context import PartitionContext
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.queue_usage import HAS_ONE, HAS_OTHERS, IS_OVER
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
 from replication.runtime.actor import Promise
-
-if TYPE_CHECKING:
-    from node.partition.context import PartitionContext
 
 _logger = structlog.get_logger("plait.partition")
 

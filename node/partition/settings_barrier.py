@@ -10,11 +10,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from typing import Any
 
 from cluster.admission.rates import NS_PER_MS
+from cluster.catalogue.topics import Topic
+from cluster.model.features import DEPTH_FEATURE, SPECIALS_FEATURE
+from cluster.model.topic_settings import QueueSettings
+from node.delivery.record_state import Rules
 from node.groups.controlled_shutdown import choose_heir
 from node.partition.context import PartitionContext
-from node.state.machine import PartitionState
+from node.records.entries import Command
+from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
 
@@ -59,3 +65,24 @@ class Heeding:
             await clock.sleep_until(clock.monotonic_ns() + CATALOGUE_LOOK_MS * NS_PER_MS)
         if self._waiting is change:
             later(change)
+
+
+def configure_commands(topic: Topic, state: PartitionState, context: PartitionContext) -> list[list[Any]]:
+    """Build the commands that bring a queue's replicated rules and dead-letter target in line with its settings.
+
+    The list is empty if the state was configured from a newer catalogue than this node has.
+    """
+    settings, outbox = topic.settings, state.outbox
+    version = context.catalogue_version()
+    if not isinstance(settings, QueueSettings) or version < outbox.direction.version:
+        return []
+    features = context.features()
+    has_letters = settings.dead_letter is not None
+    rules = Rules(settings.max_deliveries or 0, has_letters, settings.expired == "dead-letter")
+    commands: list[list[Any]] = []
+    if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= SPECIALS_FEATURE:
+        commands.append([Command.CONFIGURE, QUEUE_SUBSCRIPTION, list(rules)])
+    target = settings.dead_letter or ""
+    if (commands or target != outbox.direction.queue or (outbox and not target)) and features >= DEPTH_FEATURE:
+        commands.append([Command.DIRECT, target, version])
+    return commands

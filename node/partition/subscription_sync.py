@@ -9,15 +9,20 @@ Only the leader acts: when it begins to lead, when the catalogue changes, and wh
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import structlog
 
 from cluster.catalogue.subscriptions import Subscription
+from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.delivery.record_state import Rules
 from node.delivery.subscription import LeaseItem
+from node.dispatch.dispatcher import Consumers
+from node.partition.context import PartitionContext
+from node.partition.counters import Traffic
 from node.partition.dead_letter_mover import DeadLetters
 from node.partition.fetch import Locate, Located
 from node.partition.filter_scan import Sifting
@@ -26,15 +31,12 @@ from node.records.cache import RecordSource
 from node.records.entries import Command
 from node.records.filtering import matcher_of
 from node.state.dead_letter_outbox import Letter
+from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import NotFound, NotLeader
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise, rejected
 from replication.storage.log import GroupLog
-
-if TYPE_CHECKING:
-    from node.partition.actor import Partition
-    from node.partition.context import PartitionContext
 
 _logger = structlog.get_logger("plait.partition")
 LETTERS_SHIFT = 32
@@ -45,14 +47,30 @@ bits, and its group's number behind it."""
 class Subscribing:
     """Of one partition. Soft: a new leader begins without anything."""
 
-    def __init__(self, partition: Partition, context: PartitionContext, log: GroupLog) -> None:
-        self._partition = partition
+    def __init__(
+        self,
+        context: PartitionContext,
+        topic: Topic,
+        number: int,
+        state: PartitionState,
+        log: GroupLog,
+        consumers: Consumers,
+        traffic: Traffic,
+        post: Callable[[Submit | Locate], None],
+    ) -> None:
+        self._name = f"{topic.name}/{number}"
+        self._topic = topic
+        self._number = number
+        self._state = state
+        self._consumers = consumers
+        self._traffic = traffic
+        self._post = post
         self._context = context
         self._log = log
         self._term = 0
         self._letters: dict[int, DeadLetters] = {}  # by the subscription's id
         self._sifting: dict[int, Sifting] = {}  # likewise, of those with a filter
-        partition.consumers.unreadable = self._pass_over
+        consumers.unreadable = self._pass_over
         self._under_way: dict[int, Promise[bool]] = {}  # likewise
 
     def begin(self, term: int) -> None:
@@ -65,17 +83,17 @@ class Subscribing:
         self._letters.clear()  # they know the state as it was: by the next term a snapshot may have replaced it
         self._sifting.clear()
         if term:
-            self._partition.state.resubscribed = False
+            self._state.resubscribed = False
             self.look()
 
     def look(self) -> None:
         """The catalogue may say something else, or the replica has begun to lead."""
         if not self._term:
             return
-        version, there = self._context.subscriptions(self._partition.topic.topic_id)
+        version, there = self._context.subscriptions(self._topic.topic_id)
         for wanted in there.values():
             self.subscribe(wanted).then(self._complain)
-        for name, subscribed in self._partition.state.subscribed.items():
+        for name, subscribed in self._state.subscribed.items():
             found = there.get(name)
             if subscribed.subscription_id <= version and (
                 found is None or found.subscription_id > subscribed.subscription_id
@@ -85,7 +103,7 @@ class Subscribing:
     def subscribe(self, wanted: Subscription) -> Promise[bool]:
         """Have the state have it. Rejects with NotLeader, and what else looking for a time may come to."""
         number = wanted.subscription_id
-        found = self._partition.state.subscribed.get(wanted.name)
+        found = self._state.subscribed.get(wanted.name)
         if found is not None and found.subscription_id >= number:
             self._keep(wanted)
             done: Promise[bool] = Promise()
@@ -119,10 +137,10 @@ class Subscribing:
 
     def act(self) -> None:
         """Something was applied while this replica leads, or somebody has attached."""
-        state = self._partition.state
+        state = self._state
         if state.resubscribed:
             state.resubscribed = False
-            self._partition.consumers.keep(state.shared)
+            self._consumers.keep(state.shared)
             there = {subscribed.subscription_id for subscribed in state.subscribed.values()}
             for number in [number for number in self._letters if number not in there]:
                 self._letters.pop(number).begin(0)
@@ -133,14 +151,14 @@ class Subscribing:
         if self._sifting:
             for name, subscribed in state.subscribed.items():
                 if subscribed.subscription_id in self._sifting:
-                    consumed = self._partition.consumers.attached(name) > 0
+                    consumed = self._consumers.attached(name) > 0
                     self._sifting[subscribed.subscription_id].look(consumed)
 
     # inside
 
     def _start_of(self, wanted: Subscription) -> tuple[int, int | None]:
         """The offset to begin at, or the time, if there is one."""
-        if self._partition.number >= wanted.partitions:
+        if self._number >= wanted.partitions:
             return 0, None  # nothing of this partition is older than the subscription
         return _offset_of(wanted.settings.start), wanted.settings.start_ms
 
@@ -160,7 +178,7 @@ class Subscribing:
                 self._submit(command).then(answer.take)
 
         locate = Locate(start_ms)
-        self._post(locate, locate.promise)
+        self._post(locate)
         locate.promise.then(located)
         return answer
 
@@ -178,7 +196,7 @@ class Subscribing:
 
     def _is_over(self, wanted: Subscription) -> bool:
         """Whether the catalogue has had it, and has it no more."""
-        version, there = self._context.subscriptions(self._partition.topic.topic_id)
+        version, there = self._context.subscriptions(self._topic.topic_id)
         found = there.get(wanted.name)
         return wanted.subscription_id <= version and (
             found is None or found.subscription_id != wanted.subscription_id
@@ -186,14 +204,14 @@ class Subscribing:
 
     def _keep(self, wanted: Subscription) -> None:
         """The state has it: from now on what it gives up is moved, and what it does not want is found."""
-        state, number = self._partition.state, wanted.subscription_id
+        state, number = self._state, wanted.subscription_id
         subscribed = state.subscribed.get(wanted.name)
         if subscribed is None or subscribed.subscription_id != number:
             return
-        target, topic, context = wanted.settings.dead_letter, self._partition.topic, self._context
+        target, topic, context = wanted.settings.dead_letter, self._topic, self._context
         if wanted.settings.filter is not None and number not in self._sifting:
             self._sifting[number] = Sifting(
-                f"{self._partition.name}/{wanted.name}",
+                f"{self._name}/{wanted.name}",
                 subscribed,
                 matcher_of(wanted.settings.filter),
                 self._log,
@@ -203,9 +221,9 @@ class Subscribing:
                 lambda found: self._submit([Command.SIFT, wanted.name, number, *found]),
             )
             # consumers may have come before this node's catalogue knew of it
-            self._sifting[number].look(self._partition.consumers.attached(wanted.name) > 0)
+            self._sifting[number].look(self._consumers.attached(wanted.name) > 0)
         if target is not None and number not in self._letters:
-            group = (number << LETTERS_SHIFT) + topic.groups[self._partition.number]
+            group = (number << LETTERS_SHIFT) + topic.groups[self._number]
             letters = self._letters[number] = DeadLetters(
                 Letter(topic.name, group, wanted.name),
                 target,
@@ -219,7 +237,7 @@ class Subscribing:
             letters.begin(self._term)
 
     def _lettered(self, name: str, number: int, moved: Range) -> Promise[None]:
-        self._partition.publishing.traffic.dead_lettered_records += moved[1] - moved[0] + 1
+        self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
         return self._submit([Command.LETTERED, name, number, *moved])
 
     def _pass_over(self, name: str, item: LeaseItem) -> None:
@@ -228,20 +246,12 @@ class Subscribing:
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)
-        self._post(message, message.promise)
+        self._post(message)
         return message.promise
-
-    def _post(self, message: Any, promise: Promise[Any]) -> None:
-        partition = self._partition
-        partition.post(message, always=True)
-        if partition.stopped:
-            promise.reject(
-                partition.failure or NotLeader(f"{partition.name} is not served here; nothing was done")
-            )
 
     def _complain(self, done: Promise[bool]) -> None:
         if done.error is not None and not isinstance(done.error, NotLeader):
-            _logger.warning("subscription waits", partition=self._partition.name, error=str(done.error))
+            _logger.warning("subscription waits", partition=self._name, error=str(done.error))
 
 
 def _offset_of(start: str | int) -> int:

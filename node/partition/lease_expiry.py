@@ -1,0 +1,108 @@
+"""Ends leases that timed out, or whose consumer or node is gone, so that their records are requeued."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import chain
+from typing import Any
+
+from cluster.model.features import ACCOUNTING_FEATURE
+from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
+from node.dispatch.command_chunks import FIRST_RUNS
+from node.dispatch.dispatcher import Consumers
+from node.partition.context import PartitionContext
+from node.partition.proposal_queue import ProposalQueue
+from node.records.entries import Command
+from node.state.machine import PartitionState
+from plait.wire.errors import PlaitError
+
+
+class LeaseExpiry:
+    """Proposes the commands that end leases, during one term."""
+
+    def __init__(
+        self,
+        context: PartitionContext,
+        state: PartitionState,
+        consumers: Consumers,
+        proposals: ProposalQueue,
+        partition_count: Callable[[], int],
+        schedule_retry: Callable[[], None],
+    ) -> None:
+        """`schedule_retry` asks the leader to call `retry` later."""
+        self._context = context
+        self._state = state
+        self._consumers = consumers
+        self._proposals = proposals
+        self._partition_count = partition_count
+        self._schedule_retry = schedule_retry
+        self._due_in_flight = False
+        self._needs_retry = False
+
+    def deadlines_ms(self) -> list[int | None]:
+        """Return the log time at which each subscription next needs a DUE command."""
+        return [] if self._due_in_flight else [shared.next_deadline_ms() for shared in self._state.shared.values()]
+
+    def expire(self, log_time_ms: int) -> None:
+        """Propose DUE if a lease timeout, delivery delay or TTL has elapsed."""
+        if any(deadline is not None and deadline <= log_time_ms for deadline in self.deadlines_ms()):
+            self._due_in_flight = True
+            self._proposals.add(self.due_command(log_time_ms), self._on_due_result)
+            for shared in self._state.shared.values():
+                shared.foresee(log_time_ms, FIRST_RUNS)
+
+    def due_command(self, log_time_ms: int) -> list[Any]:
+        """Build DUE. A timeout is excused if the consumer could not reach a leader to extend its lease."""
+        timeouts = (shared.first_timeout(log_time_ms) for shared in self._state.shared.values())
+        detached = any(each is not None and self._consumers.find(each.consumer) is None for each in timeouts)
+        return self._with_loss([Command.DUE], EXCUSED if detached else CRASHED)
+
+    def release_commands(self, consumers: list[str], loss: Loss) -> list[list[Any]]:
+        """Build the commands that requeue the records leased to `consumers`. Call this before detaching them."""
+        if not (self._proposals or self._consumers.soft):  # otherwise any of them may have an unapplied lease
+            known = {consumer for shared in self._state.shared.values() for consumer in shared.consumers()}
+            known.update(self._consumers.ids(), self._state.usage.consumers)
+            consumers = [consumer for consumer in consumers if consumer in known]
+        return [self._with_loss([Command.CONSUMER_GONE, each], loss) for each in consumers]
+
+    def release_dead_nodes(self) -> None:
+        """Requeue records leased through nodes that restarted or died.
+
+        A node with a consumer that is still attached may have been declared dead wrongly, and is checked again.
+        """
+        incarnation_of = self._context.whereabouts.newest_start
+
+        def stale_nodes(consumers: Iterable[str]) -> set[int]:
+            owners = {tuple(int(part) for part in consumer.split(".")[:2]) for consumer in consumers}
+            return {node for node, incarnation in owners if incarnation < incarnation_of(node)}
+
+        stale = stale_nodes(chain(self._state.usage.consumers, self._consumers.soft.holders()))
+        stale.update(*(stale_nodes(shared.consumers()) for shared in self._state.shared.values()))
+        attached = stale & stale_nodes(self._consumers.ids())
+        self._needs_retry = bool(attached)
+        if attached:
+            self._schedule_retry()
+        for node in sorted(stale - attached):
+            command = self._with_loss([Command.NODE_RESTARTED, node, incarnation_of(node)], EXCUSED)
+            self._proposals.add(command, self._on_node_released)
+
+    def retry(self) -> None:
+        """Repeat `release_dead_nodes` if the last call skipped a node or its proposal failed."""
+        if self._needs_retry:
+            self.release_dead_nodes()
+
+    def _with_loss(self, command: list[Any], loss: Loss) -> list[Any]:
+        """Append how the lost leases count towards the delivery limit, if the feature level allows it."""
+        if self._context.features() < ACCOUNTING_FEATURE:
+            return command
+        if loss.blame == Blame.SOLE and self._partition_count() > 1:
+            loss = loss._replace(blame=Blame.SOLE_SUSPECT)
+        return [*command, list(loss)]
+
+    def _on_due_result(self, _: Any) -> None:
+        self._due_in_flight = False
+
+    def _on_node_released(self, result: Any) -> None:
+        if isinstance(result, PlaitError):  # for example, too many proposals were in flight
+            self._needs_retry = True
+            self._schedule_retry()

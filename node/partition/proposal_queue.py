@@ -1,0 +1,122 @@
+"""Collects a leader's batches and commands, proposes them to Raft, and matches the results to their waiters."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from functools import partial
+from itertools import chain
+from typing import Any
+
+import structlog
+
+from node.dispatch.command_chunks import Waiter, Waiting, have, have_all, ignore_result, in_entries
+from node.dispatch.soft_leases import SoftLeases
+from node.partition.context import PartitionContext
+from node.partition.publish import Publish, Publishing
+from node.records.entries import KIND_COMMANDS, encode_commands
+from node.state.machine import PartitionState
+from plait.wire.errors import OutcomeUnknown, PlaitError
+from replication.group.driver import Group
+from replication.machine.interface import Entry, Proposal
+
+_logger = structlog.get_logger("plait.partition")
+
+
+class ProposalQueue:
+    """The proposals of one term that have not been applied yet."""
+
+    def __init__(
+        self,
+        name: str,
+        term: int,
+        context: PartitionContext,
+        state: PartitionState,
+        publishing: Publishing,
+        soft: SoftLeases,
+    ) -> None:
+        self._name = name
+        self._term = term
+        self._context = context
+        self._state = state
+        self._publishing = publishing
+        self._soft = soft
+        self.commands: list[Waiting] = []
+        """Commands for the next `flush`."""
+        self.in_flight: deque[tuple[int, list[Waiter]]] = deque()
+        """The log index of each proposed entry, in order, with one waiter per batch or command in the entry."""
+
+    def __len__(self) -> int:
+        return len(self.commands) + len(self.in_flight)
+
+    def add(self, command: list[Any], waiter: Waiter = ignore_result) -> None:
+        """Queue a command. `waiter` is called once, with the result or a PlaitError."""
+        have(self.commands, command, waiter, self._context.features())
+
+    def add_all(self, commands: list[list[Any]], waiter: Waiter = ignore_result) -> None:
+        """Queue several commands. `waiter` is called after the last one, with None or a PlaitError."""
+        have_all(self.commands, commands, waiter, self._context.features())
+
+    def flush(self, group: Group) -> bool:
+        """Propose the admitted batches, then the queued commands. Return whether anything was appended.
+
+        This order lets the leases of new records commit in the same Raft round as the records.
+        """
+        publishing = self._publishing
+        proposals: list[Proposal] = []
+        waiters: list[list[Waiter]] = []
+        for proposal, publish in publishing.proposals:
+            proposals.append(proposal)
+            waiters.append([partial(self._on_published, publish)])
+        ordered = self._soft.in_order(self.commands, publishing.stamp_ms)
+        for chunk in in_entries(ordered, self._state.costs, self._state.cut):
+            commands = [command for command, _ in chunk]
+            payload = encode_commands(publishing.stamp_ms, commands, self._context.features())
+            proposals.append(Proposal(KIND_COMMANDS, publishing.proposed_next, 0, payload))
+            waiters.append([waiter for _, waiter in chunk])
+        self.commands.clear()
+        if not proposals:
+            return False
+        try:
+            first = group.propose(proposals, self._term)
+        except PlaitError as error:  # leadership or quorum was lost; nothing was appended
+            publishing.withdraw()
+            self.notify((waiter, error) for waiter in chain.from_iterable(waiters))
+            return False
+        self.in_flight.extend(enumerate(waiters, first))
+        publishing.proposals.clear()
+        return True
+
+    def pop_applied(self, entry: Entry, results: Iterable[Any]) -> Iterable[tuple[Waiter, Any]]:
+        """Pair an applied entry's results with their waiters, if this queue proposed the entry."""
+        if not self.in_flight or self.in_flight[0][0] != entry.index or entry.term != self._term:
+            return ()
+        self._soft.entry = entry.index
+        return zip(self.in_flight.popleft()[1], results, strict=True)
+
+    def notify(self, results: Iterable[tuple[Waiter, Any]]) -> None:
+        """Call each waiter with its result. A waiter that raises affects neither the replica nor other waiters."""
+        for waiter, result in results:
+            try:
+                waiter(result)
+            except Exception as error:
+                _logger.error("answer failed", partition=self._name, exc_info=error)
+
+    def fail(self, error: PlaitError) -> None:
+        """Fail queued commands with `error`, and proposed entries, which may still commit, with OutcomeUnknown."""
+        commands, self.commands = self.commands, []
+        self.notify((waiter, error) for _, waiter in commands)
+        in_flight, self.in_flight = self.in_flight, deque()
+        unknown = OutcomeUnknown(
+            f"{self._name} lost its leadership while the request was in flight, so the request may or may not "
+            "have been applied; an idempotent producer can retry safely"
+        )
+        self.notify((waiter, unknown) for _, waiters in in_flight for waiter in waiters)
+
+    def _on_published(self, publish: Publish, result: Any) -> None:
+        now_ns = self._context.clock.monotonic_ns()
+        if isinstance(result, PlaitError):
+            self._publishing.lost(publish, result, now_ns)
+        else:
+            base_offset, log_time_ms = result
+            self._publishing.committed(publish, base_offset, log_time_ms, now_ns)

@@ -1,0 +1,98 @@
+"""Retention: trims a topic by age and size, and releases the log entries that a replica no longer needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import structlog
+
+from cluster.admission.rates import NS_PER_MS
+from cluster.catalogue.topics import Topic
+from cluster.model.features import DEPTH_FEATURE
+from node.dispatch.command_chunks import ENTRY_RANGES_MAX
+from node.partition.context import PartitionContext
+from node.records.entries import Command
+from node.records.rewrite import condensed
+from node.state.machine import PartitionState
+from replication.group.driver import Group
+from replication.storage.log import GroupLog
+
+_logger = structlog.get_logger("plait.partition")
+
+RELEASE_INTERVAL_MS = 2_000
+"""Minimum interval at which a replica releases log entries that it no longer needs."""
+
+RETENTION_INTERVAL_MS = 5_000
+"""Minimum interval between retention checks of a topic partition."""
+
+LETTERS_KEPT_TIMES = 2
+"""Factor by which a topic may exceed its retention time and size to keep dead letters that are not moved yet."""
+
+TRIMS_MAX = 1_000
+"""Maximum TRIM commands per retention check. The next check continues from there."""
+
+
+class Retention:
+    """The retention timers of one replica. Only the leader trims; every replica releases its own log."""
+
+    def __init__(self, context: PartitionContext, state: PartitionState, log: GroupLog) -> None:
+        self._context = context
+        self._state = state
+        self._log = log
+        self.next_trim_ns = 0
+        self.next_release_ns = 0
+        self.release_pending = False
+        """Whether records may have been removed from the state since the last release."""
+
+    def trim(self, topic: Topic, now_ns: int, log_time_ms: int) -> list[list[Any]]:
+        """Return the TRIM commands to propose, if a retention check is due."""
+        if now_ns < self.next_trim_ns or topic.kind != "topic":
+            return []
+        self.next_trim_ns = now_ns + RETENTION_INTERVAL_MS * NS_PER_MS
+        return trim_commands(topic, self._state, log_time_ms)
+
+    def is_release_due(self, now_ns: int) -> bool:
+        return self.release_pending and now_ns >= self.next_release_ns
+
+    def postpone_release(self, now_ns: int) -> None:
+        self.next_release_ns = now_ns + RELEASE_INTERVAL_MS * NS_PER_MS
+
+    def release(self, group: Group, now_ns: int) -> None:
+        """Let storage reclaim the log entries that the state no longer refers to."""
+        self.postpone_release(now_ns)
+        self.release_pending = False
+        if self._context.features() >= DEPTH_FEATURE:  # older nodes cannot read rewritten batches
+            self._log.condense = condensed
+        group.release()
+
+
+def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list[list[Any]]:
+    """Build the commands that remove records beyond a topic's retention limits.
+
+    Pending dead letters delay trimming until the topic holds DEAD_LETTER_RETENTION_FACTOR times its limit.
+    """
+    start_offset = state.retention_point(topic.settings, log_time_ms)
+    commands: list[list[Any]] = [[Command.TRIM, offset] for offset in _trim_steps(state, start_offset)]
+    lost = state.retention_point(topic.settings, log_time_ms, LETTERS_KEPT_TIMES)
+    for name, subscribed in state.subscribed.items() if commands else ():
+        first = subscribed.outbox.first_offset(lost)
+        if first < lost:
+            _logger.warning(
+                "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
+            )
+            commands[0] = [Command.TRIM_LETTERS, commands[0][1], lost]
+            break
+    return commands
+
+
+def _trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
+    """Yield offsets up to `start_offset`, spaced so that each trim fits the work budget of one log entry."""
+    offset, runs = state.start_offset, max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
+    for _ in range(TRIMS_MAX):
+        if offset >= start_offset:
+            return
+        offset = min(
+            [start_offset, *(shared.window.behind_runs(offset, runs) for shared in state.shared.values())]
+        )
+        yield offset
