@@ -135,7 +135,7 @@ async def test_a_queue_keeps_its_word_through_crashes(tmp_path: Path, seed: int)
         left = await history.drain(node.broker)
         for partition in node.replicas.all_partitions():
             assert partition.admission.permits_held == partition.admission.waiting == 0
-            assert not partition._proposed
+            assert partition.summary()["proposed"] == 0
             assert all(shared.window.promised.count == 0 for shared in partition.state.shared.values())
         assert (node.pressure.in_flight_bytes, node.pressure.room.size_bytes) == (0, 0)
     assert not left & history.done, "what is acknowledged never comes again"

@@ -20,6 +20,7 @@ import node.node
 import node.partition.actor
 import node.partition.fetch
 import node.partition.log_cleaner
+import node.partition.retention
 import node.routing.rpc_client
 from cluster.placement.leader_lookup import SEARCH_MS
 from node.delivery.overflow import drop_oldest, give_up_oldest
@@ -396,12 +397,12 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         (node.dispatch.dispatcher, "LeaseChooser"): WatchedChooser,
         (node.groups.registry, "Transfers"): partial(Transfers, settings=settings_of(shape).transfers),
         (node.routing.rpc_client, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
-        (node.partition.actor, "RELEASE_INTERVAL_MS"): RELEASE_MS,
+        (node.partition.retention, "RELEASE_INTERVAL_MS"): RELEASE_MS,
         (node.node, "COORDINATORS"): coordinators,
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
         (node.delivery.overflow, give_up_oldest.__name__): partial(_watched_overflow, dead=True),
-        (node.partition.actor, "condensed"): _thinned,
+        (node.partition.retention, "condensed"): _thinned,
         (node.partition.log_cleaner, "KEYS_MAX"): 8,
         (node.partition.log_cleaner, "PIECE_BYTES"): 2_000,
         (node.partition.log_cleaner, "PASS_INTERVAL_MS"): 200,

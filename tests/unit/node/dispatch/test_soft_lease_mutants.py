@@ -9,8 +9,8 @@ from hypothesis import HealthCheck, Phase, given, settings
 
 from node.delivery.inflight_window import InflightWindow
 from node.dispatch.soft_leases import SoftLeases
-from node.partition.actor import Partition
 from node.partition.delivery_policy import Serving
+from node.partition.leader import PartitionLeader
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught
 from tests.unit.node.dispatch.test_soft_leases import HISTORIES, live_through
@@ -46,10 +46,10 @@ MUTANTS = (
         "What its successor's consumers have acknowledged is delivered again.",
         (
             edit(
-                Partition._grant,
+                PartitionLeader._grant,
                 (
-                    "self.confirmed().then(partial(self._lease_softly, self.consumers.soft.ask(softly)))",
-                    "self._lease_softly(self.consumers.soft.ask(softly), Promise())",
+                    "self._replica.confirmed().then(",
+                    "(lambda deliver: deliver(Promise()))(",
                 ),
             ),
         ),

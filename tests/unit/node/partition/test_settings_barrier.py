@@ -132,7 +132,8 @@ def test_settings_hold_that_are_changed_while_too_much_waits_for_a_majority() ->
     queue.change(QueueSettings(max_deliveries=5, dead_letter="lost"))
     for _ in range(20):
         queue.turn()
-    assert len(queue.partition._commands) == 2
+    assert queue.partition.leader is not None
+    assert len(queue.partition.leader.proposals.commands) == 2
     queue.group.full = False
     queue.commit()
     assert queue.partition.state.shared[QUEUE_SUBSCRIPTION].rules.max_deliveries == 5

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from cluster.catalogue import topics
 from cluster.model.topic_settings import TopicSettings
 from node.delivery.record_state import Rules
-from node.partition.delivery_policy import trimming
+from node.partition.retention import trim_commands
 from node.records.entries import Command
 from node.state.compaction import packed
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
@@ -131,12 +131,12 @@ def test_retention_goes_through_few_exceptions_at_a_time() -> None:
     topic.do(Command.REJECT, "a", [[topic.state.shared["a"].window.runs()[0][2].lease_id, 3, 3]])
     there = topics.Topic(1, "topic", "events", TopicSettings(retention_ms=5), (1,), 0)
     seen = [topic.state.shared["b"].window.range_count]
-    for command in trimming(there, topic.state, stamp_ms=100):
+    for command in trim_commands(there, topic.state, stamp_ms=100):
         topic.do(*command)
         seen.append(topic.state.shared["b"].window.range_count)
     assert max(before - after for before, after in pairwise(seen)) <= 50
     assert topic.state.start_offset == 1_000
-    assert trimming(there, topic.state, stamp_ms=100) == []
+    assert trim_commands(there, topic.state, stamp_ms=100) == []
 
 
 def test_dead_letters_that_nobody_takes_hold_up_retention_up_to_a_point() -> None:
