@@ -273,7 +273,7 @@ class PartitionLeader:
         self.proposals.add_all(commands, message.promise.answer)
 
     def _claim(self, message: Submit) -> None:
-        """Propose CLAIM. The consumer must be attached, or its leases would not be released when it disconnects."""
+        """Propose CLAIM. The consumer must be attached, so that its leases are released when it disconnects."""
         _, subscription, name, lease_ms, ranges, idle_ms, limit, counts = message.command
         if self._consumers.find(name) is None:
             error = f"the consumer is not attached to {self._replica.name}; nothing was claimed; try again"
@@ -308,7 +308,7 @@ class PartitionLeader:
         self.proposals.commands += self._policy.lease_softly(
             self._consumers, confirmation, leads=done.error is None
         )
-        if not self._stopped:  # a soft lease writes no entry whose apply would trigger the next turn
+        if not self._stopped:  # no applied entry will trigger the next turn
             self._replica.schedule_turn()
 
     # Timers
