@@ -131,12 +131,12 @@ def test_retention_goes_through_few_exceptions_at_a_time() -> None:
     topic.do(Command.REJECT, "a", [[topic.state.shared["a"].window.runs()[0][2].lease_id, 3, 3]])
     there = topics.Topic(1, "topic", "events", TopicSettings(retention_ms=5), (1,), 0)
     seen = [topic.state.shared["b"].window.range_count]
-    for command in trim_commands(there, topic.state, stamp_ms=100):
+    for command in trim_commands(there, topic.state, log_time_ms=100):
         topic.do(*command)
         seen.append(topic.state.shared["b"].window.range_count)
     assert max(before - after for before, after in pairwise(seen)) <= 50
     assert topic.state.start_offset == 1_000
-    assert trim_commands(there, topic.state, stamp_ms=100) == []
+    assert trim_commands(there, topic.state, log_time_ms=100) == []
 
 
 def test_dead_letters_that_nobody_takes_hold_up_retention_up_to_a_point() -> None:
