@@ -149,7 +149,7 @@ async def test_a_turn_that_fails_in_the_middle_leaves_nobody_waiting(
         def fails(_: object) -> None:
             raise ValueError("a defect of ours")
 
-        monkeypatch.setattr(partition, "_attach", fails)
+        monkeypatch.setattr(partition.leader, "_attach", fails)
         promises = [
             broker.publisher.publish("jobs", 0, batch_of(b"a"), "c"),
             broker.reader.locate("jobs", 0, "end"),
