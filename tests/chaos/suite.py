@@ -2,7 +2,7 @@
 
     round: clients start ──> faults ──> heal ──> judge ──> (topic and queue deleted) ──> next round
 
-`scripts/chaos` runs it; tests/chaos/test_chaos.py has a short form. docs/chaos.md says what is done and judged.
+`scripts/chaos` runs it; tests/chaos/test_chaos.py has a short form. docs/internals/chaos.md says what is done and judged.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Queues of RabbitMQ and of Plait under the same histories. Where they differ on purpose: docs/differences.md."""
+"""Queues of RabbitMQ and of Plait under the same histories. Where they differ on purpose: docs/guides/rabbitmq-and-redis.md."""
 
 from __future__ import annotations
 

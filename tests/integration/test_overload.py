@@ -1,4 +1,4 @@
-"""What producers see under overload, whichever node they are connected to: docs/admission.md has it as a table."""
+"""What producers see under overload, whichever node they are connected to: docs/guides/backpressure.md has it as a table."""
 
 from __future__ import annotations
 

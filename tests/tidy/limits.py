@@ -1,4 +1,4 @@
-"""Every limit of the server is in docs/limits.md, with the value it has: the table is made from the code.
+"""Every limit of the server is in docs/reference/limits.md, with the value it has: the table is made from the code.
 
 A limit is a number, or a tuple of numbers, that is a constant of a module, with a name in CAPITALS that ends
 with a unit or with MAX, MIN or DEFAULT; the string under it says what it bounds. What follows from a format (the
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-PAGE = "docs/limits.md"
+PAGE = "docs/reference/limits.md"
 BEGIN = "<!-- limits: made by scripts/limits -->"
 END = "<!-- end of limits -->"
 

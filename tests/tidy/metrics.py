@@ -1,4 +1,4 @@
-"""Every metric of the broker is in docs/metrics.md as it is: the tables are made from the code.
+"""Every metric of the broker is in docs/reference/metrics.md as it is: the tables are made from the code.
 
 Run as a module, it writes the page anew (scripts/metrics).
 """
@@ -10,7 +10,7 @@ from importlib import import_module
 from node.monitoring.prometheus import PREFIX, Metric
 from tests.tidy import repository
 
-PAGE = "docs/metrics.md"
+PAGE = "docs/reference/metrics.md"
 BEGIN = "<!-- metrics: made by scripts/metrics -->"
 END = "<!-- end of metrics -->"
 

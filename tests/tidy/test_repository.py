@@ -15,8 +15,8 @@ PAGES_REQUIRED = (
     "CONTRIBUTING.md",
     "CHANGELOG.md",
     "LICENSE",
-    "docs/architecture.md",
-    "docs/limits.md",
+    "docs/internals/architecture.md",
+    "docs/reference/limits.md",
 )
 BLOB_BYTES_MAX = 4 * 1_048_576
 """Bytes of one file under version control."""

@@ -1,4 +1,4 @@
-"""What scripts/limits runs: makes the table of docs/limits.md anew."""
+"""What scripts/limits runs: makes the table of docs/reference/limits.md anew."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@
     racks      each group is in as many as it can be, and as evenly; within that, nodes have as much as each other
     disks      nobody has a replica, or what is left of one, that the catalogue does not give him
 
-Written from docs/cluster.md, not from cluster/placement/rebalance.py.
+Written from docs/operations/clustering.md, not from cluster/placement/rebalance.py.
 """
 
 from __future__ import annotations

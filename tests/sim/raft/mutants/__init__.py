@@ -1,6 +1,6 @@
 """Deliberate bugs, each of a kind that some implementation had: the checkers are to catch every one.
 
-scripts/mutants        runs them all; docs/verification.md keeps what it prints
+scripts/mutants        runs them all; docs/internals/verification.md keeps what it prints
 """
 
 from tests.sim.raft.mutants import (

@@ -11,7 +11,7 @@ from plait import SettingInvalid
 from plait.cli.commands.cluster import parse, row, split
 
 KNOWN = SharedSettings().describe()
-PAGE = Path(__file__).resolve().parents[5] / "docs" / "settings.md"
+PAGE = Path(__file__).resolve().parents[5] / "docs/reference/settings.md"
 
 
 def test_values_have_units_or_none() -> None:
@@ -53,4 +53,4 @@ def test_the_page_has_them_all_as_they_are() -> None:
     text = PAGE.read_text()
     for each in map(row, KNOWN):
         line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['what_it_does']}. |"
-        assert line in text, f"docs/settings.md must have: {line}"
+        assert line in text, f"docs/reference/settings.md must have: {line}"
