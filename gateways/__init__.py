@@ -1,0 +1,1 @@
+"""Protocol gateways, which translate client protocols into calls to the broker facade."""

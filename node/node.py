@@ -1,12 +1,8 @@
-"""One Plait node, assembled: storage below, groups and partitions on it, the broker facade on top.
+"""Assembles a node from storage, Raft groups, partitions and the broker facade.
 
-Node.open(environment, settings) ──> node.broker.facade ──> gateways
-                                     node.close() when the gateways are closed
-
-    empty disk ──alone──> founds a cluster of one ─┐
-               ──initial──> founds it with others ─┼──> links ──> catalogue ──> registers ──> opens its replicas
-               ──join──> is given an id ───────────┘
-    a disk with facts (identity.py) goes on as the node that it is
+With an empty data directory, a node bootstraps a cluster (alone or with `initial`) or joins one. Otherwise it
+resumes its stored identity. It then connects to peers, registers in the catalogue and opens its replicas. Close
+the gateways before the node.
 """
 
 from __future__ import annotations
@@ -90,43 +86,42 @@ Address = tuple[str, int]
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """What a node is told at its start."""
+    """A node's startup configuration."""
 
     name: str = ""
-    """What people call it; "": node- and its id."""
+    """Display name. Defaults to "node-<id>"."""
     limits: BatchLimits = field(default_factory=BatchLimits)
     storage: StorageSettings = field(default_factory=StorageSettings)
     memory_bytes_max: int | None = None
-    """Memory from which publishes are refused; None: the share of the machine's that the cluster is set to."""
+    """Memory use at which publishes are refused. None uses the cluster's `memory_percent`."""
     shares_space: bool = False
-    """Whether publishes are refused below the free disk space that the cluster's settings say; else below that in
-    `storage`."""
+    """Whether the free-space threshold comes from the cluster settings instead of `storage`."""
     node_id: int = 1
-    """Of one that founds a cluster; a node that joins is given its id."""
+    """The id used when bootstrapping. A joining node is assigned its id."""
     initial: Mapping[int, Address] | None = None
-    """The nodes that found a cluster together, this one included, and where they reach each other."""
+    """Peer addresses of the nodes that bootstrap the cluster, including this one."""
     join: Sequence[Address] = ()
-    """Where nodes of a cluster are reached, for a node whose disk is empty."""
+    """Peer addresses of an existing cluster, to join if the data directory is empty."""
     peer_listen: Address | None = None
-    """Where this node listens for others; None: where `initial` says, and a node that is alone does not."""
+    """Bind address for peers. Defaults to the advertised address; without either, the node does not listen."""
     peer_optional: bool = False
-    """A node that is alone goes without, if it cannot listen there."""
+    """Whether a single node starts even if it cannot bind the peer address."""
     peer: Address | None = None
-    """Where other nodes reach it; None: as `initial` says, or where it listens."""
+    """Advertised peer address. Defaults to the one in `initial`, then to the bind address."""
     native: Address | None = None
-    """Where clients reach this node, which other nodes tell them; None: they are not told."""
+    """Advertised client address, used in leader hints. None advertises no address."""
     rack: str = ""
     secret: bytes = field(default=b"", repr=False)
-    """What the nodes of the cluster prove to each other that they know; none: nothing is proven."""
+    """Shared secret for peer authentication. An empty secret disables authentication."""
     raft: RaftSettings = field(default_factory=RaftSettings)
     peers: PeerSettings = field(default_factory=PeerSettings)
     spread_leaders: bool = True
-    """Whether leadership is handed to the nodes that the catalogue prefers; else it stays where it comes to be."""
+    """Whether to transfer leadership to the preferred leaders."""
     controller: ControllerSettings = field(default_factory=ControllerSettings)
 
 
 class Node:
-    """Opened once; `broker` is there from then on."""
+    """A running node. Create it with `open`; gateways use `broker`."""
 
     broker: Broker
     peers: Peers
@@ -141,44 +136,42 @@ class Node:
         self._key: ClusterKey | None = None
         self._peer = settings.peer or (settings.initial or {}).get(settings.node_id)
         self.removed = trio.Event()
-        """Set when the cluster has removed it while it served: whoever runs it ends it."""
+        """Set when the cluster removes this node. The caller must then shut the node down."""
 
     @classmethod
     async def open(
         cls, environment: Environment, settings: NodeSettings | None = None, health: Health | None = None
     ) -> Node:
-        """Recover the data directory and serve what is in it; in a cluster, as soon as a majority is there.
+        """Recover the data directory, wait for a quorum and start serving. `health` reports the progress.
 
-        `health` says meanwhile how far it is.
-
-        Raises OSError for a directory or an address that cannot be used, StorageDamaged for a catalogue that
-        cannot be read, BadRequest and AlreadyExists for a node that cannot be the one that it was told to be.
+        Raises OSError for an unusable directory or address, StorageDamaged for an unreadable catalogue, and
+        BadRequest or AlreadyExists if the settings conflict with the node's identity.
         """
         node = cls(environment, settings or NodeSettings(), health)
         try:
             await node._open()
         except Exception:
-            if node.health.peers is not None:  # its address is free at once for the one that is started instead
+            if node.health.peers is not None:  # free the peer address for the next attempt
                 await node.health.peers.close()
             raise
         return node
 
     @property
     def node_id(self) -> int:
-        """Its id in the cluster."""
+        """This node's id in the cluster."""
         return self._identity.identity.node_id
 
     async def hand_over(self) -> None:
-        """Give what is led here to other nodes, as far as they can take it; the first step of an orderly end."""
+        """Transfer leaderships to other nodes where possible. This is the first step of a graceful shutdown."""
         self._leading.stop()
         await self.handover.run()
 
     async def close(self) -> None:
-        """End in an orderly way: everyone who waits is answered, the log is sealed."""
+        """Fail pending requests, disconnect from peers and seal the log."""
         self.routes.stop()
         for partition in self.replicas.all_partitions():
             partition.close(
-                Unavailable("this node is about to end; nothing was done; ask another one or connect again")
+                Unavailable("this node is shutting down; nothing was done; reconnect or use another node")
             )
         await self.peers.close()
         await self.store.close()
@@ -226,19 +219,18 @@ class Node:
             return
         if self.store.forgot is not None:
             raise StorageDamaged(
-                f"{self.store.forgot}, so acknowledged messages may be lost. "
-                "Restore the file (see docs/storage.md)"
+                f"{self.store.forgot}, so acknowledged messages may be lost. Restore the file from a backup"
             )
 
-    # who this is
+    # identity and peers
 
     async def _begin(self) -> NodeIdentity:
-        """The facts of a node whose disk is empty. Raises StorageDamaged for one that is not."""
+        """Create the identity of a new node. Raises StorageDamaged if the data directory is not empty."""
         settings, environment = self._settings, self._environment
         if self.store.groups():
             raise StorageDamaged(
-                "this data directory has messages, but the files that say which node it is of are gone "
-                f"({' and '.join(FILES)}); nothing was begun: bring one of them back"
+                f"this data directory has messages, but its node identity files ({' and '.join(FILES)}) "
+                "are missing; restore one of them"
             )
         disk = environment.random.getrandbits(DISK_BITS) | 1
         if settings.join:
@@ -254,9 +246,7 @@ class Node:
     def _introduction(self, identity: NodeIdentity) -> Join:
         settings = self._settings
         if self._peer is None or self._peer[1] == 0:
-            raise BadRequest(
-                "a node that joins others says where they reach it; nothing was begun: name an address with a port"
-            )
+            raise BadRequest("a joining node must advertise a peer address; set an address with a port")
         return Join(
             identity.disk,
             settings.name or "node",
@@ -269,23 +259,23 @@ class Node:
         )
 
     def _check(self, identity: NodeIdentity) -> None:
-        """Raises BadRequest where this is not the disk of the node that this one was told to be."""
+        """Raise BadRequest if the stored identity conflicts with the settings."""
         initial = self._settings.initial
         if initial is None:
             return
         if identity.node_id != self._settings.node_id:
             raise BadRequest(
                 f"this is the data directory of node {identity.node_id}, not {self._settings.node_id}; "
-                "nothing was begun: name its own"
+                "correct the node id or the directory"
             )
         if identity.founders and sorted(identity.founders) != sorted(initial):
             raise BadRequest(
-                f"this node's cluster was founded by the nodes {sorted(identity.founders)}, not {sorted(initial)};"
-                " nothing was begun: say --initial as it was then, or leave it out, or name another directory"
+                f"this node's cluster was bootstrapped by the nodes {sorted(identity.founders)}, not "
+                f"{sorted(initial)}; pass the original --initial, omit it, or use another directory"
             )
 
     async def _meet_the_others(self) -> None:
-        """Count this start, open the links, and see to it that the cluster is founded."""
+        """Record a new incarnation, connect to peers, and bootstrap the cluster if necessary."""
         settings, environment = self._settings, self._environment
         mark = environment.random.getrandbits(MARK_BITS)
         identity = await self._keep(lambda known: known.started(mark))
@@ -322,23 +312,22 @@ class Node:
             if settings.peer_optional and list(self._identity.identity.founders) == [self.node_id]:
                 self._logger.warning("no node can join this one", address=f"{host}:{port}", why=error.strerror)
                 return
-            # there are two addresses that a node listens on: say which
+            # identify which listener failed
             raise OSError(error.errno, error.strerror, "peers", None, f"{host}:{port}") from error
         self._peer = self._peer or listening
 
     async def _keep(self, changed: Callable[[NodeIdentity], NodeIdentity]) -> NodeIdentity:
-        """Change this node's facts while it starts. Raises StorageFailed."""
+        """Persist a change to the node's identity during startup. Raises StorageFailed."""
         try:
             return await self._identity.change(changed)
         except OSError as error:
-            raise StorageFailed(f"this node's facts cannot be written, so it does not start: {error}") from error
+            raise StorageFailed(f"cannot start: the node identity file cannot be written: {error}") from error
 
     def _outlived(self, sentence: str) -> None:
-        """Another node has seen this one on a later disk, or knows that it was removed, while it starts: nothing
-        may be said in this one's name."""
+        """Abort startup because a peer reports that this data directory is stale or that the node was removed."""
 
         async def end() -> None:
-            raise StorageDamaged(f"{sentence} [told by another node]")
+            raise StorageDamaged(f"{sentence} [reported by another node]")
 
         self._environment.tasks.spawn("outlived", end)
 
@@ -347,7 +336,7 @@ class Node:
             self._logger.info("removed from the cluster", why=sentence)
             self.removed.set()
 
-    # what it has
+    # assembly
 
     async def _open_catalogue(self) -> None:
         settings, environment, identity = self._settings, self._environment, self._identity.identity
@@ -386,19 +375,19 @@ class Node:
             )
         )
         for node in metadata.catalogue.nodes():
-            start = node.incarnation  # also of a dead one: if it was cut off only, it comes back in that life
+            start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
             if start > self.peers.seen(node.node_id).number and node.node_id != identity.node_id:
-                self.peers.lives[node.node_id] = Life(start)  # one that comes with an older disk is refused
+                self.peers.lives[node.node_id] = Life(start)  # rejects a peer with a stale data directory
         own = (identity.node_id, join_address(*self._peer) if self._peer is not None else "")
         self.peers.let_in = Doorkeeper(metadata, identity.cluster, own).let_in
 
     def _is_alone(self) -> bool:
-        """The catalogue has no replica but this one."""
+        """Return whether this node has the catalogue's only replica."""
         group = self.metadata.replica.group
         return group is not None and list(group.membership.members()) == [self.node_id]
 
     def _keep_house(self) -> None:
-        """Those who see to it that replicas and leaders are where they should be."""
+        """Create the background services for placement, leadership, automatic deletion and upgrades."""
         host, metadata, is_up = self.host, self.metadata, self.peers.is_up
         catalogue = metadata.catalogue
         self._moving = Moving(host, catalogue, self.node_id, metadata.ask)
@@ -442,7 +431,7 @@ class Node:
         self._placed(METADATA_GROUP)
 
     def _make_broker(self) -> Broker:
-        """The facade, and behind it the ways to whoever leads."""
+        """Build the routing layer and the broker facade."""
         environment, metadata, replicas, peers = self._environment, self.metadata, self.replicas, self.peers
         deleted = metadata.catalogue.group_is_deleted
         leaders = Leaders(self.node_id, replicas.group, metadata.whereabouts.nodes_of)
@@ -503,7 +492,7 @@ class Node:
             letters_wait=lambda topic: self._last_letters.of_queue(topic.topic_id),
         )
 
-    # what changes
+    # event handlers
 
     def _group_stands(self, group: Group, leads: bool) -> None:
         self._moving.standing(group, leads)
@@ -530,7 +519,7 @@ class Node:
         elif isinstance(result.command, CreateTopic) and isinstance(result.value, Topic):
             self._exclusives.created(result.value.settings)
         elif isinstance(result.command, ResizeTopic | DeleteTopic | ChangeClusterSettings):
-            self._controller.look()  # there is less on some nodes than on others, or too little, or another pace
+            self._controller.look()  # the balance, replica count or move limits may have changed
         elif isinstance(result.command, WentOver) and not self.metadata.catalogue.assignments.unsettled:
             self._controller.look()  # one move may make room for the next
 
@@ -561,13 +550,13 @@ class Node:
         self._controller.look()
 
     def _actor_failed(self, actor: Actor, error: Exception) -> None:
-        """An actor's own defect: its group is fenced, everything else goes on (the log has the traceback)."""
+        """Fence the Raft group of a failed actor. The rest of the node keeps running."""
         group = actor if isinstance(actor, Group) else getattr(actor, "group", None)
         if isinstance(group, Group):
             group.fence(f"{actor.name} failed: {error!r}")
 
 
 def _name_of_cluster(initial: Mapping[int, Address]) -> str:
-    """Nodes talk only to such that were told the same members."""
+    """Derive the cluster name from the initial members, so that only nodes with the same list connect."""
     told = ",".join(f"{node}={host}:{port}" for node, (host, port) in sorted(initial.items()))
     return f"members {sha256(told.encode()).hexdigest()[:16]}"

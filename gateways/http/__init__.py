@@ -1,0 +1,1 @@
+"""HTTP gateway for health checks and metrics."""

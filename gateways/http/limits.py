@@ -1,26 +1,23 @@
-"""What those who ask over HTTP may take of the broker.
-
-The constants are the defaults; `HttpLimits` is what a gateway is made with, so that tests can set others.
-"""
+"""Resource limits of the HTTP gateway. The constants are the defaults of `HttpLimits`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 CONNECTIONS_MAX = 64
-"""Connections held at once; one more pushes the oldest out, so that a health check gets through a crowd."""
+"""Maximum open connections. A new one evicts the oldest, so that health checks always get through."""
 TARGET_BYTES_MAX = 1_024
-"""Length of a request's target (the path and what follows it); a longer one is answered 414."""
+"""Maximum length of the request target (path and query). Exceeding it gives status 414."""
 HEAD_BYTES_MAX = 8 * 1024
-"""Bytes of a request, from its first to the last of its headers; a longer one is answered 431."""
+"""Maximum size of the request line and headers. Exceeding it gives status 431."""
 PIPELINED_MAX = 16
-"""Requests of one connection that have arrived and are not answered; with more the connection ends."""
+"""Maximum pipelined requests awaiting a response. Exceeding it closes the connection."""
 IDLE_S = 60.0
-"""Seconds that a connection may wait for its next request."""
+"""Idle timeout between requests."""
 REQUEST_S = 5.0
-"""Seconds from a request's first byte to its last; a slower one is answered 408."""
+"""Timeout from a request's first byte to its last. Exceeding it gives status 408."""
 ANSWER_S = 10.0
-"""Seconds in which an answer must be made, and again in which the client must take it, or it is cut off."""
+"""Timeout for building a response, and separately for sending it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""HTTP/1.1 answers as bytes (RFC 9110, RFC 9112), pure."""
+"""HTTP/1.1 response encoding (RFC 9110, RFC 9112), without I/O."""
 
 from __future__ import annotations
 
@@ -21,15 +21,14 @@ REASONS = {
     503: "Service Unavailable",
     505: "HTTP Version Not Supported",
 }
-"""The statuses that are used."""
 DAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")
-"""Of the week, beginning with that of the first of January 1970."""
+"""Weekdays, starting with that of 1 January 1970."""
 MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A page, or what stands in its place."""
+    """An HTTP response."""
 
     status: int
     content_type: str
@@ -38,12 +37,12 @@ class Answer:
 
 
 def json_answer(status: int, value: Any, headers: dict[str, str] | None = None) -> Answer:
-    """A JSON document, for programs and for people with curl."""
+    """Build a response with a JSON body."""
     return Answer(status, JSON, msgspec.json.encode(value) + b"\n", headers or {})
 
 
 def encode(answer: Answer, now_ms: int, *, keep_alive: bool, with_body: bool = True) -> bytes:
-    """The bytes to send. `now_ms`: wall time. Without its body an answer still says how long that is."""
+    """Serialize a response. `now_ms` is wall time. Content-Length is set even if the body is omitted."""
     lines = [
         f"HTTP/1.1 {answer.status} {REASONS[answer.status]}",
         f"Date: {http_date(now_ms)}",
@@ -59,7 +58,7 @@ def encode(answer: Answer, now_ms: int, *, keep_alive: bool, with_body: bool = T
 
 
 def http_date(now_ms: int) -> str:
-    """Wall time as HTTP writes it (RFC 9110, 5.6.7): Sun, 06 Nov 1994 08:49:37 GMT."""
+    """Format wall time as an HTTP date (RFC 9110, 5.6.7): Sun, 06 Nov 1994 08:49:37 GMT."""
     days, seconds = divmod(now_ms // 1_000, 86_400)
     year, month, day = _civil(days)
     hours, rest = divmod(seconds, 3_600)
@@ -70,7 +69,7 @@ def http_date(now_ms: int) -> str:
 
 
 def _civil(days: int) -> tuple[int, int, int]:
-    """(year, month, day) of a day since 1970, by the Gregorian calendar in eras of 400 years."""
+    """Convert days since 1970 to a Gregorian (year, month, day), using 400-year eras."""
     days += 719_468  # since the first of March of the year 0
     era, day_of_era = divmod(days, 146_097)
     year_of_era = (day_of_era - day_of_era // 1_460 + day_of_era // 36_524 - day_of_era // 146_096) // 365

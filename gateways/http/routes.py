@@ -1,9 +1,6 @@
-"""The pages: which there are, and what each of them says.
+"""HTTP routes: /healthz (liveness), /readyz (readiness), /metrics (Prometheus) and an index at /.
 
-/healthz   the process lives, and its log is not failed     200 | 503 with reasons
-/readyz    this node can serve                              200 | 503 with reasons
-/metrics   figures for Prometheus
-/          where these are
+A failed health check responds with status 503 and the reasons.
 """
 
 from __future__ import annotations
@@ -18,13 +15,12 @@ from plait.version import __version__
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """Prometheus' text exposition format."""
 METHODS = ("GET", "HEAD")
-"""What can be done with a page."""
 
 Scrape = Callable[[], Awaitable[bytes]]
 
 
 class Pages:
-    """Answers requests. Asked at any time, also while the node is starting or ending."""
+    """Dispatches requests by path. Also works while the node is starting or stopping."""
 
     def __init__(self, health: Health, scrape: Scrape) -> None:
         self._health = health
@@ -37,13 +33,13 @@ class Pages:
         }
 
     async def answer(self, method: str, path: str) -> Answer:
-        """The page, or what is said instead."""
+        """Return the route's response, or a 404 or 405 error."""
         page = self._pages.get(path)
         if page is None:
             return json_answer(404, {"error": f"there is no page {path}", "pages": list(self._pages)})
         if method not in METHODS:
             allowed = ", ".join(METHODS)
-            return json_answer(405, {"error": f"{method} is not served here: use {allowed}"}, {"Allow": allowed})
+            return json_answer(405, {"error": f"{method} is not allowed: use {allowed}"}, {"Allow": allowed})
         return await page()
 
     async def _index(self) -> Answer:

@@ -1,9 +1,6 @@
-"""The HTTP gateway: a listener, and a task for each connection that reads, asks the pages, and writes.
+"""HTTP server for health checks and metrics, with one task per connection.
 
-    listener ──accept──> bytes ──> RequestReader (requests.py) ──> Pages (pages.py) ──> answers.py ──> bytes
-
-It has to answer when everything else is in trouble: it needs no node, no disk and no majority, and a crowd at its
-door pushes its own oldest connections out.
+The server must respond when everything else is failing, so it needs no node, disk or quorum.
 """
 
 from __future__ import annotations
@@ -20,20 +17,21 @@ from gateways.http.routes import Pages
 from replication.runtime.environment import Environment
 
 READ_BYTES = 4 * 1024
-"""Bytes asked of the socket at once."""
+"""Size of one socket read."""
 LINGER_S = 1.0
-"""Seconds that a closing connection goes on dropping what comes: closing it with unread bytes would reset it, and
-the client might never see why."""
+"""How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
+client could miss the response.
+"""
 LINGER_BYTES_MAX = 1024 * 1024
-"""Bytes dropped in that time."""
+"""Maximum input discarded while lingering."""
 ACCEPT_BACKOFF_MS = 100
-"""Milliseconds without accepting after the machine refused a connection (no file descriptors, no memory)."""
+"""Pause after accept() fails, for example for lack of file descriptors."""
 
 _logger = structlog.get_logger("plait.gateways.http")
 
 
 class HttpGateway:
-    """Serves the pages on one address: `start`, then `run` in a task of its own until that is cancelled."""
+    """Serves HTTP on one address. Call `start`, then `run` in a task until cancelled."""
 
     def __init__(
         self, env: Environment, pages: Pages, host: str, port: int, limits: HttpLimits | None = None
@@ -50,11 +48,11 @@ class HttpGateway:
 
     @property
     def connections(self) -> int:
-        """How many there are now."""
+        """The number of open connections."""
         return len(self._connections)
 
     async def start(self) -> tuple[str, int]:
-        """Listen, and return the (host, port) that can be connected to. Raises OSError."""
+        """Listen and return the bound (host, port). Raises OSError."""
         self._listeners.extend(await self._network.listen(*self._address))
         host, port = self._network.address_of(self._listeners[0])
         _logger.info("listening", host=host, port=port)
@@ -67,7 +65,7 @@ class HttpGateway:
                 for listener in self._listeners:
                     nursery.start_soon(self._accept, listener, nursery)
         finally:
-            with trio.CancelScope(shield=True):  # closing does not wait, and all of them must be closed
+            with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
                 for listener in self._listeners:
                     await listener.aclose()
 
@@ -75,7 +73,7 @@ class HttpGateway:
         while True:
             try:
                 stream = await listener.accept()
-            except OSError as error:  # the machine has no room now; those that wait stay in the queue
+            except OSError as error:  # out of resources; clients wait in the listen backlog
                 if not self._accept_failing:
                     _logger.warning("cannot accept", error=str(error), connections=len(self._connections))
                 self._accept_failing = True
@@ -93,15 +91,15 @@ class HttpGateway:
             with scope:
                 await self._converse(stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the client went away, which is its right
-        except Exception as error:  # a defect in one connection must not end the gateway and all the others
+            pass  # the client disconnected
+        except Exception as error:  # a bug in one connection must not stop the gateway
             _logger.error("connection failed", connection=number, exc_info=error)
         finally:
             self._connections.pop(number, None)
             await trio.aclose_forcefully(stream)
 
     async def _converse(self, stream: trio.abc.Stream) -> None:
-        """Answer requests until the client goes, has no more, breaks the rules, or is too slow."""
+        """Serve requests until the client disconnects, sends a bad request or times out."""
         reader = RequestReader(self.limits)
         while True:
             try:
@@ -121,7 +119,7 @@ class HttpGateway:
                 return
 
     async def _requests(self, stream: trio.abc.Stream, reader: RequestReader) -> list[Request]:
-        """The next ones; none: the client is gone, or had nothing to ask for too long. Raises Refusal."""
+        """Read the next requests. Returns an empty list on EOF or idle timeout. Raises HttpError."""
         limits = self.limits
         if not reader.begun:
             requests, over = await self._read(stream, reader, limits.idle_s, until_begun=True)
@@ -129,13 +127,13 @@ class HttpGateway:
                 return requests
         requests, over = await self._read(stream, reader, limits.request_s, until_begun=False)
         if not requests and not over:
-            raise Refusal(408, f"a request must have come whole within {limits.request_s:g} s")
+            raise Refusal(408, f"the request was not complete within {limits.request_s:g} s")
         return requests
 
     async def _read(
         self, stream: trio.abc.Stream, reader: RequestReader, limit_s: float, *, until_begun: bool
     ) -> tuple[list[Request], bool]:
-        """(requests, the client sends no more); neither: the time is over, or one has begun."""
+        """Return (requests, EOF). The list is empty on timeout, or for a partial request with `until_begun`."""
         with trio.move_on_after(limit_s):
             while data := await stream.receive_some(READ_BYTES):
                 if requests := reader.feed(data):
@@ -150,18 +148,18 @@ class HttpGateway:
         try:
             with trio.move_on_after(self.limits.answer_s):
                 answer = await self._pages.answer(request.method, request.path)
-        except Exception as error:  # a defect in one page: whoever asked for it is told, others go on
+        except Exception as error:  # a bug in a handler fails only this request
             _logger.error("page failed", path=request.path, exc_info=error)
-            answer = json_answer(500, {"error": "this page failed; the broker's log says more"})
+            answer = json_answer(500, {"error": "internal error; see the broker's log"})
         if answer is None:
-            answer = json_answer(503, {"error": f"this page was not made within {self.limits.answer_s:g} s"})
+            answer = json_answer(503, {"error": f"the request timed out after {self.limits.answer_s:g} s"})
         data = encode(
             answer, self._clock.wall_ms(), keep_alive=request.keep_alive, with_body=request.method != "HEAD"
         )
         await self._send(stream, data)
 
     async def _refuse(self, stream: trio.abc.Stream, refusal: Refusal) -> None:
-        answer = json_answer(refusal.status, {"error": f"{refusal.why}; the connection ends"})
+        answer = json_answer(refusal.status, {"error": f"{refusal.why}; closing the connection"})
         await self._send(stream, encode(answer, self._clock.wall_ms(), keep_alive=False))
         await _linger(stream)
 
@@ -169,11 +167,11 @@ class HttpGateway:
         with trio.move_on_after(self.limits.answer_s) as limit:
             await stream.send_all(data)
         if limit.cancelled_caught:
-            raise trio.BrokenResourceError("the client does not take its answer")
+            raise trio.BrokenResourceError("the client is not reading the response")
 
 
 async def _linger(stream: trio.abc.Stream) -> None:
-    """Half-close, and drop what still comes for a while."""
+    """Half-close the stream and discard input for up to LINGER_S."""
     dropped = 0
     with trio.move_on_after(LINGER_S):
         if isinstance(stream, trio.abc.HalfCloseableStream):

@@ -1,0 +1,1 @@
+"""Gateway for Plait's native protocol."""

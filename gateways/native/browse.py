@@ -1,4 +1,4 @@
-"""Requests that look at a queue and change nothing."""
+"""Handlers for read-only queue browsing: PEEK, PENDING and TRACE."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from plait.wire import browse
 
 
 def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
-    """Show a page of messages."""
+    """Reply with a page of messages."""
     sought = Sought(
         _subscription(session, request),
         request.order,
@@ -26,14 +26,14 @@ def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
 
 
 def pending(session: Session, request: browse.Pending, _: memoryview) -> None:
-    """Show a page of what is leased."""
+    """Reply with a page of leased ranges."""
     held = Held(_subscription(session, request), request.offset, request.limit, request.consumer, request.idle_ms)
     name = session.namespace.full(request.name)
     session.reply(request.correlation, session.broker.reader.pending(name, request.partition, held))
 
 
 def trace(session: Session, request: browse.Trace, _: memoryview) -> None:
-    """Say what has happened to a message."""
+    """Reply with the delivery history of a message."""
     names = session.namespace
 
     query = Traced(_subscription(session, request), request.offset)
@@ -42,7 +42,7 @@ def trace(session: Session, request: browse.Trace, _: memoryview) -> None:
 
 
 def _subscription(session: Session, request: browse.Peek | browse.Pending | browse.Trace) -> str:
-    """As the broker knows it; "": a queue's."""
+    """Return the qualified subscription name, or "" for a queue."""
     return session.namespace.full(request.subscription) if request.subscription else ""
 
 
@@ -51,4 +51,3 @@ HANDLERS: dict[int, Handler] = {
     browse.PENDING: pending,
     browse.TRACE: trace,
 }
-"""See gateways/native/requests.py."""

@@ -1,9 +1,7 @@
-"""One client's connection: a reader task and a writer task around a Session, nothing per message.
+"""Socket I/O and timeouts for one native connection: a reader task and a writer task around a `Session`.
 
-    socket ──reader──> Session.receive      Session.outbox ──writer──> socket
-
-Until the client has said HELLO there is one task and nothing else, so that silent connections cost little.
-The session decides what is answered and when reading pauses; this module only moves bytes and keeps time.
+The writer starts only after HELLO, so silent connections are cheap. The session decides what to send and when to
+pause reading.
 """
 
 from __future__ import annotations
@@ -21,49 +19,50 @@ from plait.wire.errors import LimitReached, PlaitError, TimedOut
 from replication.runtime.environment import Clock
 
 HANDSHAKE_READ_BYTES = 4 * 1024
-"""Bytes asked of the socket at once before HELLO."""
+"""Size of a socket read before HELLO."""
 READ_BYTES_MIN = 16 * 1024
-"""Bytes asked of the socket at once while the client sends little."""
+"""Lower bound of the read size, which adapts to the client's traffic."""
 READ_BYTES_MAX = 256 * 1024
-"""Bytes asked of the socket at once while the client sends much."""
+"""Upper bound of the read size."""
 THROTTLE_MS_MAX = 60_000
-"""Milliseconds that one answer's throttle may keep a client's requests unread."""
+"""Longest pause in reading that one throttled response can cause."""
 MUTED_HEARTBEAT_S = 0.5
-"""Seconds between heartbeats to a client whose requests, and so its PINGs, are not being read."""
+"""Interval of heartbeats to a client whose requests, including PINGs, are not being read."""
 LAST_WORD_S = 1.0
-"""Seconds that a client has to take a last ERROR when there is no writer task."""
+"""Timeout for sending a final ERROR when there is no writer task."""
 LINGER_S = 1.0
-"""Seconds that a closing connection goes on dropping what the client sends: closing a socket with unread bytes
-would reset it, and the client might never see why."""
+"""How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
+client could miss the final ERROR.
+"""
 LINGER_BYTES_MAX = 64 * 1024 * 1024
-"""Bytes dropped in that time."""
+"""Maximum input discarded while lingering."""
 
 
 class Household(Protocol):
-    """What a connection needs of the gateway that it belongs to."""
+    """The gateway's interface to its connections."""
 
     clock: Clock
     limits: GatewayLimits
     counters: Counters
 
     def new_session(self, connection: Connection) -> Session:
-        """The session for a connection that has begun to speak."""
+        """Create the session for a connection."""
 
     def said_hello(self, connection: Connection) -> None:
-        """The handshake is done: its time limit does not matter any more."""
+        """Cancel the connection's handshake timeout."""
 
     def timed_out(self, connection: Connection, timeout_s: float) -> None:
-        """The client missed its heartbeats; the connection ends."""
+        """Record a heartbeat timeout."""
 
     def ended(self, connection: Connection) -> None:
-        """The connection is over; its session is closed."""
+        """Unregister a closed connection."""
 
     def defect(self, connection: Connection, error: Exception) -> None:
-        """An exception that nobody expected; the connection ends."""
+        """Record an unexpected exception."""
 
 
 class Connection:
-    """A client's connection from accept to close; `run` is its (first) task."""
+    """A client connection, from accept to close."""
 
     __slots__ = (
         "_buffered_bytes",
@@ -93,16 +92,16 @@ class Connection:
         """Heartbeat checks since the current read began; None while the socket is not being read."""
         self._last_error: PlaitError | None = None
 
-    # what the gateway asks
+    # called by the gateway
 
     async def run(self) -> None:
-        """Serve the client until it goes, breaks the rules, stalls, or is told to go."""
+        """Serve the client until it disconnects, violates the protocol, stalls or is shut down."""
         try:
             if await self._shake_hands():
                 await self._converse()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the client went away, which is its right
-        except Exception as error:  # a defect in one connection must not end the gateway and all the others
+            pass  # the client disconnected
+        except Exception as error:  # a bug in one connection must not stop the gateway
             self._household.defect(self, error)
         finally:
             self._close_session()
@@ -110,7 +109,7 @@ class Connection:
             await trio.aclose_forcefully(self._stream)
 
     def dismiss(self, error: PlaitError) -> None:
-        """Answer what is under way, tell the client why, send what waits for it, and close."""
+        """Finish in-flight requests, send `error`, flush and close."""
         if self._session is not None and self._session.established:
             self._session.finish(error)
         else:
@@ -132,25 +131,25 @@ class Connection:
             session.end(TimedOut(f"no heartbeat came for {timeout_s:g} s; keep the client's event loop running"))
         self._silent_checks += 1
 
-    # what the session tells (gateways.native.session.Driver)
+    # session.Driver callbacks
 
     def output_waits(self) -> None:
-        """The outbox was empty and is not any more."""
+        """Wake the writer task."""
         if self._writer_wake is not None:
             self._writer_wake.set()
 
     def reading_resumed(self) -> None:
-        """The session would take requests again."""
+        """Wake the reader task."""
         if self._reader_wake is not None:
             self._reader_wake.set()
 
     def session_closing(self) -> None:
-        """The session's last word is in the outbox: read no more, flush, close."""
+        """Stop reading and let the writer flush."""
         self._reading.cancel()
         self.output_waits()
 
     def defect(self, error: Exception) -> None:
-        """The session met an exception that nobody expected."""
+        """Report an unexpected exception to the gateway."""
         self._household.defect(self, error)
 
     # before HELLO
@@ -183,8 +182,8 @@ class Connection:
 
     async def _converse(self) -> None:
         session = self._session
-        assert session is not None, "conversing before the handshake"
-        self._reading = trio.CancelScope()  # the one of the handshake may be cancelled by now, too late
+        assert session is not None, "the handshake creates the session"
+        self._reading = trio.CancelScope()  # the handshake's scope may have been cancelled just after HELLO
         async with trio.open_nursery() as nursery:
             flushed = trio.Event()
             nursery.start_soon(self._write, session, flushed, nursery.cancel_scope, name="native writer")
@@ -198,7 +197,7 @@ class Connection:
             await self._linger()
 
     async def _read(self, session: Session) -> None:
-        """Read until the client goes or the session closes."""
+        """Read until the client disconnects or the session closes."""
         size_bytes = READ_BYTES_MIN
         await self._work_off(session)
         while not session.closing:
@@ -217,7 +216,7 @@ class Connection:
                 await self._work_off(session)
 
     async def _receive(self, session: Session, size_bytes: int) -> bytes | bytearray:
-        """What the client sent; b"" when it is gone or was told to go."""
+        """Read from the socket. Returns b"" if the client disconnected or stalled mid-frame."""
         try:
             if not session.mid_frame:
                 return await self._stream.receive_some(size_bytes)
@@ -227,11 +226,11 @@ class Connection:
             return b""
         self._household.counters.connections_stalled += 1
         limit_s = self._household.limits.frame_stall_s
-        session.end(TimedOut(f"a frame was begun and nothing more of it came for {limit_s:g} s; it was dropped"))
+        session.end(TimedOut(f"the rest of a frame did not arrive within {limit_s:g} s"))
         return b""
 
     def _take(self, session: Session, data: bytes | bytearray) -> None:
-        """Give the session what came, and keep account of the unfinished frames of all connections."""
+        """Feed input to the session and enforce the gateway-wide limit on buffered input."""
         counters = self._household.counters
         counters.bytes_received += len(data)
         session.receive(data)
@@ -246,7 +245,7 @@ class Connection:
         self._buffered_bytes = buffered_bytes
 
     async def _work_off(self, session: Session) -> None:
-        """Wait while the session does not want requests, then let it go on with those that it has already."""
+        """Process buffered requests, waiting whenever backpressure applies."""
         while not session.closing:
             await self._until_reading(session)
             if not session.has_requests:
@@ -281,7 +280,7 @@ class Connection:
                 return
 
     async def _write(self, session: Session, flushed: trio.Event, connection_scope: trio.CancelScope) -> None:
-        """Send what comes into the outbox until the session has said its last word."""
+        """Send buffered output until the session is closing and the buffer is empty."""
         counters = self._household.counters
         outbox = session.outbox
         try:
@@ -308,7 +307,7 @@ class Connection:
             await self._stream.send_all(data)
 
     async def _linger(self) -> None:
-        """Let a client that is still sending see the last word: half-close, and drop what comes for a while."""
+        """Half-close and discard input briefly, so that a client that is still sending sees the final ERROR."""
         dropped = 0
         with trio.move_on_after(LINGER_S):
             if isinstance(self._stream, trio.abc.HalfCloseableStream):

@@ -1,9 +1,6 @@
-"""The consumers of one connection: attached to the broker by tag, fed with DELIVER, settled, cancelled.
+"""The consumers of one connection, identified by tag: CONSUME, DELIVER, SETTLE, FLOW, CLAIM and CANCEL.
 
-    CONSUME ──> attaching ──(attached)──> attached ──CANCEL | gone | disconnect──> over
-                    └──(refused)──> over
-
-While the outbox is crowded all of them are paused. Whatever ends a consumer returns its leases.
+All consumers pause while the write buffer is full. However a consumer ends, its leases are requeued.
 """
 
 from __future__ import annotations
@@ -24,15 +21,15 @@ from plait.wire.queue_admin import Claim
 from replication.runtime.actor import Promise
 
 DELIVER_BYTES = 1024 * 1024
-"""Bytes of records from which a DELIVER frame is not filled up any more; one large run may exceed it."""
+"""Target payload size of a DELIVER frame. A single large run may exceed it."""
 
 
 CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive": boolean, "probe": boolean}
-"""The options of CONSUME, and what each may be."""
+"""Validators for the options of CONSUME."""
 
 
 class _Consumer:
-    """One tag: attaching as long as `attachment` is None and it is not `over`."""
+    """One consumer tag. The consumer is still attaching while it has no `attachment` and is not `closed`."""
 
     __slots__ = ("_consumers", "attachment", "over", "probe", "promise", "tag")
 
@@ -46,7 +43,7 @@ class _Consumer:
         """The client answers an empty DELIVER when its program is ready for more."""
 
     def attached(self, promise: Promise[Attachment]) -> None:
-        """The broker has decided."""
+        """Handle the result of the attach request."""
         attachment = promise.value
         if attachment is None:
             self.over = True
@@ -60,20 +57,19 @@ class _Consumer:
                 attachment.pause()
 
     def deliver(self, partition: int, runs: Sequence[Leased]) -> None:
-        """The broker has leased records to this consumer; raises nothing."""
+        """Forward leased records to the client. Never raises."""
         if not self.over:
             self._consumers.deliver(self.tag, partition, runs)
 
     def gone(self, error: PlaitError) -> None:
-        """The broker has ended this consumer; raises nothing."""
+        """Notify the client that the broker ended this consumer. Never raises."""
         if not self.over:
             self._consumers.gone(self, error)
 
     def detach(
         self, *, cancelled: bool = False, seen: dict[int, tuple[int, int]] | None = None, excused: bool = False
     ) -> Promise[None] | None:
-        """End it; None where it is not attached yet (it will be detached as soon as it is). For the
-        arguments see `Attachment.detach`."""
+        """End the consumer; see `Attachment.detach`. If it is still attaching, return None and detach later."""
         self.over = True
         if self.attachment is not None:
             return self.attachment.detach(cancelled=cancelled, seen=seen, excused=excused)
@@ -96,7 +92,7 @@ class Consumers:
         self.paused = False
 
     def consume(self, request: messages.Consume) -> None:
-        """Attach a new consumer and answer when that is done. Raises BadRequest or LimitReached."""
+        """Attach a new consumer, then reply. Raises BadRequest or LimitReached."""
         limits = self._session.limits
         if request.tag in self._by_tag:
             raise BadRequest(f"tag {request.tag} is in use on this connection; choose another one")
@@ -147,7 +143,7 @@ class Consumers:
         self._session.outbox.append(messages.ok(request.correlation))
 
     def claim(self, request: Claim) -> None:
-        """Have a consumer take over messages of others, once it is attached. Raises Unavailable."""
+        """Transfer other consumers' leases to a consumer, once it is attached. Raises Unavailable."""
         consumer = self._by_tag.get(request.tag)
         if consumer is None or consumer.promise is None:
             raise Unavailable(f"there is no consumer with tag {request.tag} now; nothing was claimed; try again")
@@ -157,7 +153,7 @@ class Consumers:
         def attached(attaching: Promise[Attachment]) -> None:
             attachment = attaching.value
             if attachment is None:
-                claimed.reject(attaching.error or Unavailable("it was cancelled"))
+                claimed.reject(attaching.error or Unavailable("the consumer was cancelled"))
             elif not claimed.abandoned:
                 attachment.claim(
                     request.partition, request.ranges, request.idle_ms, request.limit, request.counts
@@ -167,7 +163,7 @@ class Consumers:
         consumer.promise.then(attached)
 
     def cancel(self, request: messages.Cancel) -> None:
-        """End a consumer, and answer when its leases are returned. Raises NotFound."""
+        """End a consumer, and reply once its leases are requeued. Raises NotFound."""
         consumer = self._find(request.tag)
         self.forget(consumer)
         seen = None if request.seen is None else {each[0]: (each[1], each[2]) for each in request.seen}
@@ -178,18 +174,18 @@ class Consumers:
             self._session.reply_empty(request.correlation, promise)
 
     def deliver(self, tag: int, partition: int, runs: Sequence[Leased]) -> None:
-        """Put leased records into the outbox, not copied; raises nothing."""
+        """Queue DELIVER frames without copying the records. Never raises."""
         session = self._session
         try:
             for some in self._parcels(runs):
                 session.counters.deliveries += 1
                 session.outbox.append(messages.deliver(tag, partition, some))
             session.counters.records_delivered += sum(leased.run.count for leased in runs)
-        except Exception as error:  # it runs in the partition's turn, which a defect of ours must not end
+        except Exception as error:  # this runs in the partition actor, which a gateway bug must not stop
             session.fail(error)
 
     def gone(self, consumer: _Consumer, error: PlaitError) -> None:
-        """Tell the client that nothing more comes for a tag; raises nothing."""
+        """Free a consumer's tag and tell the client why the consumer ended. Never raises."""
         consumer.over = True
         self.forget(consumer)
         try:
@@ -198,9 +194,10 @@ class Consumers:
             self._session.fail(defect)
 
     def stall(self, consumer: _Consumer, attachment: Attachment) -> bool:
-        """A lease has timed out: whether the consumer gets nothing more until `heard` sees a sign of life.
+        """Handle a lease timeout. Returns whether deliveries stop until `on_request` sees client activity.
 
-        A client that cannot be probed may be silent until its next PING, so it waits only if messages are at risk.
+        A client that cannot be probed may be silent until its next PING, so it is stalled only if `max_deliveries`
+        puts messages at risk.
         """
         if consumer.probe:
             self._session.outbox.append(messages.deliver(consumer.tag, 0, []))
@@ -218,27 +215,27 @@ class Consumers:
                 self._stalled.pop(consumer).alive()
 
     def forget(self, consumer: _Consumer) -> None:
-        """The tag is free again."""
+        """Free the consumer's tag."""
         self._stalled.pop(consumer, None)
         if self._by_tag.get(consumer.tag) is consumer:
             del self._by_tag[consumer.tag]
 
     def pause(self) -> None:
-        """The client does not keep up: no more deliveries."""
+        """Pause deliveries to all consumers."""
         self.paused = True
         for consumer in self._by_tag.values():
             if consumer.attachment is not None:
                 consumer.attachment.pause()
 
     def resume(self) -> None:
-        """The client has caught up."""
+        """Resume deliveries to all consumers."""
         self.paused = False
-        for consumer in list(self._by_tag.values()):  # a delivery may come at once, and end a consumer
+        for consumer in list(self._by_tag.values()):  # a delivery can happen synchronously and end a consumer
             if consumer.attachment is not None:
                 consumer.attachment.resume()
 
     def detach_all(self, *, excused: bool = False) -> None:
-        """Requeue what the client holds. `excused`: the broker is shutting down."""
+        """Requeue all of the client's leases. `excused` means that the broker is shutting down."""
         consumers, self._by_tag = self._by_tag, {}
         for consumer in consumers.values():
             consumer.detach(excused=excused)
@@ -250,7 +247,7 @@ class Consumers:
         return consumer
 
     def _parcels(self, runs: Sequence[Leased]) -> Iterator[Sequence[Leased]]:
-        """The runs in portions that fit into one frame each."""
+        """Group runs into chunks that each fit in one frame."""
         most = min(DELIVER_BYTES, self._deliver_bytes_max)
         portion: list[Leased] = []
         size_bytes = 0
@@ -273,7 +270,7 @@ class Consumers:
 
 
 def _options(given: dict[str, Any]) -> dict[str, Any]:
-    """What CONSUME asks for beside its fields. Raises BadRequest."""
+    """Validate the options of CONSUME. Raises BadRequest."""
     for name, value in given.items():
         check = CONSUME_OPTIONS.get(name)
         if check is None:
@@ -293,7 +290,7 @@ def _claimed(correlation: int) -> Callable[[tuple[int, Sequence[Sequence[int]]]]
 
 
 def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
-    """A run in pieces of at most `max_bytes` (or of one record), under the same lease. Raises BatchInvalid."""
+    """Split a run into chunks of at most `max_bytes` (or one record) under one lease. Raises BatchInvalid."""
     run = leased.run
     starts = positions(run.body)
     body = memoryview(run.body)

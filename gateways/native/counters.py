@@ -1,4 +1,4 @@
-"""What the native gateway counts, as plain integers that a metrics page may read at any time."""
+"""Counters behind the native gateway's metrics."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class Counters:
-    """Totals since the gateway was made, except for the two that say `now`."""
+    """Totals since the gateway started. Fields ending in `_now` are gauges."""
 
     connections_now: int = 0
     input_bytes_now: int = 0
@@ -17,7 +17,7 @@ class Counters:
     handshakes_late: int = 0
     heartbeat_timeouts: int = 0
     connections_stalled: int = 0
-    """Cut off because they took nothing, or sent nothing in the middle of a frame."""
+    """Connections closed because the client stopped reading, or stopped sending mid-frame."""
     accept_errors: int = 0
     bytes_received: int = 0
     bytes_sent: int = 0
@@ -32,11 +32,11 @@ class Counters:
     errors: int = 0
     """ERROR frames."""
     errors_by_code: dict[str, int] = field(default_factory=dict)
-    """The same, by the error's code."""
+    """ERROR frames by error code."""
     defects: int = 0
     """Unexpected exceptions in sessions; each one is in the log."""
 
     def failed(self, code: str) -> None:
-        """An ERROR was sent."""
+        """Count an ERROR frame."""
         self.errors += 1
         self.errors_by_code[code] = self.errors_by_code.get(code, 0) + 1

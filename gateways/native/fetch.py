@@ -1,10 +1,8 @@
-"""The fetches of one connection, and what they may hold in memory together, whatever they find.
+"""Bounds the memory that one connection's fetches can use.
 
-    FETCH ──there is room──> read, or wait for records and read those ─────────────────────────────┐
-      └──none──> wait until there is something ──> in line, as long as the client reads nothing ──> read ──> answer
-
-Nobody knows how large a batch is before it is read, so each read counts as the largest one. Those that may have to
-wait for records have one half of the room, and those that have been in line the other: there is always a next one.
+A batch's size is unknown until it is read, so each read counts as the largest batch. Half of the budget is for
+direct fetches, which may long-poll. When that half is used up, a fetch first polls without reading, then queues
+for the other half. Queued reads never wait for records, so the queue advances while the client keeps reading.
 """
 
 from __future__ import annotations
@@ -18,12 +16,11 @@ from node.broker import Fetched
 from replication.runtime.actor import Promise
 
 Ask = Callable[[int, int, int], Promise["Fetched"]]
-"""Batches from an offset on, at most so many bytes but one batch at least (0: none, only whether there is one),
-after so many ms of waiting for the first."""
+"""Fetches (offset, max_bytes, wait_ms). The first batch may exceed `max_bytes`; 0 only polls for records."""
 
 
 class Fetching:
-    """What all fetches of a connection share."""
+    """The read budget and queue shared by a connection's fetches."""
 
     __slots__ = ("_going_on", "_line", "_session", "asking", "reading", "reads_max")
 
@@ -33,24 +30,24 @@ class Fetching:
         self._going_on = False
         self.reads_max = max(1, session.limits.fetch_in_flight_bytes // session.broker.limits.max_batch_bytes // 2)
         self.asking = 0
-        """Those that read as soon as there is something."""
+        """Direct fetches in flight."""
         self.reading = 0
-        """Those that have been in line."""
+        """Reads in flight that went through the queue."""
 
     @property
     def has_room(self) -> bool:
-        """Whether one more may read as soon as there is something."""
+        """Whether another direct fetch may start."""
         return self.asking < self.reads_max and not self._session.outbox.crowded
 
     def stand_in_line(self, read: Callable[[], None]) -> None:
-        """Call `read` when its turn comes."""
+        """Queue `read` until the budget allows it."""
         self._line.append(read)
         self.go_on()
 
     def go_on(self) -> None:
-        """Let those in line read, as far as there is room and the client keeps up."""
+        """Start queued reads while the budget and the write buffer have capacity."""
         if self._going_on:
-            return  # one of them was answered at once
+            return  # re-entered by a read that completed synchronously
         session = self._session
         self._going_on = True
         try:
@@ -61,8 +58,7 @@ class Fetching:
 
 
 class Fetch:
-    """One request: called for batches from an offset on, by a filter again and again. What it was given counts
-    until it is called again or `over`."""
+    """One FETCH request, which reads repeatedly if filtered. A read holds budget until the next call or `release`."""
 
     __slots__ = ("_ask", "_asks", "_fetching", "_max_bytes", "_reads")
 
@@ -73,7 +69,7 @@ class Fetch:
         self._asks = self._reads = False
 
     def __call__(self, offset: int, wait_ms: int) -> Promise[Fetched]:
-        """Batches from an offset on, having waited for so many ms for the first."""
+        """Read batches from `offset`, waiting up to `wait_ms` for the first."""
         self.over()
         if self._fetching.has_room:
             self._asks = True
@@ -86,7 +82,7 @@ class Fetch:
         return promise
 
     def over(self) -> None:
-        """What it was given is in the outbox, or dropped."""
+        """Release the budget once the batches are in the write buffer or dropped."""
         if self._asks or self._reads:
             self._fetching.asking -= self._asks
             self._fetching.reading -= self._reads
@@ -95,7 +91,7 @@ class Fetch:
 
     def _looked(self, offset: int, promise: Promise[Fetched], looked: Promise[Fetched]) -> None:
         found = looked.value
-        if found is None or found.batches or found.end_offset <= offset:  # an older node gives a batch in any case
+        if found is None or found.batches or found.end_offset <= offset:  # older nodes always return a batch
             promise.take(looked)
         else:
             self._fetching.stand_in_line(partial(self._read, offset, promise))

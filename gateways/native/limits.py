@@ -1,53 +1,49 @@
-"""What one client, and all clients together, may ask of the native gateway.
-
-The constants are the defaults; `GatewayLimits` is what a gateway is made with, so that tests and operators can
-set others.
-"""
+"""Resource limits of the native gateway. The constants are the defaults of `GatewayLimits`."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 CONNECTIONS_MAX = 20_000
-"""Connections held at once; one more is told `limit_reached` and closed."""
+"""Maximum open connections. Further ones get `limit_reached` and are closed."""
 REFUSALS_MAX = 64
-"""Connections beyond the limit that are being sent that error at once; further ones are closed without it."""
+"""Maximum connections being sent `limit_reached` at once. Further ones are closed without an error."""
 HEARTBEAT_TIMEOUT_S = 60.0
-"""Seconds of silence after which a client that negotiated heartbeats is disconnected; 0: never."""
+"""Silence after which a client that negotiated heartbeats is disconnected. A value of 0 disables the timeout."""
 HANDSHAKE_TIMEOUT_S = 10.0
-"""Seconds within which a connection must have said HELLO, or it is told `timed_out` and closed."""
+"""Time allowed for HELLO before the connection is closed with `timed_out`."""
 FRAME_STALL_S = 30.0
-"""Seconds without a byte in the middle of a frame, after which the connection is told `timed_out` and closed."""
+"""Silence allowed in the middle of a frame before the connection is closed with `timed_out`."""
 FRAME_BYTES_MARGIN = 65_536
-"""Bytes that a frame may have beyond the largest batch: its head."""
+"""Allowance for a frame's head, on top of the largest batch."""
 PUBLISH_IN_FLIGHT_BYTES = 8 * 1024 * 1024
-"""Bytes of unanswered publishes of one connection, above which no more of its requests are read."""
+"""Unacknowledged publish bytes per connection above which reading pauses."""
 REQUESTS_PENDING_MAX = 1_024
-"""Unanswered requests of one connection (waiting fetches aside), above which no more of them are read."""
+"""In-flight requests per connection, excluding long polls, above which reading pauses."""
 FETCHES_WAITING_MAX = 256
-"""Unanswered FETCH and HEARTBEAT requests of one connection; one more is answered `limit_reached`."""
+"""Maximum long polls (FETCH, HEARTBEAT, POSITION) per connection. Further ones get `limit_reached`."""
 FETCH_BYTES_MAX = 4 * 1024 * 1024
-"""Bytes that one FETCH may ask for; more is taken as this."""
+"""Cap on the `max_bytes` of a FETCH."""
 FETCH_IN_FLIGHT_BYTES = 64 * 1024 * 1024
-"""Bytes that the fetches of one connection may be reading, each taken as the largest batch."""
+"""Read budget of one connection's fetches. Each read counts as the largest batch."""
 FETCH_WAIT_MS_MAX = 60_000
-"""Milliseconds that one FETCH may wait; more is taken as this."""
+"""Cap on the `wait_ms` of a FETCH."""
 CONSUMERS_MAX = 1_024
-"""Consumers of one connection; one more is answered `limit_reached`."""
+"""Maximum consumers per connection. Further ones get `limit_reached`."""
 PREFETCH_RECORDS_MAX = 100_000
-"""Records that one consumer may have on lease; more is answered `bad_request`."""
+"""Maximum prefetch of a consumer. A larger value gets `bad_request`."""
 TRANSACTIONS_MAX = 1_000
-"""Transactions that one connection has begun and not ended; one more is answered `limit_reached`."""
+"""Maximum open transactions per connection. Further ones get `limit_reached`."""
 OUTBOX_BYTES_HIGH = 4 * 1024 * 1024
-"""Bytes waiting to be sent to one client, above which its consumers pause and its requests are not read."""
+"""High watermark of the write buffer, above which deliveries and reading pause."""
 OUTBOX_BYTES_LOW = 1 * 1024 * 1024
-"""Bytes waiting to be sent to one client, below which they go on."""
+"""Low watermark of the write buffer, below which deliveries and reading resume."""
 INPUT_BYTES_MAX = 256 * 1024 * 1024
-"""Bytes of unfinished frames of all connections together; who goes beyond is told `limit_reached` and closed."""
+"""Maximum bytes of partial frames on all connections. The one that exceeds it is closed with `limit_reached`."""
 SEND_STALL_S = 30.0
-"""Seconds in which a client must take SEND_BYTES of what waits for it, or it is cut off."""
+"""Time in which a client must read SEND_BYTES of pending output, or be disconnected."""
 SHUTDOWN_FLUSH_S = 5.0
-"""Seconds that a stopping gateway gives its clients to take what waits for them."""
+"""Time allowed for flushing output to clients at shutdown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,31 +1,31 @@
-"""The native gateway's figures for the metrics page."""
+"""Prometheus metrics of the native gateway."""
 
 from __future__ import annotations
 
 from gateways.native.counters import Counters
 from node.monitoring.prometheus import Metric, Page
 
-CONNECTIONS = Metric("native_connections", "gauge", "Clients connected now.")
-ACCEPTED = Metric("native_connections_accepted_total", "counter", "Connections that were taken.")
-REFUSED = Metric("native_connections_refused_total", "counter", "Connections beyond the limit.")
-STALLED = Metric("native_connections_stalled_total", "counter", "Connections cut off since they took nothing.")
-LATE = Metric("native_handshakes_late_total", "counter", "Connections that did not say HELLO in time.")
+CONNECTIONS = Metric("native_connections", "gauge", "Open client connections.")
+ACCEPTED = Metric("native_connections_accepted_total", "counter", "Connections accepted.")
+REFUSED = Metric("native_connections_refused_total", "counter", "Connections refused at the connection limit.")
+STALLED = Metric("native_connections_stalled_total", "counter", "Connections closed for stalled I/O.")
+LATE = Metric("native_handshakes_late_total", "counter", "Connections that did not send HELLO in time.")
 SILENT = Metric("native_heartbeat_timeouts_total", "counter", "Connections closed for missing heartbeats.")
-RECEIVED = Metric("native_received_bytes_total", "counter", "Bytes that clients sent.")
-SENT = Metric("native_sent_bytes_total", "counter", "Bytes that clients were sent.")
+RECEIVED = Metric("native_received_bytes_total", "counter", "Bytes received from clients.")
+SENT = Metric("native_sent_bytes_total", "counter", "Bytes sent to clients.")
 PUBLISHES = Metric("native_publishes_total", "counter", "PUBLISH requests.")
 PUBLISH_BYTES = Metric("native_publish_bytes_total", "counter", "Bytes of published batches.")
 FETCHES = Metric("native_fetches_total", "counter", "FETCH requests.")
-FETCHED = Metric("native_fetched_records_total", "counter", "Records given out for FETCH requests.")
+FETCHED = Metric("native_fetched_records_total", "counter", "Records returned by FETCH requests.")
 DELIVERIES = Metric("native_deliveries_total", "counter", "DELIVER frames.")
 DELIVERED = Metric("native_delivered_records_total", "counter", "Records delivered to consumers.")
 SETTLES = Metric("native_settles_total", "counter", "SETTLE requests.")
 ERRORS = Metric("native_errors_total", "counter", "ERROR answers.", ("code",))
-DEFECTS = Metric("native_defects_total", "counter", "Requests that failed in a way nobody expected; see the log.")
+DEFECTS = Metric("native_defects_total", "counter", "Internal errors in client sessions; see the log.")
 
 
 def put(page: Page, counters: Counters) -> None:
-    """All of them."""
+    """Add the gateway's counters to a scrape."""
     page.put(CONNECTIONS, counters.connections_now)
     page.put(ACCEPTED, counters.connections_accepted)
     page.put(REFUSED, counters.connections_refused)

@@ -1,6 +1,6 @@
-"""Namespaces: a client that named one in its HELLO sees only names that begin with it, and sees them without it.
+"""Namespaces: a client that names one in HELLO sees only the names with that prefix, with the prefix removed.
 
-client's "orders"  <──>  broker's "tests-7.orders"
+In namespace "tests-7", the client's "orders" is the broker's "tests-7.orders".
 """
 
 from __future__ import annotations
@@ -12,34 +12,33 @@ from typing import Any
 from plait.wire.errors import NameInvalid, PlaitError
 
 NAMESPACE_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,40}")
-"""What a namespace looks like."""
 NAMESPACE_RESERVED = "plait"
-"""Names that begin with it and a dot are the broker's own."""
+"""The namespace of the broker's internal topics."""
 NAMES_CACHED = 1_024
-"""Names of one connection whose full form is remembered."""
+"""Maximum qualified names cached per connection."""
 NAME_SETTINGS = ("dead_letter",)
 """Settings whose value is a name."""
 ERROR_MESSAGE_CHARACTERS = 2_000
-"""Characters of a message in an ERROR frame; the rest is cut."""
+"""Length at which the message of an ERROR frame is truncated."""
 
 
 class Namespace:
-    """The translation of names for one connection. Raises NameInvalid for what no namespace may be called."""
+    """Translates names for one connection. The constructor raises NameInvalid for an invalid namespace."""
 
     __slots__ = ("_cache", "_pattern", "prefix")
 
     def __init__(self, name: str) -> None:
         if name and (not NAMESPACE_PATTERN.fullmatch(name) or name == NAMESPACE_RESERVED):
             raise NameInvalid(
-                f"{name[:100]!r} cannot be a namespace; the connection ends: "
-                f"use 1 to 40 of A-Z a-z 0-9 _ - (and not {NAMESPACE_RESERVED!r})"
+                f"invalid namespace {name[:100]!r}: use 1 to 40 of A-Z a-z 0-9 _ - (and not "
+                f"{NAMESPACE_RESERVED!r})"
             )
         self.prefix = f"{name}." if name else ""
         self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){re.escape(self.prefix)}(?=[A-Za-z0-9._-])")
         self._cache: dict[str, str] = {}
 
     def full(self, name: str) -> str:
-        """The broker's name for the client's `name`; the broker judges whether it is a legal one. None is none."""
+        """Add the prefix to a client's name, without validating it. An empty name stays empty."""
         if not self.prefix or not name:
             return name
         found = self._cache.get(name)
@@ -50,15 +49,15 @@ class Namespace:
         return found
 
     def short(self, name: str) -> str:
-        """The client's name for the broker's `name`."""
+        """Remove the prefix from a broker's name."""
         return name.removeprefix(self.prefix)
 
     def has(self, name: str) -> bool:
-        """Whether the client sees the broker's `name`."""
+        """Return whether a broker's name is in this namespace."""
         return name.startswith(self.prefix)
 
     def settings(self, settings: dict[str, Any]) -> dict[str, Any]:
-        """The client's settings with the names in them made full."""
+        """Add the prefix to the names in a client's settings."""
         return self._with_names(settings, self.full) if self.prefix else settings
 
     def short_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
@@ -66,13 +65,13 @@ class Namespace:
         return self._with_names(settings, self.short)
 
     def text(self, text: str) -> str:
-        """A message for people, with the names in it as the client knows them."""
+        """Remove the prefix from names in a human-readable message, and truncate the message."""
         if self.prefix and self.prefix in text:
             text = self._pattern.sub("", text)
         return text[:ERROR_MESSAGE_CHARACTERS]
 
     def error(self, error: PlaitError) -> PlaitError:
-        """An error as the client should see it, with details in the plain values that travel."""
+        """Copy an error with prefixes removed and details converted to encodable values."""
         details = {key: self._plain(value) for key, value in error.details.items()}
         return type(error)(self.text(error.message), **details)
 

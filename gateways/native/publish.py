@@ -1,11 +1,8 @@
-"""The publishes of one connection: handed on unopened, and answered partition by partition in order.
+"""Passes one connection's publishes to the broker and responds in request order for each partition.
 
-    PUBLISH ──> Broker.publish ──> lane of (name, partition) ──those that nothing earlier holds back──> OK | ERROR
-
-The broker checks batches (all gateways need that, and it knows the topic's limits); here they are only counted.
-
-A refusal must not overtake an earlier success, or a client that sends sequences could not tell what happened. The
-lane is that of the partition that was asked for; those that left the choice to the broker (-1) share one.
+An error must not overtake an earlier success, or a producer that uses sequence numbers could not tell what was
+stored. Publishes that let the broker choose the partition (-1) share one response queue. The broker, not the
+gateway, validates batches.
 """
 
 from __future__ import annotations
@@ -20,14 +17,15 @@ from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise, rejected
 
 LANES_KEPT = 1_024
-"""Lanes of one connection above which the idle ones are dropped."""
+"""Number of response queues per connection at which the idle ones are dropped."""
 PINNED_BYTES_FACTOR = 4
-"""A batch is copied when the chunk that it arrived in is more than this many times as large: otherwise a small
-batch that the broker keeps in memory would keep the whole chunk."""
+"""A batch is copied if its receive buffer is more than this many times larger. Otherwise a small cached batch
+would keep the whole buffer in memory.
+"""
 
 
 class _Waiting:
-    """A publish that is not answered yet."""
+    """A publish that awaits its response."""
 
     __slots__ = ("correlation", "promise", "size_bytes")
 
@@ -48,14 +46,14 @@ class _Lane:
         self.waiting: deque[_Waiting] = deque()
 
     def done(self, _: Promise[Published]) -> None:
-        """One of them has its answer: send those that nothing earlier holds back."""
+        """Send the responses that are ready at the head of the queue."""
         waiting = self.waiting
         while waiting and waiting[0].promise.done:
             self._publishing.answer(waiting.popleft(), self._name)
 
 
 class Publishing:
-    """What one connection has published and was not yet told about."""
+    """The in-flight publishes of one connection."""
 
     __slots__ = ("_client", "_lanes", "_publish", "_session", "in_flight_bytes", "pending", "tells_leaders")
 
@@ -65,21 +63,19 @@ class Publishing:
         self._publish = session.broker.publisher.publish
         self._lanes: dict[tuple[str, int], _Lane] = {}
         self.in_flight_bytes = 0
-        """Bytes of the batches that are not answered."""
         self.pending = 0
         self.tells_leaders = False
-        """The client has asked to be told who leads."""
+        """Whether the client asked for leader hints in publish responses."""
 
     def publish(self, correlation: int, name: str, partition: int, batch: memoryview, wait_ms: int) -> None:
-        """Hand a batch to the broker; `name` is the full one, the answer is given when its turn comes. `wait_ms`:
-        how long it may wait for room, -1: as long as the broker lets it."""
+        """Publish a batch to the qualified `name`. `wait_ms` limits the wait for admission; -1 uses the default."""
         size_bytes = len(batch)
         if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # FrameReader's are bytes
             batch = memoryview(bytes(batch))
         try:
             promise = self._publish(name, partition, batch, self._client, wait_ms)
         except PlaitError as error:
-            promise = rejected(error)  # answered in its turn
+            promise = rejected(error)  # keeps the response in order
         counters = self._session.counters
         counters.publishes += 1
         counters.publish_bytes += size_bytes
@@ -91,7 +87,7 @@ class Publishing:
         promise.then(lane.done)
 
     def answer(self, waiting: _Waiting, name: str) -> None:
-        """Tell the client what became of a publish to `name`. Called by its lane; raises nothing."""
+        """Send the response to a publish. Never raises."""
         self.in_flight_bytes -= waiting.size_bytes
         self.pending -= 1
         session = self._session
@@ -104,11 +100,11 @@ class Publishing:
             else:
                 session.outbox.append(self._ok(waiting.correlation, name, promise.result()))
             session.answered()
-        except Exception as error:  # it runs in the broker's task, which a defect of ours must not end
+        except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
             session.fail(error)
 
     def abandon(self) -> None:
-        """The client is gone: nobody waits for the answers."""
+        """Abandon all in-flight publishes after a disconnect."""
         for lane in self._lanes.values():
             for waiting in lane.waiting:
                 waiting.promise.abandon()

@@ -1,4 +1,4 @@
-"""What the gateway does with requests of clients and operators who act on the messages of a queue."""
+"""Handlers for queue administration: CLAIM, PURGE, REDRIVE and REDRIVES."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
 
 
 def claim(session: Session, request: Claim, _: memoryview) -> None:
-    """Have a consumer take over messages of others."""
+    """Transfer other consumers' leases to a consumer."""
     session.consumers.claim(request)
 
 
 def purge(session: Session, request: Purge, _: memoryview) -> None:
-    """Remove what nobody holds."""
+    """Purge a queue and reply with the number of removed messages."""
     name = session.namespace.full(request.name)
 
     def purged(records: int) -> list[Buffer]:
@@ -25,7 +25,7 @@ def purge(session: Session, request: Purge, _: memoryview) -> None:
 
 
 def redrive(session: Session, request: Redrive, _: memoryview) -> None:
-    """Have dead letters go back; never to another namespace, whatever they say."""
+    """Start a redrive. Messages never leave the client's namespace, whatever their headers say."""
     names = session.namespace
     order = Order(
         request.token,
@@ -39,7 +39,7 @@ def redrive(session: Session, request: Redrive, _: memoryview) -> None:
 
 
 def redrives(session: Session, request: Redrives, _: memoryview) -> None:
-    """Say how far a redrive is."""
+    """Report the progress of a redrive, optionally stopping it first."""
     promise = session.broker.queues.redrives(session.namespace.full(request.name), request.stop)
     session.reply(request.correlation, promise)
 
@@ -50,4 +50,3 @@ ACTING_HANDLERS: dict[int, Handler] = {
     Redrive.KIND: redrive,
     Redrives.KIND: redrives,
 }
-"""By kind of request."""

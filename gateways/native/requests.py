@@ -1,6 +1,6 @@
-"""What the gateway does with each kind of request: one small function each, and the table of them.
+"""Request handlers of the native protocol, and the dispatch table.
 
-Names are made full on the way in and short on the way out; everything else is the Broker facade's business.
+A handler adds the namespace prefix to names, calls the broker facade and encodes the result.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from replication.runtime.actor import Promise
 
 
 def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
-    """Agree on a version and a namespace. Raises UnsupportedVersion, NameInvalid."""
+    """Negotiate the protocol version and namespace. Raises UnsupportedVersion or NameInvalid."""
     if session.established:
-        raise BadRequest("HELLO was said before on this connection; nothing was changed")
+        raise BadRequest("HELLO was already sent on this connection")
     version = min(request.max_version, messages.VERSION_MAX)
     if version < max(request.min_version, messages.VERSION_MIN):
         raise UnsupportedVersion(
-            f"this broker speaks versions {messages.VERSION_MIN} to {messages.VERSION_MAX} of its protocol, "
-            f"the client {request.min_version} to {request.max_version}; the connection ends"
+            f"this broker supports protocol versions {messages.VERSION_MIN} to {messages.VERSION_MAX}, "
+            f"the client {request.min_version} to {request.max_version}; upgrade the older one"
         )
     session.establish(request.namespace)
     session.publishing.tells_leaders = request.options.get(messages.OPTION_LEADERS) is True
@@ -61,12 +61,12 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
 
 
 def ping(session: Session, request: messages.Ping, _: memoryview) -> None:
-    """Answer at once."""
+    """Reply with OK immediately."""
     session.outbox.append(messages.ok(request.correlation))
 
 
 def create(session: Session, request: messages.Create, _: memoryview) -> None:
-    """Make a topic or queue."""
+    """Create a topic or queue."""
     names, settings = session.namespace, request.settings
     if settings.get("exclusive") is True:
         settings = {**settings, "exclusive": session.belongs_to()}
@@ -92,38 +92,38 @@ def list_names(session: Session, request: messages.ListNames, _: memoryview) -> 
 
 
 def cluster_status(session: Session, request: messages.ClusterStatus, _: memoryview) -> None:
-    """Say how the nodes are. Names of topics in it are full ones: it is for those who operate the broker."""
+    """Report the status of all nodes. Topic names keep their namespace, since this is for operators."""
 
     session.reply(request.correlation, session.broker.cluster.status())
 
 
 def resize(session: Session, request: messages.Resize, _: memoryview) -> None:
-    """Give a topic or queue more partitions, or another number of replicas."""
+    """Add partitions to a topic or queue, or change its replication factor."""
     name = session.namespace.full(request.name)
     promise = session.broker.admin.resize(name, request.partitions, request.replicas)
     session.reply(request.correlation, promise)
 
 
 def change(session: Session, request: messages.Change, _: memoryview) -> None:
-    """Give settings of a topic or queue other values."""
+    """Change the settings of a topic or queue."""
     names = session.namespace
     promise = session.broker.admin.change(names.full(request.name), names.settings(request.settings))
     session.reply(request.correlation, promise)
 
 
 def change_node(session: Session, request: messages.ChangeNode, _: memoryview) -> None:
-    """Have a node serve, hand over what it has, or leave."""
+    """Activate, drain or remove a node."""
     promise = session.broker.cluster.change_node(request.node_id, request.state)
     session.reply_empty(request.correlation, promise)
 
 
 def cluster_settings(session: Session, request: messages.ClusterSettings, _: memoryview) -> None:
-    """Say what the whole cluster is set to."""
+    """List the cluster-wide settings."""
     session.reply(request.correlation, session.broker.cluster.settings())
 
 
 def change_cluster_settings(session: Session, request: messages.ChangeClusterSettings, _: memoryview) -> None:
-    """Have the whole cluster set to something else; say to what it is set then."""
+    """Change cluster-wide settings and reply with all of them."""
     promise = session.broker.cluster.change_settings(request.values, request.reset)
     session.reply(request.correlation, promise)
 
@@ -136,7 +136,7 @@ def subscriptions(session: Session, request: messages.Subscriptions, _: memoryvi
 
 
 def new_producer(session: Session, request: messages.NewProducer, _: memoryview) -> None:
-    """Give out a producer id."""
+    """Allocate a producer id."""
 
     def made(value: tuple[int, int]) -> list[Buffer]:
         return messages.ok(request.correlation, *value)
@@ -151,7 +151,7 @@ def publish(session: Session, request: messages.Publish, batch: memoryview) -> N
 
 
 def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryview) -> None:
-    """Read batches, or wait for some. Raises LimitReached, and SettingInvalid for a filter that is none."""
+    """Read batches, long-polling if there are none. Raises LimitReached, or SettingInvalid for a bad filter."""
     limits = session.limits
     session.check_waiting("fetch")
     most = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
@@ -179,11 +179,11 @@ def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryvi
         return messages.ok(request.correlation, *fields, payload=batches)
 
     session.answer_later(request.correlation, promise, fetched, waits=True)
-    promise.then(lambda _: fetch_from.over())  # behind the answer, which may crowd the outbox
+    promise.then(lambda _: fetch_from.over())  # after the response, which may fill the write buffer
 
 
 def within(batches: Sequence[Buffer], next_offset: int, room_bytes: int) -> tuple[Sequence[Buffer], int]:
-    """The first batches, as many as have room but at least one, and the offset behind them."""
+    """Return the leading batches that fit (at least one) and the offset after them."""
     for number, batch in enumerate(batches):
         room_bytes -= len(batch)
         if room_bytes < 0 and number > 0:
@@ -204,7 +204,7 @@ def locate(session: Session, request: messages.Locate, _: memoryview) -> None:
 
 
 def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
-    """Store positions of a stream subscription."""
+    """Commit offsets of a stream subscription."""
     name = session.namespace.full(request.name)
     subscription = session.namespace.full(request.subscription)
     promise = session.broker.offsets.commit(subscription, name, list(request.positions), request.sought)
@@ -212,7 +212,7 @@ def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
 
 
 def committed(session: Session, request: messages.Committed, _: memoryview) -> None:
-    """Read positions of a stream subscription."""
+    """Read the committed offsets of a stream subscription."""
 
     def found(positions: list[tuple[int, int]]) -> list[Buffer]:
         return messages.ok(request.correlation, [list(position) for position in positions])
@@ -249,7 +249,7 @@ def cancel(session: Session, request: messages.Cancel, _: memoryview) -> None:
 
 
 def join(session: Session, request: messages.Join, _: memoryview) -> None:
-    """Come into a consumer group."""
+    """Join a consumer group."""
     names = session.namespace
     promise = session.broker.groups.join(
         names.full(request.subscription),
@@ -262,7 +262,7 @@ def join(session: Session, request: messages.Join, _: memoryview) -> None:
 
 
 def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> None:
-    """Keep a member's session, and tell it what it may read. Raises LimitReached."""
+    """Renew a group member's session and reply with its assignment. Raises LimitReached."""
     session.check_waiting("heartbeat")
     promise = session.broker.groups.heartbeat(
         session.namespace.full(request.subscription),
@@ -275,13 +275,13 @@ def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> N
 
 
 def leave(session: Session, request: messages.Leave, _: memoryview) -> None:
-    """Go from a consumer group."""
+    """Leave a consumer group."""
     promise = session.broker.groups.leave(session.namespace.full(request.subscription), request.member)
     session.reply_empty(request.correlation, promise)
 
 
 def member_commit(session: Session, request: messages.MemberCommit, _: memoryview) -> None:
-    """Store positions of a member of a consumer group."""
+    """Commit offsets as a member of a consumer group."""
     promise = session.broker.groups.commit(
         session.namespace.full(request.subscription),
         request.member,
@@ -351,4 +351,4 @@ HANDLERS: dict[int, Handler] = {
     **topic_subscriptions.HANDLERS,
     **ACTING_HANDLERS,
 }
-"""Every request of the protocol; only PUBLISH has a payload."""
+"""Handlers by request kind. Only PUBLISH has a payload."""

@@ -1,7 +1,4 @@
-"""The native gateway: listeners, the limit of connections, the time limit of handshakes, and a graceful end.
-
-listener ──accept──> Connection (connection.py) ──> Session (session.py) ──> Broker
-"""
+"""TCP server of the native protocol: listeners, connection limit, timeouts and graceful shutdown."""
 
 from __future__ import annotations
 
@@ -20,16 +17,15 @@ from plait.wire.errors import LimitReached, TimedOut, Unavailable
 from replication.runtime.environment import Environment
 
 ACCEPT_BACKOFF_MS = 100
-"""Milliseconds without accepting after the machine refused a connection (no file descriptors, no memory)."""
+"""Pause after accept() fails, for example for lack of file descriptors."""
 CHECKS_PER_TIMEOUT = 8
 """Heartbeat checks within one heartbeat timeout."""
 
 
 class NativeGateway:
-    """Serves the native protocol on one address: `start`, then `run` in a task of its own, then `stop`.
+    """Serves the native protocol on one address. Call `start`, then `run` in a task.
 
-    Cancelling `run` ends it at once; `stop` ends it gracefully. Leases of clients that are connected then are
-    returned either way.
+    `stop` shuts down gracefully, and cancelling `run` shuts down immediately. Both requeue the clients' leases.
     """
 
     def __init__(
@@ -45,7 +41,7 @@ class NativeGateway:
         self._accepting = trio.CancelScope()
         self._connections: dict[int, Connection] = {}
         self._handshakes: OrderedDict[int, tuple[int, Connection]] = OrderedDict()
-        """Connections that did not say HELLO yet, with deadlines: oldest first, as all have the same time."""
+        """Connections awaiting HELLO, in deadline order."""
         self._handshake_begun = trio.Event()
         self._numbers = 0
         self._refusing = 0
@@ -64,7 +60,7 @@ class NativeGateway:
         return host, port
 
     async def run(self) -> None:
-        """Serve until `stop` is called or this is cancelled."""
+        """Serve until stopped or cancelled."""
         if self._stopping.is_set():
             return
         assert self._listeners, "run() before start()"
@@ -85,32 +81,32 @@ class NativeGateway:
             self._stopped.set()
 
     async def stop(self) -> None:
-        """Accept nobody any more, tell the clients, send what waits for them, and close: all within a bound."""
+        """Stop accepting, notify the clients, flush and close, within `shutdown_flush_s`."""
         self._stopping.set()
         if self._running:
             await self._stopped.wait()
         else:
             await self._close_listeners()
 
-    # what connections ask (gateways.native.connection.Household)
+    # ConnectionOwner callbacks
 
     def new_session(self, connection: Connection) -> Session:
-        """The session for a connection that has begun to speak."""
+        """Create the session for a connection."""
         return Session(
             self._broker, self.limits, self.counters, f"native/{connection.number}", connection, HANDLERS
         )
 
     def said_hello(self, connection: Connection) -> None:
-        """The handshake is done: its time limit does not matter any more."""
+        """Cancel the connection's handshake timeout."""
         self._handshakes.pop(connection.number, None)
 
     def timed_out(self, connection: Connection, timeout_s: float) -> None:
-        """The client missed its heartbeats; the connection ends."""
+        """Count and log a heartbeat timeout."""
         self.counters.heartbeat_timeouts += 1
         self._log.info("heartbeat timeout", connection=connection.number, timeout_s=timeout_s)
 
     def ended(self, connection: Connection) -> None:
-        """The connection is over; its session is closed."""
+        """Unregister a closed connection."""
         self._handshakes.pop(connection.number, None)
         self._connections.pop(connection.number, None)
         self.counters.connections_now = len(self._connections)
@@ -118,7 +114,7 @@ class NativeGateway:
             self._empty.set()
 
     def defect(self, connection: Connection, error: Exception) -> None:
-        """An exception that nobody expected; the connection ends, the others do not notice."""
+        """Count and log an unexpected exception."""
         self.counters.defects += 1
         self._log.error("session failed", connection=connection.number, exc_info=error)
 
@@ -144,7 +140,7 @@ class NativeGateway:
                 await self._turn_away(stream, nursery)
 
     async def _survive(self, error: OSError) -> None:
-        """The machine has no room for another connection now; those that wait stay in the listener's queue."""
+        """Pause after accept() fails. Clients wait in the listen backlog."""
         self.counters.accept_errors += 1
         if not self._accept_failing:
             self._accept_failing = True
@@ -178,15 +174,15 @@ class NativeGateway:
                 await stream.send_all(b"".join(connection_error(error)))
                 if isinstance(stream, trio.abc.HalfCloseableStream):
                     await stream.send_eof()
-                await stream.receive_some(1)  # until the client has seen it, says something, or the time is over
+                await stream.receive_some(1)  # wait for the client to close or send
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # gone already
+            pass  # the client disconnected
         finally:
             self._refusing -= 1
             await trio.aclose_forcefully(stream)
 
     async def _expire_handshakes(self) -> None:
-        """One task keeps the time limit of all handshakes: connections that wait have no timer of their own."""
+        """Enforce all handshake timeouts from one task, so that connections need no timers."""
         while True:
             while not self._handshakes:  # a connection may be gone again before this task wakes
                 self._handshake_begun = trio.Event()
@@ -200,14 +196,14 @@ class NativeGateway:
                 connection.dismiss(TimedOut(f"no HELLO came within {limit_s:g} s; the connection is closed"))
 
     async def _check_heartbeats(self) -> None:
-        """One task checks all connections, so that reads need no timer."""
+        """Check all connections from one task, so that reads need no timers."""
         interval_s = self.limits.heartbeat_timeout_s / CHECKS_PER_TIMEOUT
         while True:
             await self.clock.sleep_until(self.clock.monotonic_ns() + round(interval_s * 1e9))
             for connection in self._connections.values():
                 connection.check_heartbeat(interval_s)
 
-    # ending
+    # shutdown
 
     async def _dismiss_all(self) -> None:
         if not self._connections:
@@ -221,6 +217,6 @@ class NativeGateway:
 
     async def _close_listeners(self) -> None:
         listeners, self._listeners = self._listeners, []
-        with trio.CancelScope(shield=True):  # closing does not wait, and all of them must be closed
+        with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
             for listener in listeners:
                 await listener.aclose()

@@ -1,13 +1,8 @@
-"""One client's side of the native protocol, without a socket: bytes in, calls of the broker, frames out.
+"""Native protocol state of one connection, without I/O: decodes requests and buffers responses.
 
-    receive(bytes) ──frames──> requests ──> Broker ──promises──> answers ──┐
-                                               └──deliver──────────────────┴──> outbox
-
-    new ──HELLO──> established ──(the client breaks the framing, `end`)──> closing ──> closed
-
-A request that cannot be carried out is answered with ERROR and its correlation, and the connection goes on. What
-makes the rest of the stream meaningless (framing, no correlation, a failed handshake) is answered with ERROR 0,
-and the connection ends. The driver (connection.py) moves the bytes and obeys `reading_paused` and `throttle_ms`.
+A failed request gets an ERROR with its correlation id, and the connection continues. Bad framing, a missing
+correlation id or a failed handshake gets an ERROR with correlation 0, and the connection closes. The driver
+(connection.py) does the I/O and obeys `reading_paused` and `throttle_ms`.
 """
 
 from __future__ import annotations
@@ -35,23 +30,23 @@ Handler = Callable[["Session", Any, memoryview], None]
 
 
 class Driver(Protocol):
-    """Whoever moves the session's bytes. All calls may come from the broker's task: they must only take note."""
+    """The I/O side of a session. Callbacks may run in the broker's task, so they must only record or wake."""
 
     def output_waits(self) -> None:
-        """The outbox was empty and is not any more."""
+        """Signal that the write buffer is no longer empty."""
 
     def reading_resumed(self) -> None:
-        """`reading_paused` became false."""
+        """Signal that `reading_paused` became false."""
 
     def session_closing(self) -> None:
-        """`closing` became true: send what is in the outbox, then close."""
+        """Flush the write buffer, then close the connection."""
 
     def defect(self, error: Exception) -> None:
-        """An exception that nobody expected, for the log."""
+        """Log an unexpected exception."""
 
 
 class Session:
-    """One connection's protocol. `client` names it to the broker (fair share, permits)."""
+    """Protocol state of one connection. `client` identifies the connection to the broker's admission control."""
 
     __slots__ = (
         "_client",
@@ -99,21 +94,21 @@ class Session:
         self.namespace = Namespace("")
         self.established = False
         self.closing = False
-        """The last word is said: nothing is read or answered any more."""
+        """Whether the session has stopped reading and responding."""
         self.closed = False
-        """Everything that the broker held for this client is given back."""
+        """Whether the client's resources in the broker have been released."""
         self.reading_paused = False
-        """More requests would be too many: the driver must not `receive` or `proceed`."""
+        """Backpressure flag. While it is set, the driver must not call `receive` or `proceed`."""
         self.has_requests = False
-        """Requests have arrived that were not looked at, because reading was paused."""
+        """Whether unprocessed input remains because reading was paused."""
         self.throttle_ms = 0
-        """How long the driver should leave requests unread, from now; it takes this with `take_throttle_ms`."""
+        """How long the driver should pause reading; see `take_throttle_ms`."""
         self.fetches_waiting = 0
         self.transactions: dict[str, tuple[int, int] | None] = {}
-        """Those that it has begun and not ended, by id: producer id and epoch, once it was told them."""
+        """Open transactions by id, with (producer id, epoch) once assigned."""
         self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
-        """How long the client may be silent; 0: no heartbeat was negotiated."""
+        """How long the client may be silent, or 0 if no heartbeat was negotiated."""
         self.outbox = Outbox(
             limits.outbox_bytes_high,
             limits.outbox_bytes_low,
@@ -129,26 +124,26 @@ class Session:
         self._handlers = handlers
         self._frames = FrameReader(self.max_frame_bytes)
         self._pending: dict[int, Promise[Any]] = {}
-        """Everything asked of the broker and not answered, but for publishes, in the order of asking."""
+        """In-flight requests other than publishes, in arrival order."""
         self._numbers = 0
         self._finishing: PlaitError | None = None
         self._has_queues = False
-        """Queues may belong to it, which go with it."""
+        """Whether the connection may own exclusive queues."""
 
-    # what the driver calls
+    # called by the driver
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that have arrived and are not part of a request that was looked at."""
+        """Bytes received but not yet processed."""
         return self._frames.pending_bytes
 
     @property
     def mid_frame(self) -> bool:
-        """The client has sent a part of a frame and owes the rest."""
+        """Whether the session is waiting for the rest of a frame."""
         return not self.has_requests and self._frames.pending_bytes > 0
 
     def receive(self, data: Buffer) -> None:
-        """Take what the client sent; raises nothing."""
+        """Process bytes from the client. Never raises."""
         if self.closing:
             return
         self.bytes_received += len(data)
@@ -156,23 +151,23 @@ class Session:
         self.proceed()
 
     def proceed(self) -> None:
-        """Look at the requests that have arrived, until there are no more or reading is paused; raises nothing."""
+        """Process buffered requests until none are left or reading pauses. Never raises."""
         try:
             self.has_requests = self.reading_paused
             if not (self.closing or self.reading_paused):
                 self._look_at_requests()
-        except PlaitError as error:  # of the framing: what follows in the stream means nothing
+        except PlaitError as error:  # after a framing error the rest of the stream is meaningless
             self.end(error)
-        except Exception as error:  # a defect: it must end this connection and nothing else
+        except Exception as error:  # a bug must close only this connection
             self.fail(error)
 
     def take_throttle_ms(self) -> int:
-        """How long to leave requests unread, once."""
+        """Return and reset the requested pause in reading."""
         throttle_ms, self.throttle_ms = self.throttle_ms, 0
         return throttle_ms
 
     def finish(self, error: PlaitError) -> None:
-        """Take no more requests; when those under way are answered, `end`. Waiting fetches are not waited for."""
+        """Stop taking requests, and call `end` once those in flight have responses. Long polls are not awaited."""
         self._finishing = error
         self.reading_paused = True
         self.consumers.pause()
@@ -180,7 +175,7 @@ class Session:
             self.end(error)
 
     def end(self, error: PlaitError) -> None:
-        """Say why, as the last word, and give back what the broker holds; does nothing when closing already."""
+        """Send `error` as the final frame and release the client's resources. Does nothing if already closing."""
         if self.closing:
             return
         self.counters.failed(error.code)
@@ -191,12 +186,12 @@ class Session:
         self._driver.session_closing()
 
     def close(self) -> None:
-        """The connection is over: return all leases, abandon what is under way. May be called again."""
+        """Requeue all leases and abandon in-flight requests. Idempotent."""
         if self.closed:
             return
         self.closed = self.closing = True
         self.has_requests = False
-        self._frames = FrameReader(self.max_frame_bytes)  # what was not looked at will not be: let it go
+        self._frames = FrameReader(self.max_frame_bytes)  # free the unprocessed input
         if self.publishing.pending:
             self.broker.publisher.client_gone(self._client)
         if self._has_queues:
@@ -207,10 +202,10 @@ class Session:
         for promise in pending.values():
             promise.abandon()
 
-    # what requests, publishing and consuming call
+    # called by request handlers
 
     def establish(self, namespace: str) -> None:
-        """HELLO was good. Raises NameInvalid."""
+        """Complete the handshake. Raises NameInvalid."""
         self.namespace = Namespace(namespace)
         self.established = True
 
@@ -245,8 +240,7 @@ class Session:
         encode: Callable[[T], Sequence[Buffer]],
         waits: bool = False,
     ) -> None:
-        """Answer when the promise is done: `encode` makes the frame. `waits`: a fetch or heartbeat, which takes
-        its time."""
+        """Send the frame that `encode` builds from the promise's result, or an ERROR if the promise rejects."""
         self._numbers += 1
         number = self._numbers
         self._pending[number] = promise
@@ -254,7 +248,7 @@ class Session:
 
         def done(promise: Promise[T]) -> None:
             if self._pending.pop(number, None) is None:
-                return  # closed in between
+                return  # the session has closed
             self.fetches_waiting -= waits
             try:
                 if promise.error is not None:
@@ -262,23 +256,22 @@ class Session:
                 else:
                     self.outbox.append(encode(promise.result()))
                 self.answered()
-            except Exception as error:  # it runs in the broker's task, which a defect of ours must not end
+            except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
                 self.fail(error)
 
         promise.then(done)
 
     def check_waiting(self, what: str) -> None:
-        """Whether another request may wait for something to come. Raises LimitReached."""
+        """Raise LimitReached if the connection cannot start another long poll."""
         most = self.limits.fetches_waiting_max
         if self.fetches_waiting >= most:
             raise LimitReached(
-                f"this connection has {most} fetches and heartbeats waiting, which is its limit; nothing was "
-                f"done: "
-                f"{what} again when one of them is answered"
+                f"this connection has {most} fetches and heartbeats waiting, which is its limit; {what} "
+                "again when one completes"
             )
 
     def answer_error(self, correlation: int, error: Exception) -> None:
-        """Answer with ERROR; one that is not for clients goes to the log, and the client is told where to look."""
+        """Send an ERROR. Anything other than a PlaitError is logged and sent as InternalError."""
         if self.closing:
             return
         if not isinstance(error, PlaitError):
@@ -288,7 +281,7 @@ class Session:
         self.outbox.append(messages.failed(correlation, self.namespace.error(error)))
 
     def answered(self) -> None:
-        """An answer was given: go on reading if that was too much before, or end if it was the last one."""
+        """Resume reading, or complete a graceful shutdown, if the response just sent allows it."""
         if self._finishing is not None:
             if self._unanswered() == 0:
                 self.end(self._finishing)
@@ -296,20 +289,18 @@ class Session:
             self._resume()
 
     def throttle(self, throttle_ms: int) -> None:
-        """The broker wants this client to be quiet for a while."""
+        """Ask the driver to stop reading requests for `throttle_ms`."""
         self.throttle_ms = max(self.throttle_ms, throttle_ms)
 
     def fail(self, error: Exception) -> None:
-        """A defect: log it, tell the client that it was not its fault, and close this connection."""
+        """Log an unexpected exception and close the connection with InternalError."""
         self._driver.defect(error)
-        self.end(InternalError("the broker failed on this connection, which ends; its log has the details"))
+        self.end(InternalError("the broker failed on this connection and is closing it; its log has the details"))
 
     def belongs_to(self) -> str:
-        """What this connection is called in the cluster: a queue that is about to be made goes with it."""
+        """Register the connection as an owner of exclusive queues, and return its cluster-wide id."""
         self._has_queues = True
         return self.broker.exclusives.begin(self._client)
-
-    # inside
 
     def _look_at_requests(self) -> None:
         limits = self.limits
@@ -329,16 +320,14 @@ class Session:
     def _request(self, head: list[Any], payload: memoryview) -> None:
         correlation = messages.correlation_of(head)
         if not correlation:
-            raise BadRequest(
-                "the request has no correlation, a number from 1 to 2**32-1; nothing was done, the connection ends"
-            )
+            raise BadRequest("the request needs a correlation id from 1 to 2**32-1; closing the connection")
         try:
             request = messages.parse_request(head)
             kind = request.KIND
             if not self.established and kind != messages.HELLO:
-                raise BadRequest("the first request must be HELLO; nothing was done, the connection ends")
+                raise BadRequest("the first request must be HELLO; closing the connection")
             if payload and kind != messages.PUBLISH:
-                raise BadRequest(f"a request of kind {kind} has no payload; nothing was done")
+                raise BadRequest(f"a request of kind {kind} must have no payload")
             self.consumers.heard(request)
             self._handlers[kind](self, request, payload)
         except PlaitError as error:
@@ -347,7 +336,7 @@ class Session:
             self.answer_error(correlation, error)
 
     def _unanswered(self) -> int:
-        """Requests that the broker is working on; not those that wait for records."""
+        """Count the in-flight requests, excluding long polls."""
         return self.publishing.pending + len(self._pending) - self.fetches_waiting
 
     def _resume(self) -> None:
@@ -372,10 +361,10 @@ class Session:
             if self._finishing is None:
                 self.consumers.resume()
             self.answered()
-        except Exception as error:  # a defect: it must end this connection and nothing else
+        except Exception as error:  # a bug must close only this connection
             self.fail(error)
 
 
 def connection_error(error: PlaitError) -> list[Buffer]:
-    """The ERROR frame with which a connection ends."""
+    """Encode the ERROR frame that closes a connection."""
     return messages.failed(0, error)

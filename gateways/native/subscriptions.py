@@ -1,4 +1,4 @@
-"""What the gateway does with requests about shared subscriptions of topics."""
+"""Handlers for topic subscriptions: SUBSCRIBE, UNSUBSCRIBE, SEEK and POSITION."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from plait.wire import Buffer, messages, subscribing
 
 
 def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -> None:
-    """Make a subscription, if there is none of that name."""
+    """Create a shared subscription unless it exists."""
     names = session.namespace
 
     promise = session.broker.subscriptions.subscribe(
@@ -26,7 +26,7 @@ def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryvie
 
 
 def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
-    """Have a subscription begin anew."""
+    """Move a subscription to another offset."""
     names = session.namespace
 
     def sought(positions: list[tuple[int, int]]) -> list[Buffer]:
@@ -44,7 +44,7 @@ def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
 
 
 def position(session: Session, request: subscribing.Position, _: memoryview) -> None:
-    """Say where a stream subscription is, now or when it was set to another place. Raises LimitReached."""
+    """Reply with a stream subscription's offsets, long-polling for the next seek. Raises LimitReached."""
     session.check_waiting("ask")
     names = session.namespace
 
@@ -66,4 +66,3 @@ HANDLERS: dict[int, Handler] = {
     subscribing.SEEK: seek,
     subscribing.POSITION: position,
 }
-"""By kind of request."""

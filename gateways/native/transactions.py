@@ -1,7 +1,4 @@
-"""What the gateway does with requests of transactions (plait/wire/transactions.py).
-
-A transactional id is a name like any other: in a namespace it is another one than outside.
-"""
+"""Handlers for transaction requests. Transactional ids are namespaced like other names."""
 
 from __future__ import annotations
 
@@ -15,12 +12,11 @@ from replication.runtime.actor import Promise
 
 
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:
-    """Begin a transaction. Raises LimitReached: others are to find room for theirs, too."""
+    """Begin a transaction. Raises LimitReached so that one connection cannot fill the coordinators."""
     most = session.limits.transactions_max
     if len(session.transactions) >= most and request.transaction not in session.transactions:
         raise LimitReached(
-            f"this connection has begun {most:,} transactions that it did not end, which is its limit; nothing "
-            "was begun: end some of them",
+            f"this connection has {most:,} open transactions, which is its limit; commit or abort some of them",
             limit=most,
         )
     session.transactions.setdefault(request.transaction)
@@ -41,7 +37,7 @@ def begin(session: Session, request: transactions.BeginTransaction, _: memoryvie
 
 
 def join(session: Session, request: transactions.JoinTransaction, _: memoryview) -> None:
-    """Bring a transaction to partitions."""
+    """Add partitions to a transaction."""
     full = session.namespace.full
     places = [(full(name), number) for name, numbers in request.partitions.items() for number in numbers]
     promise = session.broker.transactions.join(_key(session, request), places)
@@ -65,7 +61,7 @@ def take(session: Session, request: transactions.TakeInTransaction, _: memoryvie
 
 
 def commit(session: Session, request: transactions.CommitInTransaction, _: memoryview) -> None:
-    """Store positions in a transaction."""
+    """Commit offsets in a transaction."""
     full = session.namespace.full
     promise = session.broker.transactions.commit(
         _key(session, request),
@@ -80,7 +76,7 @@ def commit(session: Session, request: transactions.CommitInTransaction, _: memor
 
 
 def end(session: Session, request: transactions.EndTransaction, _: memoryview) -> None:
-    """Commit a transaction or give it up."""
+    """Commit or abort a transaction."""
 
     def decided(value: Decision) -> list[Buffer]:
         return messages.ok(request.correlation, {**value._asdict(), "fenced": value.why == FENCED})
@@ -92,7 +88,7 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
 
 
 def names(session: Session, request: transactions.Transactions, _: memoryview) -> None:
-    """List the transactions that the client can see and that have not ended."""
+    """List the unfinished transactions in the client's namespace."""
 
     session.reply_visible(request.correlation, session.broker.transactions.names())
 
@@ -117,4 +113,3 @@ HANDLERS: dict[int, Handler] = {
     kinds.TRANSACTIONS: names,
     kinds.DESCRIBE_TRANSACTION: describe,
 }
-"""Every request of transactions."""

@@ -1,9 +1,4 @@
-"""What waits to be sent to one client: encoded buffers in order, and how many bytes they are.
-
-    answers, deliveries ──append──> Outbox ──take──> the driver's writer ──> socket
-
-Many small buffers leave as one; a large one leaves as it is, without being copied.
-"""
+"""Output buffer of one connection. Small buffers are coalesced, and large ones are sent without copying."""
 
 from __future__ import annotations
 
@@ -13,16 +8,16 @@ from collections.abc import Callable, Sequence
 from replication.runtime.environment import Buffer
 
 SEND_BYTES = 256 * 1024
-"""Bytes handed to the socket at once; the time that a client has to take them is SEND_STALL_S."""
+"""Maximum size of one socket write, which must complete within SEND_STALL_S."""
 JOIN_BYTES_MAX = 64 * 1024
-"""Bytes of a buffer above which it is sent on its own, because copying it would cost more than a call."""
+"""Larger buffers are sent separately, because copying them would cost more than a system call."""
 
 
 class Outbox:
-    """A queue of buffers with two marks: `crowded` becomes true above `high_bytes` and false below `low_bytes`.
+    """A queue of buffers with watermarks: `full` turns on above `high_bytes` and off below `low_bytes`.
 
-    `on_first` is called when something is put into an empty outbox, `on_crowded` and `on_relieved` when
-    `crowded` changes. Nothing is refused here: whoever fills it looks at `crowded`.
+    `on_first` fires when the queue stops being empty, and `on_full` and `on_drained` when `full` changes.
+    Appending never fails, so writers must check `full`.
     """
 
     __slots__ = ("_buffers", "_high", "_low", "crowded", "on_crowded", "on_first", "on_relieved", "size_bytes")
@@ -45,10 +40,10 @@ class Outbox:
         self.on_relieved = on_relieved
 
     def append(self, buffers: Sequence[Buffer]) -> None:
-        """Put an encoded frame at the end; the buffers must not change any more."""
+        """Queue an encoded frame. The caller must not modify the buffers afterwards."""
         first = not self._buffers
         for buffer in buffers:
-            if size := len(buffer):  # an empty one would look like the end to `take`
+            if size := len(buffer):  # `take` uses an empty buffer to mean that the queue is empty
                 self._buffers.append(buffer)
                 self.size_bytes += size
         if first:
@@ -58,7 +53,7 @@ class Outbox:
             self.on_crowded()
 
     def take(self) -> Buffer:
-        """Remove and return what should be sent next: at most SEND_BYTES, b"" when nothing waits."""
+        """Remove and return up to SEND_BYTES, or b"" if the queue is empty."""
         buffers = self._buffers
         if not buffers:
             return b""

@@ -1,7 +1,6 @@
-"""The consumers of a queue, each in all partitions at once; in those, too, that the queue gets while they consume.
+"""A consumer's attachment to a queue or shared subscription.
 
-CONSUME ──> Attachment ── one Attending a partition ──> wherever that is led
-                └─────── and one more for each partition that the catalogue comes to have
+An attachment has one `ConsumerProxy` per partition, including partitions that are added later.
 """
 
 from __future__ import annotations
@@ -26,16 +25,16 @@ from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, 
 from replication.runtime.actor import Promise, rejected
 
 CLAIM_RECORDS_MAX = 10_000
-"""Records that a consumer takes over from others at once."""
+"""Maximum records that one claim transfers."""
 CLAIM_OFFSETS_MAX = 1_000
-"""Offsets of which a claim may say that it wants these: all of them are looked at."""
+"""Maximum offsets that a claim may list, since each one is examined."""
 
 Make = Callable[[int, int, int], Attending]
-"""A consumer of one partition: its number, its group, how many partitions there are."""
+"""Creates a proxy from (partition number, Raft group, partition count)."""
 
 
 class Attachment:
-    """One consumer's hold on all partitions of a queue or shared subscription."""
+    """One consumer, attached to all partitions of a queue or shared subscription."""
 
     def __init__(
         self,
@@ -48,13 +47,13 @@ class Attachment:
     ) -> None:
         self.topic_id = topic_id
         self.subscription_id = 0
-        """Of a topic's shared subscription; 0: it consumes a queue."""
+        """Id of the shared subscription, or 0 for a queue."""
         self.departed: Callable[[bool], Promise[None]] | None = None
-        """Called when it is over: whether its owner has said so. Who waits for the end waits for this, too."""
+        """Called after detaching, with whether the client cancelled. `detach` waits for the returned promise."""
         self.on_timeout: Callable[[], bool] = lambda: False
         """Called when a lease has timed out. If it returns True, nothing more is leased until `alive`."""
         self._stalled = False
-        self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the one that is isolated
+        self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
         self._routes = routes
         self._attachments = attachments
@@ -64,10 +63,10 @@ class Attachment:
         self._over = False
         self._attached = False
         self._paused = True
-        self._members: list[Attending] = []  # in the order of the partitions
+        self._members: list[Attending] = []  # indexed by partition
 
     def ended(self, error: PlaitError) -> None:
-        """One partition serves it no more: it is over in all of them, and its owner is told, once."""
+        """Detach from all partitions because of `error`, and notify the gateway once."""
         if not self._over:
             self.detach(excused=True)
             try:
@@ -110,11 +109,11 @@ class Attachment:
     def claim(
         self, partition: int, ranges: Sequence[tuple[int, int]], idle_ms: int, limit: int, counts: bool
     ) -> Promise[tuple[int, list[tuple[int, int, int]]]]:
-        """Take over records that others have held for so long: of these, or, where there are none, of all; at most
-        `limit`. The answer: lease id, [(first, last, deliveries), ...].
+        """Take over up to `limit` records that other consumers have held for at least `idle_ms`.
 
-        They are delivered as all others are, and may be more than it is to hold by its prefetch: it has asked for
-        them, and is given nothing else until it holds less. `counts`: it is another delivery.
+        Empty `ranges` match all records. Resolves to (lease id, [(first, last, deliveries), ...]). Claimed records
+        are delivered normally and may exceed the prefetch limit, which then blocks other deliveries. `counts`
+        increments their delivery count.
         """
         if not 0 <= partition < len(self._members):
             return rejected(NotFound(f"there is no partition {partition}; nothing was claimed"))
@@ -134,23 +133,23 @@ class Attachment:
         return self._routes.ask(member.group, ApplyCommand(command))
 
     async def attach(self, groups: Sequence[int]) -> Attachment:
-        """Begin to consume, in all partitions or in none. Raises PlaitError."""
+        """Attach to all partitions, or to none. Raises PlaitError."""
         self._attachments.add(self)
-        topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # it may have more by now
+        topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # partitions may have been added
         self.grow(groups if topic is None else topic.groups)
         try:
-            for consumer in self._members:  # there may come to be more meanwhile
+            for consumer in self._members:  # the list can grow during the loop
                 consumer.come_with(self._members[0])
                 await consumer.attach()
         except PlaitError:
             self.detach()
             raise
         self._attached = True
-        self.resume()  # nothing is delivered before whoever attached has the attachment in hand
+        self.resume()  # deliveries start only once the caller has the attachment
         return self
 
     def grow(self, groups: Sequence[int]) -> None:
-        """These are the partitions by now: it consumes those, too, that it did not know."""
+        """Create proxies for the partitions in `groups` that have none yet."""
         for number in range(len(self._members), len(groups)):
             consumer = self._make(number, groups[number], len(groups))
             self._members.append(consumer)
@@ -159,7 +158,7 @@ class Attachment:
             if self._attached:
                 consumer.throttle(self._members[0].throttled)
                 consumer.pause(self._is_paused(number))
-                consumer.lost(Unavailable("the partition is new, and nobody was asked yet"))  # so it looks for it
+                consumer.lost(Unavailable("not yet attached to the new partition"))  # triggers the attach
 
     def pause(self) -> None:
         """Lease nothing more to this consumer until `resume`."""
@@ -178,7 +177,7 @@ class Attachment:
         self._update_paused()
 
     def alive(self) -> None:
-        """The client has shown a sign of life since its lease timed out."""
+        """Resume a consumer that stalled on a lease timeout."""
         self._stalled = False
         self._update_paused()
 
@@ -233,10 +232,11 @@ class Attachment:
     def detach(
         self, *, cancelled: bool = False, seen: Mapping[int, Delivered] | None = None, excused: bool = False
     ) -> Promise[None]:
-        """End the consumer and requeue what it holds.
+        """End the consumer and requeue its leases.
 
-        `cancelled`: the client asked for it. `seen`: by partition, the last record that the program saw; later
-        ones are requeued uncounted. `excused`: the broker is the cause, so nothing counts toward `max_deliveries`.
+        `cancelled` means that the client asked for this. `seen` gives the last record that the application saw in
+        each partition; later ones are requeued uncounted. `excused` means that the broker is the cause, so nothing
+        counts toward `max_deliveries`.
         """
         departed = self.departed if not self._over else None
         self._over = True
@@ -251,7 +251,7 @@ class Attachment:
         def one_done(_: Promise[None]) -> None:
             nonlocal left
             left -= 1
-            if left == 0 and departed is not None:  # by now what it held may have become dead letters
+            if left == 0 and departed is not None:  # last, since requeuing can produce dead letters
                 departed(cancelled).then(done.take)
             elif left == 0:
                 done.resolve(None)
@@ -262,28 +262,28 @@ class Attachment:
 
 
 class Attachments:
-    """All of this node's clients."""
+    """The attachments of this node's clients."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self.catalogue = catalogue
         self._all: dict[Attachment, None] = {}
 
     def add(self, attachment: Attachment) -> None:
-        """It begins."""
+        """Register an attachment."""
         self._all[attachment] = None
 
     def remove(self, attachment: Attachment) -> None:
-        """It is over."""
+        """Unregister an attachment, if it is registered."""
         self._all.pop(attachment, None)
 
     def look(self) -> None:
-        """The catalogue may have more partitions now."""
+        """Extend attachments to new partitions, and close those whose queue or subscription was deleted."""
         for attachment in list(self._all):
             topic = self.catalogue.topic_by_id(attachment.topic_id)
             number = attachment.subscription_id
             if number and self.catalogue.subscriptions.by_id(number) is None:
-                attachment.ended(NotFound("the subscription was deleted; nothing more comes"))
+                attachment.ended(NotFound("the subscription was deleted"))
             elif topic is None:  # at once: a queue recreated under its name issues the same lease ids
-                attachment.ended(NotFound("the queue was deleted; nothing more comes"))
+                attachment.ended(NotFound("the queue was deleted"))
             else:
                 attachment.grow(topic.groups)

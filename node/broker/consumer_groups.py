@@ -1,7 +1,4 @@
-"""Consumer groups as gateways see them: topics by name, every call answered by a promise.
-
-gateway ──> ConsumerGroups ──name to topic id──> Routes ──> the subscription's coordinator, wherever it is led
-"""
+"""Consumer group operations: translates topic names to ids and calls the group's coordinator."""
 
 from __future__ import annotations
 
@@ -43,22 +40,22 @@ from replication.runtime.environment import Tasks
 
 T = TypeVar("T")
 MEMBER_CHARACTERS_MAX = 100
-"""Characters of a member's id."""
+"""Maximum length of a member id."""
 MEMBER_CLIENT_CHARACTERS_MAX = 200
-"""Characters of the name of a member's client."""
+"""Maximum length of a member's client name."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupAssignment:
-    """What a member may read."""
+    """The partitions assigned to a member in one generation."""
 
     generation: int
     partitions: dict[str, list[int]]
-    """By topic; both sorted."""
+    """Sorted partition numbers by topic, in name order."""
 
 
 class ConsumerGroups:
-    """The facade of groups; a part of Broker."""
+    """Consumer group membership and commits (`Broker.groups`)."""
 
     def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
         self._metadata = metadata
@@ -69,27 +66,26 @@ class ConsumerGroups:
     def join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
     ) -> Promise[GroupAssignment]:
-        """Come into the group of a subscription, or come again, and read these topics.
+        """Join or rejoin a group to read `topics`, with session timeout `session_ms`.
 
-        `member`: an id that the client has drawn, so that a join which is sent again makes no second member.
-        `session_ms`: how long the member may be silent. Rejects with NotFound, WrongKind, NameInvalid,
-        SettingInvalid, LimitReached, NotLeader.
+        The client chooses the `member` id, so a retry adds no second member. Rejects with NotFound, WrongKind,
+        NameInvalid, SettingInvalid, LimitReached or NotLeader.
         """
         return spawn_request(self._tasks, "join", self._join(group, member, client, topics, session_ms))
 
     def heartbeat(
         self, group: str, member: str, acknowledged: int, known: int, wait_ms: int
     ) -> Promise[GroupAssignment]:
-        """What a member may read now; if it has `known` that generation, as soon as it changes or `wait_ms` is
-        over.
+        """Renew a member's session and return its assignment, waiting up to `wait_ms` while the generation is
+        `known`.
 
-        `acknowledged`: the last generation to whose partitions the member has confined itself. Rejects with
-        StaleGeneration: it is no member (any more); NotLeader.
+        `acknowledged` is the last generation whose assignment the member has applied. Rejects with StaleGeneration
+        for a non-member, or with NotLeader.
         """
         return self._named(self._ask(group, HeartbeatTo(group, member, acknowledged, known, wait_ms)))
 
     def leave(self, group: str, member: str) -> Promise[None]:
-        """Go: what the member had is given to others at once. To leave twice is no error."""
+        """Leave a group, which reassigns the member's partitions immediately. Idempotent."""
         return self._ask(group, LeaveFrom(group, member))
 
     def commit(
@@ -101,10 +97,10 @@ class ConsumerGroups:
         positions: Sequence[tuple[int, int]],
         sought: int = ANY_SEEK,
     ) -> Promise[None]:
-        """Store a member's positions in a topic, as it knows them in that generation.
+        """Commit a member's offsets in a topic.
 
-        Rejects with StaleGeneration, having stored nothing, unless it has held all of these partitions since, or
-        if the subscription was set to another place since `sought`.
+        Rejects with StaleGeneration, storing nothing, if the member has not owned all these partitions since
+        `generation` or if there has been a seek since `seek_epoch`.
         """
         try:
             check_subscription_name(group)
@@ -120,14 +116,12 @@ class ConsumerGroups:
         return self._ask(group, MemberCommitTo(group, member, generation, topic.topic_id, positions, known))
 
     def names(self) -> Promise[list[GroupSummary]]:
-        """All groups that have members; only whoever leads the coordinators can say so."""
+        """List the groups that have members. Needs the leaders of all coordinators."""
         return spawn_request(self._tasks, "groups", self._names())
 
     def describe(self, group: str) -> Promise[GroupInfo]:
-        """A group: its members, who has what, and how far they are. Rejects with NotFound if it has no members."""
+        """Describe a group's members, assignments and offsets. Rejects with NotFound if it has no members."""
         return spawn_request(self._tasks, "group", self._describe(group))
-
-    # inside
 
     async def _join(
         self, group: str, member: str, client: str, topics: Sequence[str], session_ms: int
@@ -136,9 +130,7 @@ class ConsumerGroups:
         check_subscription_name(group)
         _check_member(member, client, session_ms)
         if not 0 < len(topics) <= MEMBER_TOPICS_MAX:
-            raise LimitReached(
-                f"a member reads 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}; it did not join"
-            )
+            raise LimitReached(f"a group member must read 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}")
         if any(self._metadata.resolve(name) is None for name in topics):
             await self._metadata.confirm()
         found = [self._resolver.find(name, "topic") for name in topics]
@@ -165,7 +157,7 @@ class ConsumerGroups:
         return promise
 
     def _with_names(self, assigned: Assigned) -> GroupAssignment:
-        """Topics that this node does not know of (they are gone, or it is behind) are left out."""
+        """Replace topic ids with names, omitting topics that this node's catalogue lacks."""
         partitions: dict[str, list[int]] = {}
         for topic_id, partition in assigned.partitions:
             topic = self._metadata.catalogue.topic_by_id(topic_id)
@@ -191,18 +183,21 @@ class ConsumerGroups:
         return convert({**found[0], "topics": sorted(topics, key=lambda topic: str(topic["name"]))}, GroupInfo)
 
     def _name_of(self, topic_id: int) -> str:
-        """A topic's name; "" for one that this node does not know of."""
+        """Return a topic's name, or "" if this node's catalogue lacks it."""
         topic = self._metadata.catalogue.topic_by_id(topic_id)
         return topic.name if topic is not None else ""
 
 
 def _check_member(member: str, client: str, session_ms: int) -> None:
     if not 0 < len(member) <= MEMBER_CHARACTERS_MAX or not member.isprintable():
-        raise BadRequest(f"a member's id has 1 to {MEMBER_CHARACTERS_MAX} printable characters; it did not join")
+        raise BadRequest(
+            f"a member id must have 1 to {MEMBER_CHARACTERS_MAX} printable characters, got {member!r:.120}"
+        )
     if len(client) > MEMBER_CLIENT_CHARACTERS_MAX:
-        raise BadRequest(f"a client's name has at most {MEMBER_CLIENT_CHARACTERS_MAX} characters; it did not join")
+        raise BadRequest(
+            f"a client name may have at most {MEMBER_CLIENT_CHARACTERS_MAX} characters, not {len(client)}"
+        )
     if not SESSION_MS_MIN <= session_ms <= SESSION_MS_MAX:
         raise SettingInvalid(
-            f"a session lasts from {SESSION_MS_MIN:,} to {SESSION_MS_MAX:,} ms, not {session_ms:,}; "
-            "the member did not join"
+            f"the session timeout must be from {SESSION_MS_MIN:,} to {SESSION_MS_MAX:,} ms, not {session_ms:,}"
         )

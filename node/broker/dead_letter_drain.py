@@ -1,10 +1,7 @@
-"""What goes by itself, since nobody uses it or its connection is over, stays until its dead letters are out.
+"""Delays the automatic deletion of a queue or subscription until its dead letters have been moved.
 
-    it is to go ──> its partitions are asked: does a dead letter wait, or may a consumer still make one?
-                        ├─ no ──> it goes
-                        └─ yes, or one of them does not say ──> it stays as it was, and is asked again later
-
-Whoever deletes a queue or a subscription takes along what waits there.
+Deletion is refused, for the caller to retry, while any partition has pending dead letters, could still produce
+some, or does not respond. An explicit delete does not wait, and discards pending dead letters.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from replication.runtime.environment import Tasks
 
 
 class LastLetters:
-    """Finds out whether dead letters are on their way."""
+    """Asks partition leaders whether dead letters are pending."""
 
     def __init__(self, metadata: Metadata, routes: Routes) -> None:
         self._metadata = metadata
@@ -33,12 +30,14 @@ class LastLetters:
         self._routes = routes
 
     async def of_queue(self, topic_id: int) -> bool:
-        """Whether a queue has some, or leases or consumers that may make some; also where nobody can say so."""
+        """Return whether a queue has pending dead letters or could still produce some. True if unknown."""
         topic = self._catalogue.topic_by_id(topic_id)
         return topic is not None and await self._wait(topic, QUEUE_SUBSCRIPTION)
 
     async def of_subscription(self, subscription_id: int) -> bool:
-        """The same of a topic's shared subscription."""
+        """Return whether a shared subscription has pending dead letters or could still produce some. True if
+        unknown.
+        """
         found = self._catalogue.subscriptions.by_id(subscription_id)
         topic = self._catalogue.topic_by_id(found.topic_id) if found is not None else None
         if found is None or topic is None or found.settings.dead_letter is None:
@@ -47,7 +46,7 @@ class LastLetters:
 
     async def _wait(self, topic: Topic, subscription: str) -> bool:
         try:
-            await self._metadata.confirm()  # it may have settings or partitions that this node has not heard of
+            await self._metadata.confirm()  # the local settings or partition list may be stale
             topic = self._catalogue.topic_by_id(topic.topic_id) or topic
             if topic.kind == "queue" and topic.settings.dead_letter is None:
                 return False
@@ -56,23 +55,22 @@ class LastLetters:
                 _, on_lease, attached = found.shared.get(subscription, (0, 0, 0))
                 if found.letters(subscription) or on_lease or attached:
                     return True
-        except PlaitError:  # it is asked again
+        except PlaitError:  # the caller retries
             return True
         return False
 
 
 class Parting:
-    """Has the catalogue delete what goes by itself."""
+    """Submits automatic deletions to the catalogue once no dead letters are pending."""
 
     def __init__(self, ask: Callable[[Command], Promise[Any]], tasks: Tasks) -> None:
-        """`ask`: have a command applied to the catalogue."""
         self._ask = ask
         self._tasks = tasks
         self.letters: LastLetters | None = None
         """None while this node is starting."""
 
     def ask(self, command: DeleteTopic | Vanish) -> Promise[Any]:
-        """Have it deleted; rejects with Unavailable while dead letters are on their way from there."""
+        """Submit a deletion. Rejects with Unavailable while dead letters are pending."""
         promise: Promise[Any] = Promise()
         self._tasks.spawn("parting", self._part, command, promise)
         return promise
@@ -86,6 +84,6 @@ class Parting:
         else:
             wait = await letters.of_queue(command.topic_id)
         if wait:
-            promise.reject(Unavailable("dead letters are on their way from there; nothing was deleted; try again"))
+            promise.reject(Unavailable("cannot delete while dead letters are pending; try again"))
         else:
             self._ask(command).then(promise.take)

@@ -1,12 +1,7 @@
-"""Removes subscriptions that are not durable when nobody has consumed them for a while.
+"""Deletes non-durable subscriptions that have had no consumer for a grace period.
 
-    its last consumer is cut off ──VANISH_MS without one──> Vanish ──> gone, unless somebody has come meanwhile
-
-One that cancels takes the subscription with it at once (cluster/catalogue/subscriptions.py); this is for those whose
-connection broke, and who may be back in a moment, and for subscriptions whose dead letters were not out yet.
-
-One per node; works on the one that leads the catalogue. It keeps nothing that matters: whoever leads next begins
-to wait anew.
+When the last consumer cancels, the catalogue deletes the subscription immediately. This module covers consumers
+that lost their connection and may return, and subscriptions that still had pending dead letters.
 """
 
 from __future__ import annotations
@@ -20,37 +15,37 @@ from cluster.model.subscription_commands import Vanish
 from replication.runtime.actor import Actor, Host, Promise
 
 VANISH_MS = 10_000
-"""How long a subscription that is not durable stays without a consumer when its last one was cut off."""
+"""How long a non-durable subscription survives without consumers."""
 LOOK_MS = 1_000
-"""Time between two looks while there is such a one."""
+"""Interval between checks while a subscription has no consumers."""
 
 
 class Vanishing(Actor):
-    """See above."""
+    """Deletes unused subscriptions while this node leads the catalogue. A new leader restarts the grace periods."""
 
     def __init__(self, host: Host, catalogue: Catalogue, part: Callable[[Vanish], Promise[Any]]) -> None:
-        """`part`: have it applied to the catalogue, unless dead letters are on their way from the subscription."""
+        """`delete` submits a deletion, and rejects while dead letters are pending."""
         super().__init__(host, "vanishing")
         self._catalogue = catalogue
         self._part = part
         self._leads = False
         self._since_ns: dict[tuple[int, int], int] = {}
-        """When one was first seen without a consumer, by its id and how many it had had."""
+        """When each subscription was first seen unused, by (id, number of consumers it has ever had)."""
         self._under_way: dict[tuple[int, int], None] = {}
 
     def standing(self, leads: bool) -> None:
-        """This node leads the catalogue, and serves; or it does not."""
+        """Record whether this node leads the catalogue, and restart the grace periods."""
         self._leads = leads
         self._since_ns.clear()
         self.look()
 
     def look(self) -> None:
-        """Somebody may have come, or gone."""
+        """Schedule a check after consumers may have changed."""
         if self._leads and not self._scheduled:
             self.post(None, always=True)
 
     def handle(self, messages: list[Any]) -> None:
-        """Look who is alone, and for how long."""
+        """Delete the subscriptions whose grace period has expired."""
         if not self._leads:
             return
         now_ns = self.host.clock.monotonic_ns()
@@ -66,4 +61,4 @@ class Vanishing(Actor):
             self.host.alarm(now_ns + LOOK_MS * 1_000_000, self, None)
 
     def _asked(self, key: tuple[int, int], _: Promise[Any]) -> None:
-        del self._under_way[key]  # if it is still there, the next look asks again
+        del self._under_way[key]  # the next check retries a failed deletion

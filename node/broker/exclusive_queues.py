@@ -1,11 +1,8 @@
-"""Queues that belong to a connection, and go with it.
+"""Deletes exclusive queues when the connection that owns them closes.
 
-    connection ends ──> its node has its queues deleted, until they are
-    node ends, or is dead ──> whoever leads the catalogue does that for the lives of nodes that are over
-
-Dead letters that are on their way from there get out before, if that does not take too long: nobody can use such a
-queue any more, but whoever comes back may want its name.
-Nothing of it is kept beside the catalogue: whoever looks next finds what is left.
+Each node handles its own connections, and the catalogue leader handles those of dead or restarted nodes. Pending
+dead letters get a limited time to drain, because a reconnecting client may need the queue's name. All durable
+state is in the catalogue.
 """
 
 from __future__ import annotations
@@ -20,15 +17,15 @@ from cluster.model.topic_settings import Settings
 from replication.runtime.actor import Actor, Host, Promise
 
 LOOK_AGAIN_MS = 250
-"""Time between two looks while there is a queue to delete."""
+"""Interval between deletion attempts."""
 LETTERS_OUT_MS = 60_000
-"""How long the queues of a connection that is over wait for their dead letters to get out."""
+"""How long a closed connection's queues wait for their dead letters to drain."""
 DELETES_MAX = 64
-"""Queues whose deletion may be under way."""
+"""Maximum deletions in flight."""
 
 
 class Exclusives(Actor):
-    """One per node."""
+    """Tracks the owners of exclusive queues and deletes orphaned queues."""
 
     def __init__(
         self,
@@ -40,9 +37,10 @@ class Exclusives(Actor):
         submit: Callable[[Command], Promise[Any]],
         part: Callable[[DeleteTopic], Promise[Any]],
     ) -> None:
-        """`life`: this node's id and incarnation; `newest_start`: see Whereabouts; `leads`: the catalogue.
+        """`identity` returns this node's (id, incarnation), and `leads` whether it leads the catalogue.
 
-        `part`: as `submit`, but refused while dead letters are on their way from the queue.
+        Incarnations of a node below `newest_start(node)` have ended. `delete_if_drained` is like `submit`, but
+        rejects while dead letters are pending.
         """
         super().__init__(host, "exclusives")
         self._catalogue = catalogue
@@ -52,43 +50,43 @@ class Exclusives(Actor):
         self._submit = submit
         self._part = part
         self._here: dict[str, None] = {}
-        """Connections of this node that may have such queues."""
+        """Open connections of this node that may own exclusive queues."""
         self._over: dict[str, int] = {}
-        """Connections that are over, and may have some still; and until when these wait for their dead letters."""
+        """Closed connections that may still own queues, with the deadline for draining dead letters."""
         self._under_way: dict[int, None] = {}
         self._had_turn: dict[int, None] = {}
-        """Queues that are not asked for again before all others were: they may wait for their dead letters."""
+        """Queues already tried in this round, so that those still draining do not starve the others."""
 
     def name_of(self, client: str) -> str:
-        """What a client's connection is called in the whole cluster."""
+        """Return the cluster-wide id of a client's connection."""
         node, incarnation = self._life()
         return f"{node}.{incarnation}.{client}"
 
     def begin(self, client: str) -> str:
-        """A client is about to make such a queue; what its connection is called."""
+        """Register a connection before it creates an exclusive queue, and return its owner id."""
         name = self.name_of(client)
         self._here[name] = None
         return name
 
     def end(self, client: str) -> None:
-        """A client's connection is over."""
+        """Schedule the deletion of a closed connection's queues."""
         name = self.name_of(client)
         self._here.pop(name, None)
         self._judge(name)
 
     def created(self, settings: Settings) -> None:
-        """There is a new topic or queue: its connection may have ended while it was being made."""
+        """Check a new queue's owner, which may have disconnected during creation."""
         name = getattr(settings, "exclusive", None)
         if name:
             self._judge(name)
 
     def look(self) -> None:
-        """Nodes have come or gone, or this one leads the catalogue now: connections may be over."""
+        """Check all owners after a change of nodes or of the catalogue leader."""
         for name in self._catalogue.exclusive_queues:
             self._judge(name)
 
     def handle(self, messages: list[Any]) -> None:
-        """Have the queues deleted of connections that are over."""
+        """Submit deletions for the queues of closed connections."""
         now_ns = self.host.clock.monotonic_ns()
         for name, until_ns in list(self._over.items()):
             ask = self._part if now_ns < until_ns else self._submit
@@ -108,7 +106,7 @@ class Exclusives(Actor):
             self.host.alarm(now_ns + LOOK_AGAIN_MS * 1_000_000, self, None)
 
     def _deleted(self, topic_id: int, _: Promise[Any]) -> None:
-        del self._under_way[topic_id]  # if it is still there, the next look finds it
+        del self._under_way[topic_id]  # the next round retries a failed deletion
 
     def _judge(self, name: str) -> None:
         node, incarnation = (int(part) for part in name.split(".", 2)[:2])

@@ -1,9 +1,4 @@
-"""Reading a topic through a filter: only records that match are given out, and how far was looked in any case.
-
-fetch ──batches──> those that match ──some, or enough was looked at, or the time is over──> answer
-   ^                  └─none─┐
-   └─────────────────────────┘
-"""
+"""Filtered fetch: scans a topic until records match, the scan limit is reached or the wait expires."""
 
 from __future__ import annotations
 
@@ -17,12 +12,11 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer, Clock, Tasks
 
 LOOK_BYTES = 8 << 20
-"""Bytes of a topic, decompressed, that one request looks at: with these it is answered, if only with how far that
-was."""
+"""Decompressed bytes after which a request stops scanning and responds, even without a match."""
 NS_PER_MS = 1_000_000
 
 FetchFrom = Callable[[int, int], Promise[Fetched]]
-"""Batches from an offset on, having waited for so many ms for the first."""
+"""Fetches batches, given (offset, wait_ms)."""
 
 
 async def fetch_filtered(
@@ -34,10 +28,9 @@ async def fetch_filtered(
     clock: Clock,
     tasks: Tasks | None = None,
 ) -> Fetched:
-    """What matches from an offset on, about `max_bytes` of it. `next_offset` is behind all that was looked at.
-    `tasks`: see Turns.
+    """Return about `max_bytes` of matching records from `offset`. Raises PlaitError.
 
-    Raises PlaitError.
+    The result's `next_offset` follows the last scanned record, whether or not it matched.
     """
     matcher = matcher_of(wanted)
     deadline_ns = clock.monotonic_ns() + wait_ms * NS_PER_MS
@@ -54,8 +47,8 @@ async def fetch_filtered(
                 batches.append(matching)
                 room_bytes -= len(matching)
             if room_bytes <= 0 or offset <= header.last_offset or turns.opened_bytes >= LOOK_BYTES:
-                break  # the rest, of this batch or behind it, is for the next request
+                break  # the next request continues from here
         else:
-            offset = max(offset, found.next_offset)  # what was compacted, or given up, came in no batch
+            offset = max(offset, found.next_offset)  # skip compacted and aborted records
         if batches or not found.batches or turns.opened_bytes >= LOOK_BYTES or clock.monotonic_ns() >= deadline_ns:
             return Fetched(found.start_offset, found.end_offset, offset, batches)

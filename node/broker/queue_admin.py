@@ -1,7 +1,4 @@
-"""What operators do with the messages of a queue, as gateways see it: every call answered by a promise.
-
-gateway ──> Acting ──a command for each partition──> Routes ──> whoever leads it
-"""
+"""Queue purge and dead-letter redrive, carried out as commands to each partition's leader."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ from replication.runtime.environment import Tasks
 
 
 class Acting:
-    """A part of Broker."""
+    """Purges and redrives queues (`Broker.queues`)."""
 
     def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
         self._metadata = metadata
@@ -40,18 +37,17 @@ class Acting:
     def purge(
         self, name: str, leased: bool = False, before: Mapping[int, int] | None = None, topic_id: int = 0
     ) -> Promise[int]:
-        """Have all messages of a queue gone that nobody holds, or `leased`: those, too; how many there were.
+        """Remove a queue's messages and return their count. Leased messages are removed only if `leased` is set.
 
-        `before`: by partition, the offset up to which; others are left alone. Whoever names it may ask again when
-        no answer came, and none is gone that was published in between. None: all that there is now.
-        `topic_id`: only of this queue, not of one that was made later under the same name; 0: whichever has it.
+        `before` gives an end offset for each partition to purge, so that a retry spares newer messages. None means
+        the current ends. A nonzero `topic_id` must match, which protects a recreated queue.
         """
         return spawn_request(self._tasks, "purge", self._purge(name, leased, before, topic_id))
 
     async def _purge(self, name: str, leased: bool, before: Mapping[int, int] | None, topic_id: int) -> int:
         queue = await self._queue(name)
         if topic_id not in (0, queue.topic_id):
-            raise NotFound(f"{name} was deleted, and made anew since; nothing of the new one was purged")
+            raise NotFound(f"{name} was deleted and recreated; the new queue was not purged")
         if before is None:
             figures = [self._routes.ask(group, Describe()) for group in queue.groups]
             before = {number: (await each.wait()).partition["end"] for number, each in enumerate(figures)}
@@ -60,7 +56,7 @@ class Acting:
                 f"{name} has the partitions 0 to {len(queue.groups) - 1}, not {unknown[0]}; nothing was purged"
             )
         gone, error = 0, None
-        at = dict.fromkeys(before, 0)  # by partition that is not over, as far as it is
+        at = dict.fromkeys(before, 0)  # next offset of each unfinished partition
         while at:
             steps = {
                 number: ApplyAgain([Command.PURGE, QUEUE_SUBSCRIPTION, first, before[number], leased])
@@ -78,29 +74,28 @@ class Acting:
         if error is None:
             return gone
         if gone:
-            raise type(error)(f"{gone:,} messages of other partitions are gone; {error.message}", **error.details)
+            raise type(error)(
+                f"{gone:,} messages were purged before a partition failed: {error.message}", **error.details
+            )
         raise error
 
     def redrive(self, name: str, order: Order) -> Promise[list[RedriveProgress]]:
-        """Begin to take dead letters back; how far each partition is, as `redrives`.
+        """Start moving dead letters back, and return each partition's progress.
 
-        Each goes to its key's partition of its target, exactly once. The same order (by its token) begins once,
-        however often it is sent. Rejects with InUse while another one is under way, NotFound for a target that is
-        not there.
+        Each message goes exactly once to the target partition for its key. The token makes the request idempotent.
+        Rejects with InUse while another redrive is running, or NotFound if the target does not exist.
         """
         return spawn_request(self._tasks, "redrive", self._redrive(name, order))
 
     async def _redrive(self, name: str, order: Order) -> list[RedriveProgress]:
         queue = await self._queue(name)
         if order.target == queue.name:
-            raise BadRequest(f"{name} cannot take its own messages back; nothing was moved: name another queue")
+            raise BadRequest(f"cannot redrive {name} into itself; name another queue")
         target = self._metadata.catalogue.topic(order.target) if order.target else queue
         if target is None or target.internal:
             raise NotFound(f"there is no queue or topic {order.target!r}; nothing was moved")
         if not order.token:
-            raise BadRequest(
-                "a redrive needs a token, by which it is known when it is sent again; nothing was moved"
-            )
+            raise BadRequest("a redrive needs a non-empty token to identify retries")
         order = order._replace(together=order.limit < ANY_NUMBER and len(queue.groups) > 1)
         if order.together:
             await self._see_none(queue, order.token)
@@ -111,21 +106,21 @@ class Acting:
             except PlaitError as error:
                 if not begun:
                     raise
-                where = f"it has begun in {begun} of {len(queue.groups)} partitions, and not in the next"
+                where = f"the redrive started in only {begun} of {len(queue.groups)} partitions"
                 raise type(error)(f"{where}: {error.message}", **error.details)
         return await self._statuses(queue)
 
     async def _see_none(self, queue: Topic, token: str) -> None:
-        """Of other orders: one that goes from partition to partition would wait for them. Raises InUse."""
+        """Raise InUse if another redrive is running, which would block one that visits the partitions in turn."""
         for each in await self._statuses(queue):
             if each.state == "running" and each.token != token:
                 raise InUse(
-                    f"a redrive is under way in partition {each.partition} of {queue.name}; no other was "
-                    "begun: wait until it is over, or stop it"
+                    f"a redrive is already running in partition {each.partition} of {queue.name}; "
+                    "wait for it to finish, or stop it"
                 )
 
     def redrives(self, name: str, stop: bool = False) -> Promise[list[RedriveProgress]]:
-        """How far the last redrive of each partition is that has had one; `stop`: it is to take no more."""
+        """Return the progress of the latest redrive in each partition. With `stop`, stop the redrive first."""
         return spawn_request(self._tasks, "redrives", self._redrives(name, stop))
 
     async def _redrives(self, name: str, stop: bool) -> list[RedriveProgress]:
@@ -133,7 +128,7 @@ class Acting:
         last = (await self._statuses(queue))[:1] if stop else []
         nothing = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(Order(last[0].token, limit=0))] if last else []
         for group in queue.groups if stop else ():
-            if nothing:  # the partition before may be passing the order on: should it come late, it is known here
+            if nothing:  # record the token, so that a late handover from the previous partition is ignored
                 with suppress(InUse):
                     await self._routes.ask(group, ApplyAgain(nothing)).wait()
             over = False
@@ -142,8 +137,10 @@ class Acting:
         return await self._statuses(queue)
 
     async def _statuses(self, queue: Topic) -> list[RedriveProgress]:
-        """Of the last order, and what is under way of others. One after the other: what a partition has passed on
-        to the next one is seen there, then."""
+        """Collect the progress of the latest redrive and of any others still running.
+
+        Partitions are queried in order, so a redrive that is handed to the next partition is not missed.
+        """
         found: list[RedriveProgress] = []
         for number, group in enumerate(queue.groups):
             status = await self._routes.ask(group, RedriveStatus()).wait()

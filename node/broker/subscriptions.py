@@ -1,11 +1,7 @@
-"""Shared subscriptions of topics as gateways see them: made, consumed, sought, deleted. A part of the broker.
+"""Topic subscriptions: create, delete, seek, attach and filtered fetch.
 
-subscribe ──> catalogue ──> every partition has it ──> answer
-consume ──durable────────────────────────────────> attachment
-          └otherwise─> catalogue: one consumer more ──┘ ──over──> one less, said until it is heard
-
-The last consumer that cancels takes a subscription that is not durable along. If dead letters are on their way it
-only leaves, and the subscription goes when they are out (node/broker/ephemeral_subscriptions.py).
+The catalogue tracks the consumers of a non-durable subscription and deletes it when the last one cancels. If dead
+letters are pending, ephemeral_subscriptions.py deletes it after they have drained.
 """
 
 from __future__ import annotations
@@ -49,15 +45,15 @@ from replication.runtime.environment import Clock, Tasks
 
 T = TypeVar("T")
 SUBSCRIBE_TIMES = 3
-"""How often a subscription is made that goes at once with its last consumer, before whoever wants it is told."""
+"""Attempts to create a subscription that is concurrently deleted when its last consumer cancels."""
 UNKNOWN_SEEK = -1
-"""`known` of whoever knows of no seek: the answer comes at once."""
+"""A seek epoch that never matches, so that `position` responds immediately."""
 DEPART_AGAIN_MS = 250
-"""Wait before the catalogue is told again that a consumer is gone."""
+"""Delay between attempts to remove a consumer from the catalogue."""
 
 
 class TopicSubscriptions:
-    """Those of all topics."""
+    """Manages the shared and stream subscriptions of topics (`Broker.subscriptions`)."""
 
     def __init__(
         self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks, clock: Clock
@@ -70,26 +66,27 @@ class TopicSubscriptions:
         self._last_letters = LastLetters(metadata, routes)
 
     def subscribe(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[SubscriptionInfo]:
-        """Have a shared subscription of a topic; what it is. The same again is no error, other settings are.
+        """Create a shared subscription. Repeating the call is an error only if the settings differ.
 
-        Everything that is stored when this is answered comes after its beginning "end".
+        A subscription that starts at "end" receives everything published after this resolves.
         """
         return spawn_request(self._tasks, "subscribe", self._subscribe(topic, name, settings))
 
     def unsubscribe(self, topic: str, name: str, shared: bool) -> Promise[None]:
-        """Delete one; its consumers are told. Rejects with NotFound."""
+        """Delete a subscription and notify its consumers. Rejects with NotFound."""
         return spawn_request(self._tasks, "unsubscribe", self._unsubscribe(topic, name, shared))
 
     def seek(
         self, topic: str, name: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> Promise[list[tuple[int, int]]]:
-        """Have one begin anew, in a partition or (-1) in all: (partition, offset) each. Nobody holds a record of
-        those any more; from there on all come again."""
+        """Move a subscription in one partition, or in all with -1, and return the new (partition, offset) pairs.
+
+        Leases in those partitions end, and all records from the new offsets are delivered again.
+        """
         return spawn_request(self._tasks, "seek", self._seek(topic, name, shared, partition, start, start_ms))
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
-        """Where a stream subscription is; if its last seek is `known`, as soon as there is another one, or
-        `wait_ms` is over."""
+        """Return a stream subscription's offsets, waiting up to `wait_ms` while its seek epoch equals `known`."""
         return self._while_asked("position", self._position(topic, name, known, wait_ms))
 
     async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
@@ -113,7 +110,7 @@ class TopicSubscriptions:
                 await committed.wait()
 
     def find(self, topic: Topic, name: str) -> Subscription:
-        """What the catalogue of this node has. Raises SubscriptionMissing, WrongKind."""
+        """Look up a shared subscription in the local catalogue. Raises SubscriptionMissing or WrongKind."""
         if topic.kind != "topic":
             raise WrongKind(f"{topic.name} is a queue, and has no subscriptions; nothing was done")
         found = self._metadata.catalogue.subscriptions.get(topic.topic_id, name)
@@ -126,34 +123,32 @@ class TopicSubscriptions:
     async def attach(
         self, found: Subscription, attachment: Attachment, consumer: str, groups: Sequence[int]
     ) -> Attachment:
-        """Begin to consume one. Raises PlaitError."""
+        """Attach a consumer to a shared subscription. Raises PlaitError."""
         attachment.subscription_id = found.subscription_id
         if not found.settings.durable:
             attachment.departed = partial(self._depart, found.subscription_id, consumer)
             try:
                 await self._metadata.ask(Attend(found.subscription_id, consumer, 0)).wait()
             except PlaitError:
-                self._depart(found.subscription_id, consumer, False)  # it may have come to be one all the same
+                self._depart(found.subscription_id, consumer, False)  # the registration may still have committed
                 raise
         return await attachment.attach(groups)
 
     def fetch(
         self, fetch: FetchFrom, wanted: Filter, offset: int, max_bytes: int, wait_ms: int
     ) -> Promise[Fetched]:
-        """What matches of what `fetch` gives from an offset on; its `next_offset` says how far was looked."""
+        """Filter the records that `fetch` returns; see `fetch_filtered`."""
         found = fetch_filtered(fetch, wanted, offset, max_bytes, wait_ms, self._clock, self._tasks)
         return self._while_asked("fetch", found)
 
-    # inside
-
     def _while_asked(self, name: str, look: Awaitable[T]) -> Promise[T]:
-        """As `soon`, for what changes nothing: it ends when nobody waits for the answer any more."""
+        """Spawn a read-only request that is cancelled when its promise is abandoned."""
         scope = trio.CancelScope()
 
         async def answer() -> T:
             with scope:
                 return await look
-            raise Closed("nobody waits for the answer any more; nothing was done")
+            raise Closed("the request was abandoned")
 
         promise: Promise[T] = spawn_request(self._tasks, name, answer())
         promise.when_abandoned(scope.cancel)
@@ -171,13 +166,13 @@ class TopicSubscriptions:
                     description | check_dead_letter(self._metadata.catalogue, target, name, subscription),
                     SubscriptionInfo,
                 )
-            except NotFound:  # its last consumer may have taken it along
+            except NotFound:  # its last consumer may just have cancelled, which deletes it
                 if not left:
                     raise
-        raise AssertionError("it has returned or raised")
+        raise AssertionError("unreachable")
 
     async def _subscribed(self, topic: Topic, subscription: str) -> dict[str, Any]:
-        """See to it that all partitions have it. Raises NotFound."""
+        """Create the subscription in every partition. Raises NotFound."""
         found = self.find(topic, subscription)
         for asked in [self._routes.ask(group, SubscribeTo(found)) for group in topic.groups]:
             await asked.wait()
@@ -199,7 +194,7 @@ class TopicSubscriptions:
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._metadata.catalogue, subscription)
-        if self._metadata.catalogue.features < DEPTH_FEATURE:  # nothing can be sought yet
+        if self._metadata.catalogue.features < DEPTH_FEATURE:  # this feature level has no seeks
             if known == 0:
                 await self._clock.sleep_until(self._clock.monotonic_ns() + wait_ms * 1_000_000)
             stored = await self._routes.ask(coordinator, PositionsOf(subscription, topic.topic_id)).wait()
@@ -245,11 +240,11 @@ class TopicSubscriptions:
         return positions
 
     def _depart(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
-        """Resolves when the catalogue knows."""
+        """Remove a consumer from the catalogue in the background."""
         return spawn_request(self._tasks, "depart", self._tell(Depart(subscription_id, consumer, cancelled, 0)))
 
     async def _tell(self, command: Depart) -> None:
-        """Say it until it is heard; if the node ends before, its next start says as much."""
+        """Retry the command until it is applied. If the node stops first, its restart invalidates the consumer."""
         while not self._routes.stopped:
             if command.cancelled and await self._last_letters.of_subscription(command.subscription_id):
                 command = replace(command, cancelled=False)
@@ -263,7 +258,7 @@ class TopicSubscriptions:
 
 
 def describe_subscription(found: Subscription) -> dict[str, Any]:
-    """As people see it, without its figures."""
+    """Return a subscription's name and settings, without stats."""
     return {
         "subscription": found.name,
         "kind": "shared",

@@ -1,11 +1,7 @@
-"""Transactions as gateways see them: topics and queues by name, every call answered by a promise.
+"""Transaction operations: begin, add partitions, acknowledge, commit offsets, and commit or abort.
 
-    begin ──> the id's coordinator                                         (producer id, epoch): the transaction
-    join  ──> the coordinator notes where it comes to ──> it is opened in each of these partitions
-    then  ──> Broker.publish with transactional batches, acknowledge, commit
-    end   ──> the coordinator decides, and tells all of them
-
-The coordinator knows of a partition before the transaction comes there, so whatever crashes, everything is ended.
+Transactional batches use the normal publish path. The coordinator records a partition before the transaction opens
+there, so it can end the transaction everywhere after any crash.
 """
 
 from __future__ import annotations
@@ -40,7 +36,7 @@ from replication.runtime.environment import Tasks
 
 @dataclass(frozen=True, slots=True)
 class TransactionKey:
-    """Which transaction: its id, and what `begin` has answered."""
+    """Identifies a transaction by its transactional id and the result of `begin`."""
 
     name: str
     producer_id: int
@@ -48,7 +44,7 @@ class TransactionKey:
 
 
 class BrokerTransactions:
-    """The facade of transactions; a part of Broker."""
+    """Routes transaction requests to coordinators and partitions (`Broker.transactions`)."""
 
     def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
         self._metadata = metadata
@@ -57,27 +53,28 @@ class BrokerTransactions:
         self._tasks = tasks
 
     def begin(self, name: str, timeout_ms: int) -> Promise[Begun]:
-        """Begin a transaction under an id. One that is ongoing under it is given up, and its owner fenced.
+        """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
 
-        It is given up by itself after `timeout_ms`. Rejects with NameInvalid, SettingInvalid, LimitReached, and
-        with Overloaded while the one before it is being ended.
+        Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
+        is ending.
         """
         return spawn_request(self._tasks, "begin", self._begin(name, timeout_ms))
 
     def join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> Promise[None]:
-        """Bring a transaction to partitions, (name, number) each, before anything is done in it there.
+        """Add (name, partition) pairs to a transaction. Required before it publishes or acknowledges there.
 
-        Rejects with TransactionAborted or ProducerFenced if it is over, NotFound, BadRequest, Overloaded.
+        Rejects with TransactionAborted or ProducerFenced if it has ended, or with NotFound, BadRequest or
+        Overloaded.
         """
         return spawn_request(self._tasks, "join", self._join(key, places))
 
     def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Promise[Settled]:
-        """Acknowledge leased records, [lease id, first, last] each, if the transaction is committed.
+        """Acknowledge [lease id, first, last] ranges when the transaction commits.
 
-        All of them, or none if a lease was lost. Rejects with TransactionAborted if it is over, or was not brought
-        there.
+        If any lease was lost, none is acknowledged. Rejects with TransactionAborted if the transaction has ended
+        or has not joined the partition.
         """
         return spawn_request(
             self._tasks, "acknowledge", self._acknowledge(key, name, partition, subscription, items)
@@ -93,41 +90,37 @@ class BrokerTransactions:
         positions: Sequence[tuple[int, int]],
         sought: int = ANY_SEEK,
     ) -> Promise[None]:
-        """Store positions of a stream subscription if the transaction is committed, and the last seek that the
-        reader has heard of is still the last one.
+        """Stage offsets that take effect when the transaction commits, unless there was a seek since `seek_epoch`.
 
-        `member`, `generation`: see ConsumerGroups.commit; "": it is read by no group. Rejects as that does, and
-        as `join` does.
+        `member` is "" outside a consumer group. Rejects like `ConsumerGroups.commit` and `join`.
         """
         return spawn_request(
             self._tasks, "commit", self._commit(key, subscription, member, generation, name, positions, sought)
         )
 
     def end(self, key: TransactionKey, committed: bool, why: str = "") -> Promise[Decision]:
-        """Commit a transaction or give it up. Whatever was decided first stays, and is the answer.
+        """Commit or abort a transaction. The first decision is final, so retries are safe.
 
-        May be asked again until there is an answer. Rejects with TransactionAborted or ProducerFenced if it was to
-        be committed and was given up before, and with OutcomeUnknown if nobody knows any more.
+        Rejects with TransactionAborted or ProducerFenced on committing an aborted transaction, and with
+        OutcomeUnknown if the decision is no longer recorded.
         """
         return spawn_request(self._tasks, "end", self._end(key, committed, why))
 
     def names(self) -> Promise[list[TransactionInfo]]:
-        """All transactions that have not ended."""
+        """List the unfinished transactions."""
         return spawn_request(self._tasks, "transactions", self._names())
 
     def describe(self, name: str) -> Promise[TransactionInfo]:
-        """The newest transaction of an id. Rejects with NotFound."""
+        """Describe the latest transaction with this id. Rejects with NotFound."""
         return spawn_request(self._tasks, "transaction", self._describe(name))
-
-    # inside
 
     async def _begin(self, name: str, timeout_ms: int) -> Begun:
         check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
         check_transaction_name(name)
         if not TRANSACTION_MS_MIN <= timeout_ms <= TRANSACTION_MS_MAX:
             raise SettingInvalid(
-                f"a transaction lasts from {TRANSACTION_MS_MIN:,} to {TRANSACTION_MS_MAX:,} ms, not "
-                f"{timeout_ms:,}; nothing was begun"
+                f"the transaction timeout must be from {TRANSACTION_MS_MIN:,} to {TRANSACTION_MS_MAX:,} "
+                f"ms, not {timeout_ms:,}"
             )
         producer_id, _ = await self._metadata.new_producer()
         return await self._routes.ask(self._coordinator(name), BeginAt(name, producer_id, timeout_ms)).wait()
@@ -148,10 +141,10 @@ class BrokerTransactions:
     async def _come(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Question[Any]]
     ) -> None:
-        """Have a transaction begin in groups; `begin`: what they are asked, by the time until which it may.
+        """Open a transaction in Raft groups. `begin` builds the RPC from a deadline.
 
-        Those whose clocks are ahead of that are asked once more, with a time by their own clock, after the
-        coordinator has said again that it is ongoing (see cluster/transactions/fences.py).
+        A group whose clock is past the deadline is retried with a deadline on its own clock, after the coordinator
+        reconfirms that the transaction is open (see cluster/transactions/fences.py).
         """
         until_ms = await self._join_groups(key, groups)
         ahead: dict[int, int] = {}
@@ -198,7 +191,7 @@ class BrokerTransactions:
         if any(not 0 <= number < len(topic.groups) or offset < 0 for number, offset in positions):
             raise NotFound(f"{name} has no such partition or offset; no position was committed")
         sought = known_seek(sought, topic.topic_id, self._metadata.catalogue.features)
-        if not positions:  # nothing is what the limit of those that wait would count
+        if not positions:  # empty commits would escape the limit on staged offsets
             return
 
         def stage(until_ms: int) -> Question[Any]:
@@ -213,8 +206,8 @@ class BrokerTransactions:
         if committed and not decision.committed:
             kind = ProducerFenced if decision.why == FENCED else TransactionAborted
             raise kind(
-                f"the transaction {key.name} was given up before ({decision.why or 'it was asked for'}); nothing "
-                "of it was done: do it again in a new one",
+                f"the transaction {key.name} was aborted ({decision.why or 'on request'}) and had no "
+                "effect; retry in a new transaction",
                 why=decision.why,
             )
         return decision
@@ -229,11 +222,11 @@ class BrokerTransactions:
         check_transaction_name(name)
         found = await self._routes.ask(self._coordinator(name), TransactionsOf(name)).wait()
         if not found:
-            raise NotFound(f"there was no transaction with the id {name!r}, or it is long ago; nothing was done")
+            raise NotFound(f"there is no recent transaction with the id {name!r}")
         return self._with_names(found[0])
 
     def _with_names(self, row: dict[str, Any]) -> TransactionInfo:
-        """With the partitions that it may have been in, instead of their groups."""
+        """Replace the Raft groups in a coordinator's row with topic names and partition numbers."""
         catalogue = self._metadata.catalogue
         places = []
         for group in row.pop("groups"):

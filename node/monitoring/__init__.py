@@ -1,0 +1,1 @@
+"""Health checks, cluster status and metrics."""

@@ -1,9 +1,6 @@
-"""Collects a node's figures when somebody asks for them, from what is there anyway.
+"""Collects a node's metrics on demand from existing state, so that hot paths need only a few counters.
 
-    scrape() ──> sources, one by one ──> partitions, in slices ──> the page
-
-Nothing is counted for it where work is done, but for a few integers a batch. One scrape runs at a time, and
-whoever asks meanwhile or at once again gets its page, so that asking often costs little.
+One scrape runs at a time and its result is cached briefly, which makes frequent scraping cheap.
 """
 
 from __future__ import annotations
@@ -31,12 +28,12 @@ from replication.runtime.environment import Environment
 from replication.storage.store import Store
 
 METRICS_TOPICS_MAX = 200
-"""Topics and queues with figures of their own, the oldest first; the others are summed up as OTHER."""
+"""Maximum topics and queues with their own label, oldest first. The rest are summed under OTHER."""
 SCRAPE_INTERVAL_MS = 200
-"""A page that is not older than this is given out once more."""
+"""How long a scrape is cached."""
 NS_PER_S = 1_000_000_000
 OTHER = "(other)"
-"""Stands for all topics that have no figures of their own; no name of a topic has brackets."""
+"""Label for topics beyond the limit. Topic names cannot contain parentheses."""
 PRESSURES = {"none": 0, "busy": 1, "low": 2, "critical": 3}
 
 
@@ -54,12 +51,12 @@ class MonitoredNode(Protocol):
 
 
 class Metrics:
-    """One per process, from its start on; `node` is told when it is open."""
+    """The process's metrics collector. It exists before the node; set `node` once that is open."""
 
     def __init__(self, environment: Environment, health: Health) -> None:
         self.node: MonitoredNode | None = None
         self.sources: list[Source] = []
-        """Those who have figures of their own, such as gateways."""
+        """Additional sources of metrics, such as gateways."""
         self._clock = environment.clock
         self._memory = environment.memory
         self.health = health
@@ -69,7 +66,7 @@ class Metrics:
         self._page_ns = 0
 
     async def scrape(self) -> bytes:
-        """All figures of this moment, in Prometheus' text format."""
+        """Return all metrics in the Prometheus text format."""
         asked_ns = self._clock.monotonic_ns()
         async with self._lock:
             if self._page and self._page_ns > asked_ns - SCRAPE_INTERVAL_MS * 1_000_000:
@@ -94,8 +91,6 @@ class Metrics:
         await trio.lowlevel.checkpoint()
         replicas = await self._count_groups(page, node)
         await self._count_partitions(page, node, replicas)
-
-    # at once
 
     def _put_process(self, page: Page) -> None:
         health = self.health
@@ -144,7 +139,7 @@ class Metrics:
         page.put(metrics.COMPACTION_READ, compaction.read_bytes)
         page.put(metrics.COMPACTION_WRITTEN, compaction.written_bytes)
 
-    # in slices
+    # these yield to the event loop while they count
 
     async def _count_groups(self, page: Page, node: MonitoredNode) -> ReplicaSum:
         found = ReplicaSum()

@@ -1,8 +1,6 @@
-"""Whether this node lives, and whether it can serve: asked at any time, from its start to its end.
+"""Liveness and readiness checks.
 
-    recovering ──> meeting the others ──> registering ──> opening ──> serving ──> stopping
-
-It is there before the node is: a node that waits for a majority is healthy, and says what it waits for.
+They work before the node is open: a node that waits for a quorum is live, and reports its startup stage.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ STOPPING = "stopping"
 
 
 class Health:
-    """Filled in by the node as it starts."""
+    """Health state, which the node fills in as it starts."""
 
     def __init__(self) -> None:
         self.stage = RECOVERING
@@ -32,12 +30,12 @@ class Health:
         self.metadata: Metadata | None = None
 
     def ailments(self) -> list[str]:
-        """Why this process cannot go on; none: it lives."""
+        """Return the reasons why the process cannot continue. The list is empty if it is healthy."""
         failed = self.store.failure if self.store is not None else ""
         return [f"the write-ahead log has failed: {failed}"] if failed else []
 
     def hindrances(self) -> list[str]:
-        """Why this node cannot serve now; none: it can."""
+        """Return the reasons why the node cannot serve requests. The list is empty if it is ready."""
         found = self.ailments()
         if self.stage != SERVING:
             found.append(f"this node is {self.stage}")
@@ -46,7 +44,7 @@ class Health:
         return found
 
     def facts(self) -> dict[str, Any]:
-        """Who this is, as far as it is known yet."""
+        """Return the startup stage and, once known, the node's identity and the catalogue leader."""
         metadata = self.metadata
         if metadata is None:
             return {"stage": self.stage}
@@ -59,7 +57,7 @@ class Health:
         }
 
     def _lost_catalogue(self) -> list[str]:
-        """Why the catalogue cannot be asked: it is what a node must be able to do to serve."""
+        """Return the reasons why the catalogue is unavailable. A node cannot serve without it."""
         metadata = self.metadata
         if metadata is None:
             return ["the catalogue is not open yet"]
@@ -69,12 +67,12 @@ class Health:
         if not leader:
             return ["no leader of the catalogue is known here: a majority of the nodes may be missing"]
         if leader != metadata.node_id and self.peers is not None and not self.peers.is_up(leader):
-            return [f"node {leader}, which leads the catalogue, is not heard"]
+            return [f"node {leader}, which leads the catalogue, is unreachable"]
         group = metadata.replica.group
         if group is not None and self.peers is not None and not group.has_quorum(self.peers.is_up):
-            return ["a majority of the nodes that keep the catalogue is not heard"]
+            return ["a majority of the nodes that replicate the catalogue is unreachable"]
         if leader == metadata.node_id and not metadata.replica.ready:
-            return ["the catalogue, which this node leads, is being read back"]
+            return ["this node leads the catalogue and is still replaying its log"]
         return []
 
     def _leader(self, metadata: Metadata) -> int:

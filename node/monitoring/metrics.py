@@ -1,68 +1,64 @@
-"""Every metric of a node: the names under which its figures are told (docs/metrics.md is made to agree)."""
+"""Names, types and help texts of a node's Prometheus metrics."""
 
 from __future__ import annotations
 
 from node.monitoring.prometheus import Metric
 
-INFO = Metric("node_info", "gauge", "Always 1; says who this is.", ("cluster", "node", "version"))
-HEALTHY = Metric("healthy", "gauge", "1 if the process lives and its log works, as /healthz says.")
-READY = Metric("ready", "gauge", "1 if this node can serve, as /readyz says.")
-UPTIME = Metric("uptime_seconds", "gauge", "Time since this process began to serve its pages.")
-INCARNATION = Metric("node_incarnation", "gauge", "How often this node has started.")
+INFO = Metric("node_info", "gauge", "Always 1; the labels identify the node.", ("cluster", "node", "version"))
+HEALTHY = Metric("healthy", "gauge", "1 if the liveness check (/healthz) passes.")
+READY = Metric("ready", "gauge", "1 if the readiness check (/readyz) passes.")
+UPTIME = Metric("uptime_seconds", "gauge", "Time since this process started.")
+INCARNATION = Metric("node_incarnation", "gauge", "Number of times this node has started.")
 MEMORY = Metric("memory_bytes", "gauge", "Resident memory of this process.")
 MEMORY_PERCENT = Metric(
-    "memory_percent", "gauge", "Resident memory as a share of what may be used; at 100 publishes stop."
+    "memory_percent", "gauge", "Resident memory as a percentage of the limit; publishes stop at 100."
 )
-LOOP_LAG = Metric("loop_lag_seconds", "gauge", "How late the event loop was at the worst of its latest looks.")
-LOOP_STALLS = Metric("loop_stalls_total", "counter", "Times that the event loop stood still for half a second.")
-SCRAPE = Metric("scrape_seconds", "gauge", "How long the collecting of these figures took.")
+LOOP_LAG = Metric("loop_lag_seconds", "gauge", "Worst event loop delay among recent samples.")
+LOOP_STALLS = Metric("loop_stalls_total", "counter", "Event loop stalls of at least 500 ms.")
+SCRAPE = Metric("scrape_seconds", "gauge", "Time taken to collect these metrics.")
 
 DISK_FREE = Metric("disk_free_bytes", "gauge", "Free space of the disk with the data directory.")
 DISK_PRESSURE = Metric(
-    "disk_pressure", "gauge", "What the disk can take: 0 all, 1 busy, 2 low (no publishes), 3 critical."
+    "disk_pressure", "gauge", "Disk pressure: 0 none, 1 busy, 2 low space (no publishes), 3 critical."
 )
-WAL_SYNCS = Metric("wal_syncs_total", "counter", "Writes of the write-ahead log with their sync.")
+WAL_SYNCS = Metric("wal_syncs_total", "counter", "Syncs of the write-ahead log.")
 WAL_BYTES = Metric("wal_bytes_total", "counter", "Bytes written to the write-ahead log.")
-WAL_SECONDS = Metric(
-    "wal_sync_seconds_total", "counter", "Time that writing and syncing the write-ahead log took."
-)
+WAL_SECONDS = Metric("wal_sync_seconds_total", "counter", "Time spent writing and syncing the write-ahead log.")
 WAL_SLOW = Metric("wal_slow_syncs_total", "counter", "Syncs of the write-ahead log that took a second or longer.")
-WAL_UNDER_WAY = Metric("wal_sync_under_way_seconds", "gauge", "How long the sync that is under way takes already.")
-WAL_WAITING = Metric("wal_files_waiting", "gauge", "Full files of the write-ahead log that wait for their flush.")
+WAL_UNDER_WAY = Metric("wal_sync_under_way_seconds", "gauge", "Elapsed time of the WAL sync in progress.")
+WAL_WAITING = Metric("wal_files_waiting", "gauge", "Full WAL files waiting to be flushed to segments.")
 FLUSHES = Metric("flushes_total", "counter", "Files of the write-ahead log that were flushed to segments.")
 SEGMENTS = Metric("segment_files", "gauge", "Segment files.")
-SEGMENT_BYTES = Metric("segment_bytes", "gauge", "Bytes in segment files, as of the janitor's latest round.")
-SEGMENT_LIVE = Metric("segment_live_bytes", "gauge", "About how many of them are needed still.")
-REMOVED = Metric("segment_files_removed_total", "counter", "Segment files that went.")
+SEGMENT_BYTES = Metric("segment_bytes", "gauge", "Bytes in segment files, as of the last cleanup pass.")
+SEGMENT_LIVE = Metric("segment_live_bytes", "gauge", "Estimated live bytes in segment files.")
+REMOVED = Metric("segment_files_removed_total", "counter", "Segment files deleted.")
 COMPACTED = Metric(
     "segment_files_compacted_total",
     "counter",
-    "Segment files that were written anew with what was needed of them.",
+    "Segment files rewritten by compaction.",
 )
-COMPACTION_READ = Metric("compaction_read_bytes_total", "counter", "Bytes that were read for that.")
-COMPACTION_WRITTEN = Metric("compaction_written_bytes_total", "counter", "Bytes that were written for that.")
+COMPACTION_READ = Metric("compaction_read_bytes_total", "counter", "Bytes read by segment compaction.")
+COMPACTION_WRITTEN = Metric("compaction_written_bytes_total", "counter", "Bytes written by segment compaction.")
 SNAPSHOTS = Metric("snapshot_files", "gauge", "Snapshot files.")
 
-REPLICAS = Metric("raft_replicas", "gauge", "Replicas on this node, of all groups.")
-LEADERS = Metric("raft_leaders", "gauge", "Groups that are led here.")
-ASLEEP = Metric("raft_asleep_replicas", "gauge", "Replicas that are idle and cost nothing.")
-FENCED = Metric(
-    "raft_fenced_replicas", "gauge", "Replicas that are out of service, for a reason that is in the log."
-)
-GAINED = Metric("raft_leaderships_gained_total", "counter", "Times that a group began to be led here.")
-LOST = Metric("raft_leaderships_lost_total", "counter", "Times that a group ceased to be led here.")
-CAMPAIGNS = Metric("raft_campaigns_total", "counter", "Times that a replica on this node stood for election.")
+REPLICAS = Metric("raft_replicas", "gauge", "Raft replicas on this node.")
+LEADERS = Metric("raft_leaders", "gauge", "Raft groups that this node leads.")
+ASLEEP = Metric("raft_asleep_replicas", "gauge", "Idle replicas that are quiesced.")
+FENCED = Metric("raft_fenced_replicas", "gauge", "Replicas taken out of service; see the log.")
+GAINED = Metric("raft_leaderships_gained_total", "counter", "Times this node became a Raft group's leader.")
+LOST = Metric("raft_leaderships_lost_total", "counter", "Times this node lost a Raft group's leadership.")
+CAMPAIGNS = Metric("raft_campaigns_total", "counter", "Elections started by replicas on this node.")
 UNDER_REPLICATED = Metric(
     "raft_under_replicated_groups", "gauge", "Groups led here with a replica that is not caught up."
 )
 LAGGING = Metric("raft_lagging_replicas", "gauge", "Replicas of groups led here that are not caught up.")
 APPLY_LAG = Metric("raft_apply_lag_entries", "gauge", "Entries that are committed and not applied here yet.")
 
-MAILBOX = Metric("mailbox_messages", "gauge", "Messages that wait in the mailboxes of partitions and groups.")
+MAILBOX = Metric("mailbox_messages", "gauge", "Messages queued in partition and Raft group mailboxes.")
 MAILBOX_MAX = Metric("mailbox_messages_max", "gauge", "Messages in the fullest mailbox of a partition or group.")
 OVERFLOWS = Metric("mailbox_overflows_total", "counter", "Messages that were refused since a mailbox was full.")
-ACTORS_READY = Metric("actors_ready", "gauge", "Actors that have something to do now.")
-ACTOR_FAILURES = Metric("actor_failures_total", "counter", "Times that an actor failed, which the log tells of.")
+ACTORS_READY = Metric("actors_ready", "gauge", "Actors waiting to run.")
+ACTOR_FAILURES = Metric("actor_failures_total", "counter", "Actor failures; see the log.")
 
 TOPICS = Metric("topics", "gauge", "Topics and queues with a replica on this node.", ("kind",))
 PARTITIONS = Metric("partitions", "gauge", "Partitions of topics and queues with a replica on this node.")
@@ -70,8 +66,8 @@ PARTITIONS_LED = Metric("partitions_led", "gauge", "Partitions that are led and 
 BATCHES = Metric("published_batches_total", "counter", "Batches that were published and committed here.")
 RECORDS = Metric("published_records_total", "counter", "Records that were published and committed here.")
 BYTES = Metric("published_bytes_total", "counter", "Bytes of batches that were published and committed here.")
-REFUSED = Metric("refused_publishes_total", "counter", "Publishes that admission refused here.", ("reason",))
-REDELIVERED = Metric("redelivered_records_total", "counter", "Records given to a consumer not for the first time.")
+REFUSED = Metric("refused_publishes_total", "counter", "Publishes refused by admission control.", ("reason",))
+REDELIVERED = Metric("redelivered_records_total", "counter", "Records redelivered to consumers.")
 DEAD_LETTERED = Metric("dead_lettered_records_total", "counter", "Records moved to a dead-letter queue.")
 DISCARDED = Metric(
     "discarded_records_total",
@@ -79,12 +75,12 @@ DISCARDED = Metric(
     "Records removed from a queue or shared subscription without an ack.",
     ("reason",),
 )
-BACKLOG = Metric("backlog_records", "gauge", "Records that wait in the partitions led here.")
-BACKLOG_BYTES = Metric("backlog_bytes", "gauge", "About how many bytes wait in the partitions led here.")
-LEASED = Metric("leased_records", "gauge", "Records of partitions led here that consumers hold.")
-CONSUMERS = Metric("consumers", "gauge", "Consumers of partitions led here; one of two of them counts twice.")
-IN_FLIGHT = Metric("publish_in_flight_bytes", "gauge", "Publishes that are proposed and not committed.")
-WAITING = Metric("publish_waiting_bytes", "gauge", "Publishes that wait for admission.")
+BACKLOG = Metric("backlog_records", "gauge", "Backlog of the partitions led here.")
+BACKLOG_BYTES = Metric("backlog_bytes", "gauge", "Estimated backlog size of the partitions led here.")
+LEASED = Metric("leased_records", "gauge", "Leased, unacknowledged records in partitions led here.")
+CONSUMERS = Metric("consumers", "gauge", "Consumers of partitions led here, counted once per partition.")
+IN_FLIGHT = Metric("publish_in_flight_bytes", "gauge", "Publish bytes proposed but not yet committed.")
+WAITING = Metric("publish_waiting_bytes", "gauge", "Publish bytes waiting for admission.")
 
 TOPIC_PARTITIONS = Metric("topic_partitions_led", "gauge", "A topic's partitions that are led here.", ("topic",))
 TOPIC_RECORDS = Metric(
@@ -102,19 +98,17 @@ TOPIC_DISCARDED = Metric(
     "Records removed without an ack from one queue, or from the shared subscriptions of one topic.",
     ("topic", "reason"),
 )
-TOPIC_BACKLOG = Metric(
-    "topic_backlog_records", "gauge", "Records that wait in a topic's partitions led here.", ("topic",)
-)
+TOPIC_BACKLOG = Metric("topic_backlog_records", "gauge", "Backlog of a topic's partitions led here.", ("topic",))
 TOPIC_BACKLOG_BYTES = Metric(
-    "topic_backlog_bytes", "gauge", "About how many bytes wait in a topic's partitions led here.", ("topic",)
+    "topic_backlog_bytes", "gauge", "Estimated backlog size of a topic's partitions led here.", ("topic",)
 )
 TOPIC_LEASED = Metric(
-    "topic_leased_records", "gauge", "Records of a topic's partitions led here that consumers hold.", ("topic",)
+    "topic_leased_records", "gauge", "Leased, unacknowledged records in a topic's partitions led here.", ("topic",)
 )
 
-NODES = Metric("nodes", "gauge", "Nodes that the catalogue knows.")
+NODES = Metric("nodes", "gauge", "Nodes registered in the cluster.")
 PEERS = Metric("peers", "gauge", "Other nodes that this one has a link to.")
-PEER_UP = Metric("peer_up", "gauge", "1 if that node is heard.", ("peer",))
+PEER_UP = Metric("peer_up", "gauge", "1 if the peer is reachable.", ("peer",))
 PEER_FRAMES = Metric("peer_frames_sent_total", "counter", "Frames sent to other nodes.")
 PEER_SENT = Metric("peer_sent_bytes_total", "counter", "Bytes sent to other nodes.")
 PEER_RECEIVED = Metric("peer_received_bytes_total", "counter", "Bytes received from other nodes.")

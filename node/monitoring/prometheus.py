@@ -1,7 +1,4 @@
-"""Prometheus' text exposition format 0.0.4, written from plain numbers. Pure.
-
-page.put(METRIC, value, "label", ...) ... ──> encode() ──> # HELP, # TYPE, a line for each value
-"""
+"""Encoder for the Prometheus text exposition format 0.0.4."""
 
 from __future__ import annotations
 
@@ -11,12 +8,11 @@ from typing import Literal
 
 Kind = Literal["counter", "gauge"]
 PREFIX = "plait_"
-"""What every name begins with."""
 
 
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One metric: counters only rise and end with _total, gauges go up and down."""
+    """A metric definition. Counter names, and no others, end in _total."""
 
     name: str
     """Without PREFIX; the unit comes last, as in _bytes, _seconds."""
@@ -35,12 +31,12 @@ class Page:
         self._values: dict[Metric, dict[tuple[str, ...], int | float]] = {}
 
     def put(self, metric: Metric, value: int | float, *labels: str) -> None:
-        """Say one value; `labels` in the order of the metric's."""
+        """Set a sample. `labels` are values in the order of `metric.labels`."""
         assert len(labels) == len(metric.labels), f"{metric.name} has the labels {metric.labels}"
         self._values.setdefault(metric, {})[labels] = value
 
     def encode(self) -> bytes:
-        """The whole page, metrics and labels in order."""
+        """Encode all samples, sorted by metric name and labels."""
         lines: list[str] = []
         for metric in sorted(self._values, key=lambda metric: metric.name):
             name = PREFIX + metric.name
@@ -52,7 +48,7 @@ class Page:
 
 
 Source = Callable[[Page], None]
-"""Puts values on a page, at once."""
+"""Adds samples to a scrape without blocking."""
 
 
 def _braces(names: Iterable[str], values: tuple[str, ...]) -> str:

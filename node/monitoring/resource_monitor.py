@@ -1,4 +1,4 @@
-"""What a node looks at all the time: its disk and memory for admission's sake, and whether its loop keeps up."""
+"""Samples disk and memory pressure for admission control, and measures event loop lag."""
 
 from __future__ import annotations
 
@@ -15,26 +15,27 @@ from replication.runtime.environment import Environment
 from replication.storage.store import Store
 
 WATCH_INTERVAL_MS = 100
-"""How often the node looks."""
 CRITICAL_SPACE_PERCENT = 37
-"""Share of the free space below which publishing stops, below which all but consuming and acknowledging does."""
+"""The critical free-space threshold, as a percentage of the low threshold. Below it, only consuming and
+acknowledging continue.
+"""
 STALL_MS = 500
-"""A look that comes so late is a stall of the loop, and is logged: everybody waited as long."""
+"""Event loop lag that is logged as a stall."""
 REFUSALS_MS = 10_000
-"""Shortest time between two lines about publishes that were refused."""
+"""Minimum interval between log lines about refused publishes."""
 LAG_LOOKS_MAX = 100
-"""Latest looks of which the worst delay is told."""
+"""Number of recent samples that `lag_ms` covers."""
 
 _logger = structlog.get_logger("plait.node")
 
 
 def space_of(min_free_bytes: int) -> tuple[int, int]:
-    """(low, critical): the free space below which publishing stops, and below which nearly everything does."""
+    """Return the (low, critical) free-space thresholds. Publishing stops at low, and most writes at critical."""
     return min_free_bytes, min_free_bytes * CRITICAL_SPACE_PERCENT // 100
 
 
 class Watch:
-    """One per node; `run` until cancelled."""
+    """Periodically updates a node's `NodePressure`."""
 
     def __init__(
         self,
@@ -48,9 +49,9 @@ class Watch:
         *,
         shares_space: bool = False,
     ) -> None:
-        """`shared`: the cluster's settings, as they are now. `memory_bytes_max`: None: the share of the machine's
-        that they say. `on_storage`: called with each look at the disk, before admission goes by it.
-        `shares_space`: the free space that is wanted is what they say."""
+        """The cluster settings supply the memory limit if `memory_bytes_max` is None, and the free-space threshold
+        if `shares_space` is set. `on_storage` receives each disk sample before admission control does.
+        """
         self._shared = shared
         self._shares_space = shares_space
         self._environment = environment
@@ -60,18 +61,18 @@ class Watch:
         self._memory_bytes_max = memory_bytes_max
         self._on_storage = on_storage
         self._late_ms: deque[int] = deque(maxlen=LAG_LOOKS_MAX)
-        self._refused: dict[str, int] = {}  # by reason, as the log was told
+        self._refused: dict[str, int] = {}  # counts already logged, by reason
         self._refused_ns = 0
         self.stalls = 0
-        """Looks that came STALL_MS late or later."""
+        """Number of samples that were at least STALL_MS late."""
 
     @property
     def lag_ms(self) -> int:
-        """How late the worst of the latest looks came: what anybody may have had to wait for the loop."""
+        """The worst event loop lag among recent samples."""
         return max(self._late_ms, default=0)
 
     async def run(self) -> None:
-        """Look, for ever."""
+        """Sample until cancelled."""
         clock = self._environment.clock
         while True:
             self._look()
@@ -95,7 +96,7 @@ class Watch:
         self._report_refusals(now_ns)
 
     def _report_refusals(self, now_ns: int) -> None:
-        """One line about all publishes that admission refused lately, with how many for which reason."""
+        """Log one line with the recently refused publishes, counted by reason."""
         refused = self._pressure.refused
         if refused == self._refused or now_ns - self._refused_ns < REFUSALS_MS * NS_PER_MS:
             return
@@ -104,7 +105,7 @@ class Watch:
         _logger.warning("publishes refused", **{reason: count for reason, count in news.items() if count})
 
     def _storage_changed(self, before: str, now: str) -> None:
-        """Space that runs out is worth a line; a flush that falls behind comes and goes."""
+        """Log changes in disk space pressure. A lagging flush is transient and is not logged."""
         if now in ("low", "critical"):
             _logger.warning("disk space is short, this node takes no more publishes", pressure=now, was=before)
         elif before in ("low", "critical"):

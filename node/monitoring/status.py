@@ -1,9 +1,6 @@
-"""The cluster as one node sees it and as every node says of itself: what `plait cluster status` shows.
+"""Collects the data for `plait cluster status` by querying all nodes in parallel.
 
-    cluster_status() ──asks all nodes at once──> each counts what it leads ──> one document
-                                             └─> a node that does not answer in time is shown as not heard
-
-Figures are those of a moment and may be a second old; which nodes there are is what this node's catalogue says.
+The node list comes from the local catalogue, and the stats may be a second old.
 """
 
 from __future__ import annotations
@@ -27,20 +24,20 @@ from replication.runtime.environment import Environment
 from replication.storage.store import Store
 
 CHANNEL = "status"
-"""The channel on which nodes are asked for their facts."""
+"""Peer channel for status requests."""
 STATUS_MS = 2_000
-"""How long a node may take to tell its facts before it is shown as not heard."""
+"""Timeout after which a node is reported as unreachable."""
 FRESH_MS = 500
-"""Facts that are not older than this are told once more."""
+"""How long a node caches its own status."""
 LAGGING_PARTITIONS = 20
-"""Under-replicated partitions that a node names; it says how many there are in all."""
+"""Maximum under-replicated partitions that one node lists. The total is always reported."""
 LISTED_PARTITIONS = 60
-"""Under-replicated partitions that all nodes together name in one answer."""
+"""Maximum lagging replicas listed across all nodes."""
 NS_PER_MS = 1_000_000
 
 
 class Status:
-    """One per node."""
+    """Reports this node's status to peers and collects theirs."""
 
     def __init__(
         self,
@@ -68,7 +65,7 @@ class Status:
         peers.serve(CHANNEL, self._serve)
 
     async def cluster(self) -> dict[str, Any]:
-        """All nodes with what each of them says of itself."""
+        """Return every node's catalogue entry, merged with the status that the node reports."""
         own = self._groups.node_id
         nodes = self._catalogue.nodes()
         asked = {
@@ -81,7 +78,7 @@ class Status:
             try:
                 told[node_id] = dict((await promise.wait())[0][0])
             except (PlaitError, LookupError, TypeError, ValueError):
-                continue  # it is shown as not heard, which says it
+                continue  # reported with `heard` false
         _shorten(told)
         return {
             **{name: self._health.facts()[name] for name in ("cluster_id", "catalogue_leader")},
@@ -103,7 +100,7 @@ class Status:
         }
 
     async def facts(self) -> dict[str, Any]:
-        """What this node says of itself."""
+        """Return this node's status, possibly from the cache."""
         async with self._lock:
             now_ns = self._clock.monotonic_ns()
             if not self._facts or now_ns - self._facts_ns > FRESH_MS * NS_PER_MS:
@@ -148,7 +145,7 @@ class Status:
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
         if head != ["facts"]:
-            raise BadRequest(f"channel {CHANNEL} has no question {head!r:.60}; nothing was done")
+            raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
         answer: Promise[Answer] = Promise()
         self._tasks.spawn("status", self._answer, answer)
         return answer
@@ -156,12 +153,12 @@ class Status:
     async def _answer(self, answer: Promise[Answer]) -> None:
         try:
             answer.resolve(([await self.facts()], []))
-        except Exception as error:  # the node goes on whatever its figures do, and whoever asked is told
+        except Exception as error:  # a bug in status collection must fail only this request
             answer.reject(error)
 
 
 def _shorten(told: dict[int, dict[str, Any]]) -> None:
-    """All of it has to fit into one answer: the figures do, the lists of names may not."""
+    """Truncate the lists of lagging replicas so that the status fits in one response."""
     room = LISTED_PARTITIONS
     for facts in told.values():
         facts["lagging"] = list(facts.get("lagging", ()))[:room]

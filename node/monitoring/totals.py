@@ -1,7 +1,4 @@
-"""Sums over a node's partitions and replicas, for metrics and status: what waits, who follows, what went by.
-
-Counting takes microseconds a partition, so whoever counts all of them does it in slices.
-"""
+"""Sums over a node's partitions and Raft replicas, for metrics and status."""
 
 from __future__ import annotations
 
@@ -19,14 +16,14 @@ from replication.runtime.environment import Clock
 
 T = TypeVar("T")
 SLICE_NS = 2_000_000
-"""Time after which the counting lets others have a turn."""
+"""Time after which counting yields to the event loop."""
 SLICE_PARTITIONS = 32
-"""Partitions, or groups, that are counted before the time is looked at."""
+"""Items counted between clock reads."""
 
 
 @dataclass(slots=True)
 class PartitionSum:
-    """What some partitions have together."""
+    """Totals over a set of partitions."""
 
     partitions: int = 0
     led: int = 0
@@ -39,7 +36,7 @@ class PartitionSum:
     traffic: Traffic = field(default_factory=Traffic)
 
     def count(self, partition: Partition) -> None:
-        """One more; what waits and what is held counts where it is led, so that nodes can be summed up."""
+        """Add a partition. Backlog and leases count only on the leader, so that totals can be summed across nodes."""
         self.partitions += 1
         self.traffic.add(partition.traffic)
         self.waiting += partition.waiting
@@ -55,7 +52,7 @@ class PartitionSum:
             self.consumers += partition.consumers.attached(name)
 
     def add(self, other: PartitionSum) -> None:
-        """Those as well."""
+        """Add another set of totals."""
         self.partitions += other.partitions
         self.led += other.led
         self.backlog_records += other.backlog_records
@@ -69,7 +66,7 @@ class PartitionSum:
 
 @dataclass(slots=True)
 class ReplicaSum:
-    """What some groups' replicas on this node are."""
+    """Totals over a set of local Raft replicas."""
 
     replicas: int = 0
     leaders: int = 0
@@ -82,7 +79,7 @@ class ReplicaSum:
     waiting_max: int = 0
 
     def count(self, group: Group, now_ns: int) -> int:
-        """One more; how many of its followers are not caught up."""
+        """Add a replica and return the number of its lagging followers."""
         self.replicas += 1
         self.leaders += group.ready
         self.asleep += group.asleep
@@ -97,7 +94,7 @@ class ReplicaSum:
 
 
 async def in_slices(clock: Clock, items: Iterable[T]) -> AsyncIterator[T]:
-    """The items, with a turn for everybody else in between where that takes long."""
+    """Iterate over `items`, yielding to the event loop about every SLICE_NS."""
     since_ns = clock.monotonic_ns()
     for number, item in enumerate(items):
         yield item
