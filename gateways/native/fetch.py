@@ -58,7 +58,7 @@ class Fetching:
 
 
 class Fetch:
-    """One FETCH request, which reads repeatedly if filtered. A read holds budget until the next call or `release`."""
+    """One FETCH request. Each of its reads holds budget until the next call or `release`."""
 
     __slots__ = ("_ask", "_asks", "_fetching", "_max_bytes", "_reads")
 

@@ -68,7 +68,7 @@ class Publishing:
         """Whether the client asked for leader hints in publish responses."""
 
     def publish(self, correlation: int, name: str, partition: int, batch: memoryview, wait_ms: int) -> None:
-        """Publish a batch to the qualified `name`. `wait_ms` limits the wait for admission; -1 uses the default."""
+        """Publish to the qualified `name`. `wait_ms` limits the wait for admission; -1 uses the default."""
         size_bytes = len(batch)
         if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # FrameReader's are bytes
             batch = memoryview(bytes(batch))

@@ -21,7 +21,7 @@ LOOK_MS = 1_000
 
 
 class Vanishing(Actor):
-    """Deletes unused subscriptions while this node leads the catalogue. A new leader restarts the grace periods."""
+    """Deletes unused subscriptions while this node leads the catalogue. A new leader restarts the timers."""
 
     def __init__(self, host: Host, catalogue: Catalogue, part: Callable[[Vanish], Promise[Any]]) -> None:
         """`delete` submits a deletion, and rejects while dead letters are pending."""

@@ -36,7 +36,7 @@ class PartitionSum:
     traffic: Traffic = field(default_factory=Traffic)
 
     def count(self, partition: Partition) -> None:
-        """Add a partition. Backlog and leases count only on the leader, so that totals can be summed across nodes."""
+        """Add a partition. Backlog and leases count only on the leader, so totals add up across nodes."""
         self.partitions += 1
         self.traffic.add(partition.traffic)
         self.waiting += partition.waiting
