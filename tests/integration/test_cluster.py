@@ -43,7 +43,7 @@ async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path)
                 stored += 1
             await cluster.kill(_id(leader))
             follower = await cluster.leader("events")
-            again = await patiently(lambda b=follower.broker, d=batch: b.publish("events", 0, d, "c"))  # type: ignore[misc]
+            again = await patiently(lambda b=follower.broker, d=batch: b.publisher.publish("events", 0, d, "c"))  # type: ignore[misc]
             assert (again.base_offset, again.duplicate) == (stored - 1, True)
             assert await read_all(follower.broker, "events") == [b"%d" % number for number in range(stored)]
             assert (await follower.broker.reader.locate("events", 0, "end").wait()).offset == stored

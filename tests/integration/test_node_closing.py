@@ -49,7 +49,7 @@ async def test_what_a_node_has_not_begun_when_it_ends_is_for_the_next_leader(tmp
         message = Publish(batch, read_header(batch), "client elsewhere")
         cluster.replica(leader.node_id, "events").post(message)
         await leader.close()
-        with pytest.raises(Unavailable, match="ask another") as caught:
+        with pytest.raises(Unavailable, match="use another node") as caught:
             await message.promise.wait()
         assert passes(caught.value)
         await cluster.kill(leader.node_id)

@@ -86,7 +86,7 @@ async def test_a_purge_that_was_meant_for_a_former_queue_leaves_the_new_one_alon
         await client.delete("orders")
         queue = await client.queue("orders")
         await queue.publish(b"new")
-        with pytest.raises(plait.NotFound, match="made anew since"):
+        with pytest.raises(plait.NotFound, match="deleted and recreated"):
             await client._connection.request(lambda: Purge(0, "orders", [(0, 9)], True, former), Described)
         assert (await queue.backlog()).records == 1
 

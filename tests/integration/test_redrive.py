@@ -138,7 +138,7 @@ async def test_what_cannot_be_is_refused_and_nothing_moves(plait_broker: PlaitBr
         dead, _, _ = await two_with_dead_letters(client)
         with pytest.raises(plait.NotFound, match="nowhere"):
             await dead.redrive(to="nowhere")
-        with pytest.raises(plait.BadRequest, match="its own"):
+        with pytest.raises(plait.BadRequest, match="into itself"):
             await dead.redrive(to="dead")
         with pytest.raises(plait.SettingInvalid, match="limit"):
             await dead.redrive(limit=0)

@@ -55,7 +55,7 @@ async def test_any_node_tells_of_all_and_of_those_that_it_does_not_hear(tmp_path
         gone = next(node for node in cluster.nodes if not node.metadata.replica.ready)
         await cluster.kill(gone.node_id)
         await until(lambda: all(not node.peers.is_up(gone.node_id) for node in cluster.nodes))
-        lagging: list[dict[str, object]] = []
+        lagging = []
         with anyio.fail_after(READY_LIMIT_S):
             while len(lagging) < len(leader.groups.opened):
                 found = await patiently(cluster.nodes[0].broker.cluster.status)
