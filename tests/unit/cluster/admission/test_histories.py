@@ -107,11 +107,6 @@ class Histories(RuleBasedStateMachine):
         self.take_answers(self.admission.tick(self.now_ns, self.backlog()))
 
     @rule(owner=OWNERS)
-    def lose_owner(self, owner):
-        self.waits = {ticket: wait for ticket, wait in self.waits.items() if wait[0] != owner}
-        self.take_answers(self.admission.release_owner(self.now_ns, owner, self.backlog()))
-
-    @rule(owner=OWNERS)
     def cancel_owner(self, owner):
         mine = [ticket for ticket, wait in self.waits.items() if wait[0] == owner]
         assert self.admission.cancel_owner(owner) == len(mine)

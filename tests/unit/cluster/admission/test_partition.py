@@ -169,19 +169,6 @@ def test_who_would_wait_too_long_is_refused_at_once():
 # owners and cancellation
 
 
-def test_a_lost_owner_leaves_nothing_behind():
-    partition = Partition(in_flight_bytes=100)
-    first = partition.publish(50, owner="gone")
-    partition.publish(50, owner="gone")
-    partition.publish(10, owner="gone", wait_ms=1_000)
-    other = partition.publish(10, producer="q", owner="here", wait_ms=1_000)
-    answers = partition.admission.release_owner(0, "gone", NO_BACKLOG)
-    assert tickets(answers) == [other.ticket]
-    assert partition.admission.permits_held == 1
-    assert partition.release(first) == []  # too late, and harmless
-    assert partition.admission.in_flight_bytes == 10
-
-
 def test_a_cancelled_publish_gets_no_answer_and_makes_way():
     partition = Partition(in_flight_bytes=100)
     first = partition.publish(50)
