@@ -1,1 +1,1 @@
-"""What the nodes of a cluster agree on. Pure decisions: whoever acts on them stands above (node/)."""
+"""Cluster state and policies, without I/O. The `node` package acts on their decisions."""

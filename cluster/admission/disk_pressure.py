@@ -1,8 +1,6 @@
-"""Whether a node counts as short of disk space: at once when it is, and for a while after it was. Pure.
+"""Disk pressure with hysteresis, so that leadership and admission decisions do not flap.
 
-    plenty ──low──> low ──critical──> critical ──more space for EASE_MS──> low, plenty
-
-What follows from it (who leads, who is refused) would go to and fro without the while.
+The level rises immediately, and falls only after more space has been free for RECOVERY_MS.
 """
 
 from __future__ import annotations
@@ -11,21 +9,21 @@ from cluster.admission.limits import Storage
 from cluster.admission.rates import NS_PER_MS
 
 EASE_MS = 5_000
-"""How long a node must have more space before it counts as having it."""
+"""How long free space must stay higher before the pressure level falls."""
 
 _DEGREES: dict[Storage, int] = {"none": 0, "low": 1, "critical": 2}
 
 
 class Scarcity:
-    """Of one node. `degree` is "none", "low" or "critical"."""
+    """One node's disk pressure level: "none", "low" or "critical"."""
 
     def __init__(self) -> None:
         self.degree: Storage = "none"
         self._better: tuple[int, Storage] | None = None
-        """Since when there has been more space, and the worst that was seen since then."""
+        """When the recovery began, and the worst level seen since."""
 
     def look(self, now_ns: int, storage: Storage) -> bool:
-        """This is what the disk is like now; whether the node counts for something else from now on."""
+        """Record the current disk state and return whether the level changed."""
         found: Storage = "none" if storage == "busy" else storage
         before = self.degree
         if _DEGREES[found] >= _DEGREES[before]:
@@ -42,5 +40,5 @@ class Scarcity:
 
 
 def at_least(storage: Storage, degree: Storage) -> bool:
-    """Whether a disk is as short of space as that, or shorter."""
+    """Return whether the disk pressure is at `level` or worse."""
     return _DEGREES.get(storage, 0) >= _DEGREES[degree]

@@ -1,11 +1,7 @@
-"""Publishes that wait for room in a partition, each producer in a line of its own, served in fair turns.
+"""Per-producer fair queueing of publishes that wait for admission to a partition.
 
-    producer A  [a1 a2 a3 ...]  ─┐
-    producer B  [b1]            ─┼─ deficit round robin, QUANTUM_BYTES a turn ──> next()
-    producer C  [c1 c2]         ─┘
-
-Deficit round robin (Shreedhar and Varghese, 1995): over any time in which two producers both wait, what they
-are given differs by at most a quantum and a largest publish each, however many publishes one of them sends.
+Uses deficit round robin (Shreedhar and Varghese, 1995). While two producers both wait, the bytes admitted for them
+differ by at most one quantum plus one largest publish each, however many publishes they send.
 """
 
 from __future__ import annotations
@@ -15,18 +11,18 @@ from collections import deque
 from dataclasses import dataclass
 
 QUANTUM_BYTES = 65_536
-"""Bytes that a producer's turn is worth."""
+"""Credit a producer receives per round."""
 WAITING_PUBLISHES_PER_PRODUCER_MAX = 32
-"""Publishes of one producer that wait for one partition."""
+"""Maximum waiting publishes per producer and partition."""
 WAITING_PUBLISHES_MAX = 1_024
-"""Publishes of all producers that wait for one partition."""
+"""Maximum waiting publishes per partition."""
 WAITING_BYTES_MAX = 8 * 1_048_576
-"""Bytes of all publishes that wait for one partition (a single larger one may wait alone)."""
+"""Maximum waiting bytes per partition. A larger publish may wait if the queue is empty."""
 
 
 @dataclass(slots=True, eq=False)
 class Waiter:
-    """One publish that waits."""
+    """A publish waiting for admission."""
 
     ticket: int
     owner: str
@@ -34,10 +30,10 @@ class Waiter:
     records: int
     size_bytes: int
     cost_bytes: int
-    """What it counts in fair turns: at least 1, and at most the partition's cap."""
+    """Credit the publish consumes: at least 1, and at most the partition's in-flight limit."""
     deadline_ns: int
     through: int = 0
-    """The node that it came by way of; 0: it is a client's of this one."""
+    """The node that forwarded the publish, or 0 for a local client."""
 
 
 class _Line:
@@ -56,7 +52,7 @@ class FairLine:
 
     def __init__(self) -> None:
         self._lines: dict[str, _Line] = {}
-        # the producers' turns: the first one's is now
+        # Round-robin order. The first producer is served next.
         self._turns: deque[_Line] = deque()
         self._tickets: dict[int, Waiter] = {}
         self._deadlines: list[tuple[int, int]] = []
@@ -66,24 +62,24 @@ class FairLine:
         return len(self._tickets)
 
     def producer_full(self, producer: str) -> bool:
-        """Whether the producer has as many publishes waiting as one may."""
+        """Return whether the producer has reached its limit of waiting publishes."""
         line = self._lines.get(producer)
         return line is not None and len(line.waiters) >= WAITING_PUBLISHES_PER_PRODUCER_MAX
 
     def full_for(self, size_bytes: int) -> bool:
-        """Whether a publish of that size finds no place behind the others."""
+        """Return whether a publish of this size would exceed the queue's limits."""
         if not self._tickets:
             return False
         return len(self._tickets) >= WAITING_PUBLISHES_MAX or self.waiting_bytes + size_bytes > WAITING_BYTES_MAX
 
     def bytes_ahead(self, producer: str, size_bytes: int) -> int:
-        """Bytes that may be served before a new publish of the producer has its turn, at most."""
+        """Return an upper bound on the bytes served before a new publish from this producer."""
         line = self._lines.get(producer)
         own_bytes = (line.waiting_bytes if line is not None else 0) + size_bytes
         return min(self.waiting_bytes, (own_bytes + QUANTUM_BYTES) * len(self._lines))
 
     def heaviest(self, than_bytes: int) -> Waiter | None:
-        """The newest publish of the producer with the most bytes waiting, if those are more than that."""
+        """Return the newest publish of the producer with the most waiting bytes, if they exceed `than_bytes`."""
         heaviest: _Line | None = None
         for line in self._turns:
             if line.waiting_bytes > than_bytes:
@@ -91,12 +87,11 @@ class FairLine:
         return heaviest.waiters[-1] if heaviest is not None else None
 
     def waiting_bytes_of(self, producer: str) -> int:
-        """Bytes that the producer has waiting."""
         line = self._lines.get(producer)
         return line.waiting_bytes if line is not None else 0
 
     def add(self, waiter: Waiter) -> None:
-        """Put a publish at the end of its producer's line."""
+        """Append a publish to its producer's queue."""
         line = self._lines.get(waiter.producer)
         if line is None:
             line = self._lines[waiter.producer] = _Line()
@@ -106,12 +101,12 @@ class FairLine:
         self.waiting_bytes += waiter.size_bytes
         self._tickets[waiter.ticket] = waiter
         heapq.heappush(self._deadlines, (waiter.deadline_ns, waiter.ticket))
-        if len(self._deadlines) > 2 * WAITING_PUBLISHES_MAX:  # mostly of publishes that were served long ago
+        if len(self._deadlines) > 2 * WAITING_PUBLISHES_MAX:  # most entries are stale by now
             self._deadlines = [entry for entry in self._deadlines if entry[1] in self._tickets]
             heapq.heapify(self._deadlines)
 
     def next(self) -> Waiter | None:
-        """Whose turn it is; stays the same until it is taken, or somebody cancels."""
+        """Return the next publish to serve. The result is stable until a publish is taken or removed."""
         if not self._turns:
             return None
         while True:
@@ -123,7 +118,7 @@ class FairLine:
             self._grant()
 
     def _grant(self) -> None:
-        """As many quanta for all as the first to be served needs: rounds that serve nobody are skipped."""
+        """Credit every producer with as many quanta as it takes to serve one publish, skipping empty rounds."""
         rounds = min(
             -(-(line.waiters[0].cost_bytes - line.deficit_bytes) // QUANTUM_BYTES) for line in self._turns
         )
@@ -131,42 +126,42 @@ class FairLine:
             line.deficit_bytes += rounds * QUANTUM_BYTES
 
     def take(self, waiter: Waiter) -> None:
-        """The waiter that `next` named is served."""
+        """Dequeue the waiter returned by `next` and charge its producer."""
         line = self._lines[waiter.producer]
         line.deficit_bytes -= waiter.cost_bytes
-        assert line.deficit_bytes >= 0, "served beyond its turn"
+        assert line.deficit_bytes >= 0, "producer exceeded its credit"
         self._leave(waiter)
 
     def remove(self, ticket: int) -> Waiter | None:
-        """Take a publish out of the line; None if it does not wait (any more)."""
+        """Remove and return a waiting publish, or return None if the ticket is not queued."""
         waiter = self._tickets.get(ticket)
         if waiter is not None:
-            # what the line had saved up for this one does not go to the ones behind it
+            # Later publishes must not inherit the credit saved for this one.
             line = self._lines[waiter.producer]
             line.deficit_bytes = min(line.deficit_bytes, QUANTUM_BYTES)
             self._leave(waiter)
         return waiter
 
     def of_owner(self, owner: str) -> list[int]:
-        """Tickets of that owner's publishes, oldest first."""
+        """Return the tickets of an owner's publishes, oldest first."""
         return [ticket for ticket, waiter in self._tickets.items() if waiter.owner == owner]
 
     def all(self) -> list[int]:
-        """Every ticket, oldest first."""
+        """Return all tickets, oldest first."""
         return list(self._tickets)
 
     def next_deadline_ns(self) -> int | None:
-        """When the first waiting publish has waited for as long as it may."""
+        """Return the earliest deadline of any waiting publish."""
         while self._deadlines and self._deadlines[0][1] not in self._tickets:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None
 
     def expired(self, now_ns: int) -> list[Waiter]:
-        """Take out the publishes that have waited for as long as they may, and return them."""
+        """Remove and return the publishes whose deadline has passed."""
         gone = []
         while (deadline_ns := self.next_deadline_ns()) is not None and deadline_ns <= now_ns:
             waiter = self.remove(self._deadlines[0][1])
-            assert waiter is not None, "next_deadline_ns names a waiting one"
+            assert waiter is not None, "the earliest deadline has no waiter"
             gone.append(waiter)
         return gone
 
@@ -177,7 +172,7 @@ class FairLine:
         line.waiters.remove(waiter)
         line.waiting_bytes -= waiter.size_bytes
         if not line.waiters:
-            assert line.waiting_bytes == 0, "an empty line has bytes"
+            assert line.waiting_bytes == 0, "an empty queue has waiting bytes"
             del self._lines[waiter.producer]
             self._turns.remove(line)
-        assert self.waiting_bytes >= 0, "more left than came"
+        assert self.waiting_bytes >= 0, "waiting bytes are negative"

@@ -1,4 +1,4 @@
-"""What a partition takes, and what its node lets it take: the figures that admission decides by."""
+"""Inputs to admission control: partition limits and node resource pressure."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ from cluster.admission.wait_budget import NODE_WAITING_BYTES, WaitingRoom
 from cluster.model.topic_settings import Overflow
 
 IN_FLIGHT_BYTES = 8 * 1_048_576
-"""Bytes of a partition's publishes that are proposed and not committed."""
+"""Default limit on uncommitted publish bytes per partition."""
 IN_FLIGHT_PUBLISHES = 1_024
-"""A partition's publishes that are proposed and not committed."""
+"""Default limit on uncommitted publishes per partition."""
 NODE_IN_FLIGHT_BYTES = 64 * 1_048_576
-"""Bytes of all of a node's partitions' publishes that are proposed and not committed."""
+"""Limit on uncommitted publish bytes per node."""
 MEMORY_TIGHT_PERCENT = 80
-"""Share of the node's memory watermark from which in-flight limits shrink; at 100 nothing is admitted."""
+"""In-flight limits shrink above this percentage of the memory watermark. At 100 nothing is admitted."""
 MEMORY_CAP_DIVISOR = 8
-"""What is left of an in-flight limit just below the memory watermark: one such part."""
+"""Memory pressure divides an in-flight limit by at most this factor."""
 
 Storage = Literal["none", "busy", "low", "critical"]
 
 
 class NodePressure:
-    """What all partitions of a node share; the node keeps the first two up to date, admission the sums.
+    """Resource pressure shared by all partitions of a node.
 
-    `storage` is the log's pressure: busy (behind with flushing), low or critical (space). `memory_percent` is
-    memory in use as a share of the node's watermark.
+    The node updates `storage` ("busy" when flushing lags, "low" or "critical" when space is short) and
+    `memory_percent` (usage relative to the watermark). Admission updates the totals.
     """
 
     __slots__ = (
@@ -46,18 +46,18 @@ class NodePressure:
         self.storage: Storage = "none"
         self.memory_percent = 0
         self.scarce: dict[int, Storage] = {}
-        """Other nodes that are short of disk space ("low", "critical")."""
+        """Disk pressure of the other nodes that are short of space."""
         self.leaving: dict[int, None] = {}
-        """Groups that are led here, and about to be led by nodes with more space."""
+        """Raft groups whose leadership is moving from this node to one with more disk space."""
         self.in_flight_bytes = 0
-        """Sum over all partitions' permits; 0 <= it <= in_flight_bytes_max."""
+        """Total over all partitions' permits, between 0 and `in_flight_bytes_max`."""
         self.in_flight_bytes_max = in_flight_bytes_max
         self.room = WaitingRoom(waiting_bytes_max)
         self.refused: dict[str, int] = {}
-        """How many publishes admission has refused, by reason."""
+        """Count of refused publishes by reason."""
 
     def tightened(self, cap: int) -> int:
-        """What is left of a cap: all of it up to MEMORY_TIGHT_PERCENT, then less and less, never nothing."""
+        """Scale a limit down when memory use exceeds MEMORY_TIGHT_PERCENT, but never to zero."""
         if self.memory_percent <= MEMORY_TIGHT_PERCENT:
             return cap
         left = cap * (100 - self.memory_percent) // (100 - MEMORY_TIGHT_PERCENT)
@@ -66,7 +66,7 @@ class NodePressure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionLimits:
-    """What one partition takes; None is no limit."""
+    """Admission limits of one partition. None means unlimited."""
 
     in_flight_bytes: int = IN_FLIGHT_BYTES
     in_flight_publishes: int = IN_FLIGHT_PUBLISHES
@@ -78,7 +78,7 @@ class PartitionLimits:
 
     @property
     def evicts(self) -> bool:
-        """Whether a full backlog makes room by itself."""
+        """Whether the overflow policy evicts old records from a full backlog."""
         return self.overflow in ("drop-oldest", "dead-letter")
 
 
@@ -90,4 +90,4 @@ class Backlog(NamedTuple):
 
 
 NO_BACKLOG = Backlog(0, 0)
-"""For a partition without backlog limits, which need not count."""
+"""Placeholder for partitions that have no backlog limit and so do not measure the backlog."""

@@ -1,7 +1,6 @@
-"""What admission answers, and what a refusal is called at the client.
+"""Admission outcomes and the client errors for refusals.
 
-request ──> Admit | Evict | Refuse          final, at once
-        └─> Wait(ticket) ──> Answer(ticket, Admit | Evict | Refuse)     later, exactly once unless cancelled
+Admit, Evict and Refuse are final. A Wait is followed by exactly one WaitResult, unless it is cancelled.
 """
 
 from __future__ import annotations
@@ -28,39 +27,37 @@ Reason = Literal[
 ]
 
 STORAGE_REASONS: tuple[Reason, ...] = ("storage_full", "replicas_full")
-"""Those that end when somebody frees space, and no sooner."""
+"""Refusals that last until disk space is freed."""
 
-_GOES_ON = "consuming and acknowledging go on; `plait cluster status` shows the disks"
+_GOES_ON = "consuming and acknowledging still work; check the disks with `plait cluster status`"
 _WORDS: dict[Reason, str] = {
     "in_flight": "has too many bytes or publishes that are not on disk yet",
     "rate": "has reached its publish rate",
     "backlog": "has a full backlog",
     "storage_full": f"is on a disk that is nearly full ({_GOES_ON})",
     "replicas_full": f"has most of its replicas on disks that are nearly full ({_GOES_ON})",
-    "storage_busy": "is on a disk that is behind with writing",
+    "storage_busy": "is on a disk that cannot keep up with writes",
     "memory": "is on a node that is short of memory",
     "node_in_flight": "is on a node that has too many bytes not on disk yet",
-    "producer_queue": "has too many publishes of this producer waiting",
+    "producer_queue": "has too many waiting publishes from this producer",
     "partition_queue": "has too many publishes waiting",
     "node_queue": "is on a node that has too many publishes waiting",
-    "client_queue": "is on a node where too many publishes of this client wait",
-    "link_queue": "is on a node that has too many publishes waiting that came by way of the same other node",
+    "client_queue": "is on a node that has too many waiting publishes from this client",
+    "link_queue": "is on a node that has too many waiting publishes forwarded by one peer",
 }
 
 
 @dataclass(slots=True, eq=False)
 class Permit:
-    """A publish's share of a partition's in-flight limits, until it is committed or given up."""
+    """A publish's share of the in-flight limits, held until the publish commits or fails."""
 
-    owner: str
-    """Whose it is: what `release_owner` asks for."""
     number: int
     records: int
     size_bytes: int
     charged_bytes: int
-    """What it takes of the cap: its size, or the whole cap if it is larger."""
+    """Bytes charged to the partition: the publish size, capped at the limit."""
     node_bytes: int
-    """What it takes of the node's cap."""
+    """Bytes charged to the node."""
     evict_records: int
     evict_bytes: int
     held: bool = True
@@ -68,39 +65,39 @@ class Permit:
 
 @dataclass(frozen=True, slots=True)
 class Admit:
-    """Propose it now, and give the permit back when it is committed or has failed."""
+    """Propose the publish now, and release the permit when the publish commits or fails."""
 
     permit: Permit
     throttle_ms: int
-    """How long its producer should keep quiet now; 0: not at all."""
+    """How long the producer should pause before its next publish."""
 
 
 @dataclass(frozen=True, slots=True)
 class Evict:
-    """First take that much off the old end of the backlog, then do as for Admit."""
+    """Evict the oldest records of the backlog, then proceed as for Admit."""
 
     records: int
-    """At least that many."""
+    """Minimum records to evict."""
     size_bytes: int
-    """And at least that many."""
+    """Minimum bytes to evict."""
     keeps: tuple[int | None, int | None]
-    """Records and bytes that the backlog may have then, with this publish and all before it; None: any number."""
+    """Maximum (records, bytes) of the backlog once this publish is applied. None means unlimited."""
     to_dead_letter: bool
-    """Move them to the dead-letter queue instead of dropping them."""
+    """Whether evicted records are dead-lettered instead of dropped."""
     permit: Permit
     throttle_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Refuse:
-    """Nothing was and nothing will be stored."""
+    """The publish is refused and will not be stored."""
 
     reason: Reason
     retry_after_ms: int
-    """When trying again makes sense; always above 0."""
+    """Suggested retry delay, always positive."""
 
     def error(self, name: str, partition: int) -> PlaitError:
-        """The same as a client sees it."""
+        """Build the error to send to the client."""
         message = (
             f"{name}, partition {partition}, {_WORDS[self.reason]}; nothing was stored; "
             f"try again in {self.retry_after_ms} ms"
@@ -111,7 +108,7 @@ class Refuse:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """It waits inside: its answer comes from a later call, at the deadline at the latest."""
+    """The publish is queued. A later call returns its result, no later than the deadline."""
 
     ticket: int
     reason: Reason
@@ -120,7 +117,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The final word about a publish that waited."""
+    """The final outcome of a queued publish."""
 
     ticket: int
     outcome: Admit | Evict | Refuse

@@ -1,14 +1,10 @@
-"""Whether a partition's leader takes a publish, now, later or not at all; decided before it is proposed.
+"""Admission control: the partition leader admits, queues or refuses each publish before proposing it.
 
-    publish ──> node's pressure? ──> rate? ──> backlog? ──> in flight? ──> Admit(permit) ... release([permit])
-                      │                │           │            │
-                      └────────────────┴─ Refuse ──┴── or Wait ─┘   (cluster/admission/outcomes.py)
+The checks run in order: node pressure, rate, backlog, in-flight limits. New publishes cannot bypass the fair
+queue. The caller supplies monotonic time and the committed backlog.
 
-Nothing here knows a clock: time comes in as monotonic nanoseconds, the committed backlog as what the state
-machine says. Whoever waits does so in fair turns per producer (cluster/admission/fair_queue.py), and nobody overtakes.
-
-A publish larger than a limit is taken when it has that limit to itself: a limit may delay anything, but a
-budget that can never be met would wedge the partition.
+A publish larger than a limit is admitted when it has that limit to itself. Otherwise it would block the partition
+forever.
 """
 
 from __future__ import annotations
@@ -22,17 +18,17 @@ from cluster.admission.outcomes import STORAGE_REASONS, Admit, Answer, Evict, Ou
 from cluster.admission.rates import NS_PER_MS, DrainMeter, TokenBucket
 
 WAIT_MS_MAX = 30_000
-"""Longest that a publish waits for admission, whatever its client allows."""
+"""Maximum wait for admission, even if the client allows more."""
 NODE_RETRY_MS = 20
-"""How often publishes that wait for the node (its disk, its memory) look again."""
+"""Polling interval for publishes blocked by the node's disk or memory."""
 STORAGE_FULL_RETRY_MS = 5_000
-"""What a producer is told to wait when the disk is nearly full."""
+"""Suggested retry delay when the disk is nearly full."""
 BACKLOG_RETRY_MS = 500
-"""What a producer is told to wait when the backlog is full, or memory is short."""
+"""Suggested retry delay when the backlog is full or memory is short."""
 RETRY_MS_MIN = 10
-"""Shortest wait that a producer is told."""
+"""Minimum suggested retry delay."""
 RETRY_MS_MAX = 60_000
-"""Longest wait that a producer is told."""
+"""Maximum suggested retry delay."""
 
 _NODE_REASONS: tuple[Reason, ...] = ("storage_full", "storage_busy", "memory", "node_in_flight")
 _QUEUE_REASONS: tuple[Reason, ...] = (
@@ -43,11 +39,11 @@ _QUEUE_REASONS: tuple[Reason, ...] = (
     "client_queue",
 )
 _LONG_REASONS: tuple[Reason, ...] = ("backlog", "rate", "memory", "storage_full")
-"""Nobody knows how long that takes."""
+"""Conditions that may block a publish indefinitely."""
 
 
 class PartitionAdmission:
-    """The admission of one partition, at its leader."""
+    """Admission control for one partition, run by its leader."""
 
     def __init__(
         self,
@@ -57,7 +53,7 @@ class PartitionAdmission:
         group: int = 0,
         replicas_storage: Callable[[], Storage] = lambda: "none",
     ) -> None:
-        """`replicas_storage`: what the disks take that a majority of the replicas are on (cluster/admission/disk_pressure.py)."""
+        """`replicas_storage` returns the disk pressure of a majority of the partition's replicas."""
         self.limits = limits
         self._node = node
         self._group = group
@@ -65,20 +61,20 @@ class PartitionAdmission:
         self._records_bucket = _bucket(limits.records_per_s, now_ns)
         self._bytes_bucket = _bucket(limits.bytes_per_s, now_ns)
         self.limits_backlog = limits.backlog_records is not None or limits.backlog_bytes is not None
-        """Whether anybody need count the backlog."""
+        """Whether a backlog limit is set, so that the caller must measure the backlog."""
         self._line = FairLine()
         self._drain = DrainMeter()
         self._in_flight = InFlight(limits, node)
         self._next_ticket = 1
         self._shed: list[tuple[str, Answer]] = []
-        """Answers that the next call brings along, with the owner of each."""
+        """(owner, refusal) of publishes shed from the queue, returned by the next `tick` or `release`."""
         self._reason: Reason = "in_flight"
-        """Why the first in line waits."""
+        """Why the head of the queue is blocked."""
         self._retry_ns: int | None = None
-        """When to look again though nothing was released."""
+        """When to recheck the queue even if no permit is released."""
 
     def set_limits(self, limits: PartitionLimits, now_ns: int) -> None:
-        """Others from now on. Nobody is served yet: `next_deadline_ns` asks for a `tick` if somebody waits."""
+        """Change the limits. Waiting publishes are reconsidered on the next `tick`."""
         before, self.limits = self.limits, limits
         self.limits_backlog = limits.backlog_records is not None or limits.backlog_bytes is not None
         if limits.records_per_s != before.records_per_s:
@@ -90,21 +86,21 @@ class PartitionAdmission:
 
     @property
     def permits_held(self) -> int:
-        """Publishes that are in flight: 0 when nothing is going on."""
+        """Number of publishes in flight."""
         return len(self._in_flight)
 
     @property
     def in_flight_bytes(self) -> int:
-        """Bytes that are in flight; one publish larger than the limit counts as the limit."""
+        """Bytes in flight. A publish larger than the limit counts as the limit."""
         return self._in_flight.charged_bytes
 
     @property
     def waiting(self) -> int:
-        """Publishes that wait."""
+        """Number of queued publishes."""
         return len(self._line)
 
     def next_deadline_ns(self) -> int | None:
-        """When `tick` should be called if nothing else happens before (0: at once); None: not at all."""
+        """Return when `tick` is next due: 0 for immediately, or None if no tick is needed."""
         if self._shed:
             return 0
         first = self._line.next_deadline_ns()
@@ -112,7 +108,7 @@ class PartitionAdmission:
             return first
         return min(first, self._retry_ns)
 
-    # publishes come
+    # Incoming publishes
 
     def request(
         self,
@@ -125,18 +121,18 @@ class PartitionAdmission:
         max_wait_ms: int,
         through: int = 0,
     ) -> Outcome:
-        """Decide about a publish of that many records and bytes.
+        """Admit, queue or refuse a publish.
 
-        `owner` is whose permits `release_owner` takes back, `producer` whose fair share this comes from, `through`
-        the node that it came by way of (0: none).
-        `max_wait_ms` 0 means: do not wait. After Wait, the answer comes from a later call; see to it that `tick`
-        is called when `next_deadline_ns` says, and whenever a full backlog has shrunk.
+        `owner` identifies the client for `cancel_owner`, `producer` is the unit of fair queueing, and `via_node`
+        is the forwarding node, or 0 for a local client. A `max_wait_ms` of 0 disables queueing.
+
+        After a Wait, call `tick` at `next_deadline_ns` and whenever a full backlog shrinks.
         """
         assert records > 0, "a publish without records"
         assert size_bytes > 0, "a publish without bytes"
         blocked = self._blocked(now_ns, records, size_bytes, backlog)
         if blocked is None and not len(self._line):
-            return self._admit(now_ns, owner, records, size_bytes, backlog)
+            return self._admit(now_ns, records, size_bytes, backlog)
         reason = blocked or self._reason
         if max_wait_ms <= 0 or self._never_waits(reason):
             return self._refuse(now_ns, reason, self._line.bytes_ahead(producer, size_bytes), size_bytes)
@@ -179,7 +175,7 @@ class PartitionAdmission:
         return None
 
     def _make_place(self, now_ns: int, waiter: Waiter) -> bool:
-        """Room in a full line for a producer that has less waiting than another: the latter loses its newest."""
+        """Shed the newest publishes of heavier producers until `waiter` fits, and return whether it does."""
         while self._line.full_for(waiter.size_bytes):
             own_bytes = self._line.waiting_bytes_of(waiter.producer) + waiter.size_bytes
             newest = self._line.heaviest(own_bytes)
@@ -190,53 +186,48 @@ class PartitionAdmission:
             self._shed.append((newest.owner, Answer(newest.ticket, refusal)))
         return True
 
-    # what was admitted ends, and others get their turn
+    # Completion and cancellation
 
     def release(self, now_ns: int, permits: Iterable[Permit], backlog: Backlog) -> list[Answer]:
-        """Those publishes are committed, or known to have failed; `backlog` is the one behind all of them.
+        """Release the permits of committed or failed publishes, then serve the queue.
 
-        Permits of entries that were applied together are released together, or `give_back` one by one before
-        one `tick`: a publish that the backlog has already and whose permit is still held would count twice.
+        `backlog` must reflect all these publishes. Release permits of entries applied together in one call, or
+        call `release_permit` for each before one `tick`. A publish that is in the backlog and still holds its
+        permit would count twice.
         """
         for permit in permits:
             self.give_back(now_ns, permit)
         return self._serve(now_ns, backlog) if self._shed or len(self._line) else []
 
     def give_back(self, now_ns: int, permit: Permit) -> None:
-        """The permit ends, and nobody is served yet: `next_deadline_ns` asks for a `tick` if somebody waits.
-
-        A permit that is not held any more (`release_owner`) is passed over.
-        """
+        """Release a permit if it is still held. The queue is served on the next `tick`."""
         if permit.held:
             self._in_flight.give_back(permit)
             self._drain.drained(permit.charged_bytes, now_ns, busy=len(self._in_flight) > 0)
             self._retry_ns = 0
 
-    def release_owner(self, now_ns: int, owner: str, backlog: Backlog) -> list[Answer]:
-        """The owner is gone for good: its permits are given back, and its waiting publishes get no answer."""
-        self.cancel_owner(owner)
-        return self.release(now_ns, self._in_flight.of_owner(owner), backlog)
-
     def tick(self, now_ns: int, backlog: Backlog) -> list[Answer]:
-        """Time has passed, or the backlog has shrunk: who may go ahead now, and who has waited too long."""
+        """Admit the queued publishes that now fit, and refuse those that timed out."""
         return self._serve(now_ns, backlog)
 
     def cancel(self, ticket: int) -> bool:
-        """Nobody waits for that ticket's answer any more; False if it was answered or cancelled before."""
+        """Cancel a queued publish. Return False if it was already resolved or cancelled."""
         if self._take_out(ticket):
-            self._retry_ns = 0  # whoever stood behind it may fit where it did not
+            self._retry_ns = 0  # the next publish may be small enough to fit
             return True
         shed = len(self._shed)
         self._shed = [each for each in self._shed if each[1].ticket != ticket]
         return len(self._shed) < shed
 
     def cancel_owner(self, owner: str) -> int:
-        """As `cancel` for all of the owner's; its permits stay, for its publishes may still be committed."""
+        """Cancel and count an owner's queued publishes. Admitted ones may still commit, so they keep their
+        permits.
+        """
         tickets = [*self._line.of_owner(owner), *(a.ticket for who, a in self._shed if who == owner)]
         return sum(self.cancel(ticket) for ticket in tickets)
 
     def close(self) -> list[int]:
-        """This replica leads no more: all permits end here. Returns the tickets that still wait for an answer."""
+        """Release all permits on loss of leadership, and return the unresolved tickets."""
         tickets = [*(answer.ticket for _, answer in self._shed), *self._line.all()]
         self._shed.clear()
         for ticket in self._line.all():
@@ -257,7 +248,7 @@ class PartitionAdmission:
             if blocked is None:
                 self._line.take(waiter)
                 self._node.room.leaves(waiter)
-                admitted = self._admit(now_ns, waiter.owner, waiter.records, waiter.size_bytes, backlog)
+                admitted = self._admit(now_ns, waiter.records, waiter.size_bytes, backlog)
                 answers.append(Answer(waiter.ticket, admitted))
             elif self._never_waits(blocked):
                 self._take_out(waiter.ticket)
@@ -267,10 +258,10 @@ class PartitionAdmission:
                 break
         return answers
 
-    # the decision
+    # Limit checks
 
     def _blocked(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Reason | None:
-        """Why that publish cannot be admitted now, turns aside; None if it can."""
+        """Return the limit that blocks a publish, ignoring queue order, or None if the publish fits."""
         node = self._node
         if node.scarce and self._is_short(self._replicas_storage(), backlog):
             return "replicas_full"
@@ -288,20 +279,20 @@ class PartitionAdmission:
         return self._in_flight.blocks(size_bytes)
 
     def _is_short(self, storage: Storage, backlog: Backlog) -> bool:
-        """Whether disks that are so take no more of this partition."""
+        """Return whether this level of disk pressure blocks publishes to the partition."""
         return storage == "critical" or (storage == "low" and not self._frees_space(backlog))
 
     def _never_waits(self, reason: Reason) -> bool:
-        # waiting for a disk to get emptier, or for consumers when the queue says refuse, helps nobody
+        # Refuse immediately when disks are full, or when the backlog is full and the policy is not "block".
         if reason == "storage_full":
-            return self._group not in self._node.leaving  # it waits for the leader that comes
+            return self._group not in self._node.leaving  # wait for the leadership transfer
         return reason == "replicas_full" or (reason == "backlog" and self.limits.overflow != "block")
 
-    def _admit(self, now_ns: int, owner: str, records: int, size_bytes: int, backlog: Backlog) -> Admit | Evict:
+    def _admit(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Admit | Evict:
         evict_records = evict_bytes = 0
         if self.limits.evicts:
             evict_records, evict_bytes = self._evictions(records, size_bytes, backlog)
-        permit = self._in_flight.admit(owner, records, size_bytes, evict_records, evict_bytes)
+        permit = self._in_flight.admit(records, size_bytes, evict_records, evict_bytes)
         self._drain.admitted(now_ns)
         debt_ns = 0
         if self._records_bucket is not None:
@@ -317,14 +308,14 @@ class PartitionAdmission:
         return Admit(permit, throttle_ms)
 
     def _held(self, backlog: Backlog) -> Backlog:
-        """The backlog once everything in flight is applied."""
+        """Return the backlog as it will be once all in-flight publishes are applied."""
         pending = self._in_flight
         return Backlog(
             max(backlog.records + pending.pending_records, 0), max(backlog.size_bytes + pending.pending_bytes, 0)
         )
 
     def _excess(self, records: int, size_bytes: int, backlog: Backlog) -> tuple[int, int]:
-        """By how many records and bytes the backlog would be over its limits with that publish."""
+        """Return the (records, bytes) by which a publish would exceed the backlog limits."""
         held = self._held(backlog)
         return (
             _over(held.records, records, self.limits.backlog_records),
@@ -334,17 +325,17 @@ class PartitionAdmission:
     def _evictions(self, records: int, size_bytes: int, backlog: Backlog) -> tuple[int, int]:
         excess_records, excess_bytes = self._excess(records, size_bytes, backlog)
         low = self._node.storage == "low" or (bool(self._node.scarce) and self._replicas_storage() == "low")
-        if low:  # as much must go as comes
+        if low:  # evict at least as much as the publish adds
             held = self._held(backlog)
             excess_records = max(excess_records, min(records, held.records))
             excess_bytes = max(excess_bytes, min(size_bytes, held.size_bytes))
         return excess_records, excess_bytes
 
     def _frees_space(self, backlog: Backlog) -> bool:
-        """Whether a publish takes no space in sum, since older records go for it."""
+        """Return whether a publish needs no net disk space because it evicts older records."""
         return self.limits.overflow == "drop-oldest" and self._held(backlog).records > 0
 
-    # how long it may take
+    # Wait estimates
 
     def _rate_wait_ns(self, now_ns: int) -> int:
         wait_ns = 0
@@ -355,7 +346,7 @@ class PartitionAdmission:
         return wait_ns
 
     def _estimate_ns(self, now_ns: int, reason: Reason, ahead_bytes: int, size_bytes: int) -> int:
-        """How long a publish of that size with so many bytes ahead will wait, as far as can be said."""
+        """Estimate how long a publish will wait behind `ahead_bytes`. Return 0 if unknown."""
         if reason == "rate":
             wait_ns = self._rate_wait_ns(now_ns)
             if self._bytes_bucket is not None:
@@ -369,7 +360,7 @@ class PartitionAdmission:
     def _refuse(
         self, now_ns: int, reason: Reason, ahead_bytes: int, size_bytes: int, blocked: Reason | None = None
     ) -> Refuse:
-        """`blocked`: what it would have waited for, where that is another thing than what it is refused for."""
+        """Count and build a refusal. If the wait queue is full, `blocked` is the limit that caused the wait."""
         refused = self._node.refused
         refused[reason] = refused.get(reason, 0) + 1
         if reason in STORAGE_REASONS:
@@ -381,13 +372,13 @@ class PartitionAdmission:
         return Refuse(reason, min(max(retry_after_ms, RETRY_MS_MIN), RETRY_MS_MAX))
 
     def _blocked_by(self, now_ns: int, reason: Reason) -> None:
-        """The first in line waits for that reason: note it, and when to look again."""
+        """Record why the head of the queue is blocked, and schedule the next check."""
         self._reason = reason
         if reason == "rate":
             self._retry_ns = now_ns + self._rate_wait_ns(now_ns)
         elif reason in _NODE_REASONS:
             self._retry_ns = now_ns + NODE_RETRY_MS * NS_PER_MS
-        else:  # a release, or a smaller backlog, will bring the next call
+        else:  # a release or a smaller backlog triggers the next check
             self._retry_ns = None
 
     def _take_out(self, ticket: int) -> bool:
@@ -403,7 +394,7 @@ def _bucket(rate_per_s: int | None, now_ns: int) -> TokenBucket | None:
 
 
 def _over(held: int, more: int, limit: int | None) -> int:
-    """By how much `more` goes over the limit; what is larger than the limit needs all of it, and no more."""
+    """Return how far `held + more` exceeds the limit, with `more` capped at the limit."""
     return 0 if limit is None else max(held + min(more, limit) - limit, 0)
 
 

@@ -1,8 +1,4 @@
-"""Rates, measured and enforced in whole numbers: equal inputs give equal decisions on every machine.
-
-level  (tokens x 1e9)  ── fills by rate x elapsed nanoseconds, up to one burst ──>
-       <── a publish takes its size at once, and may leave a debt ──
-"""
+"""Rate limiting and throughput estimates, in integer arithmetic so that results are deterministic."""
 
 from __future__ import annotations
 
@@ -10,24 +6,24 @@ NS_PER_S = 1_000_000_000
 NS_PER_MS = 1_000_000
 
 BURST_MS = 1_000
-"""How much unused rate a bucket saves up, as time."""
+"""A token bucket's capacity, as time at its rate."""
 DRAIN_MEMORY_NS = NS_PER_S
-"""Busy time after which a drain meter forgets half of what it has seen."""
+"""Busy time after which a drain meter halves the weight of its history."""
 DRAIN_KNOWN_NS = 10 * NS_PER_MS
-"""Busy time that a drain meter must have seen before it estimates."""
+"""Busy time a drain meter must observe before it gives estimates."""
 
 
 class TokenBucket:
-    """A rate limit with debt (as Kafka's, KIP-599): what is taken is taken whole, the next one waits for it.
+    """A token bucket that allows debt, as in Kafka's KIP-599.
 
-    A publish is let through while the level is above zero and may push it below; so a batch that is larger
-    than the burst passes, and costs its time.
+    A publish passes while the level is positive and may make the level negative. A batch larger than the burst
+    therefore passes, and delays the next one.
     """
 
     __slots__ = ("_burst", "_filled_ns", "_level", "rate_per_s")
 
     def __init__(self, rate_per_s: int, now_ns: int) -> None:
-        assert rate_per_s > 0, "a rate of nothing is no rate"
+        assert rate_per_s > 0, "rate must be positive"
         self.rate_per_s = rate_per_s
         # invariant: _level <= _burst, both in tokens x 1e9
         self._burst = max(rate_per_s * BURST_MS * NS_PER_MS, NS_PER_S)
@@ -35,26 +31,26 @@ class TokenBucket:
         self._filled_ns = now_ns
 
     def wait_ns(self, now_ns: int) -> int:
-        """Nanoseconds until something may be taken; 0: now."""
+        """Return the time until the level is positive."""
         self._fill(now_ns)
         return 0 if self._level > 0 else -self._level // self.rate_per_s + 1
 
     def available(self, now_ns: int) -> int:
-        """Whole tokens that are there."""
+        """Return the number of whole tokens in the bucket."""
         self._fill(now_ns)
         return max(0, self._level // NS_PER_S)
 
     def whole_ns(self, now_ns: int) -> int:
-        """Nanoseconds until there is a whole one; 0: now."""
+        """Return the time until a whole token is available."""
         self._fill(now_ns)
         return max(0, -((self._level - NS_PER_S) // self.rate_per_s))
 
     def time_ns(self, tokens: int) -> int:
-        """How long that many tokens take to come."""
+        """Return the time needed to accumulate `tokens`."""
         return tokens * NS_PER_S // self.rate_per_s
 
     def take(self, tokens: int, now_ns: int) -> int:
-        """Take the tokens; returns the nanoseconds that it takes to pay back the debt, 0 without one."""
+        """Take tokens and return the nanoseconds needed to repay any resulting debt."""
         self._fill(now_ns)
         self._level -= tokens * NS_PER_S
         return 0 if self._level >= 0 else -(self._level // self.rate_per_s)
@@ -67,7 +63,7 @@ class TokenBucket:
 
 
 class DrainMeter:
-    """How fast what was admitted gets committed, seen while there was something to commit."""
+    """Measures commit throughput over the periods in which publishes are in flight."""
 
     __slots__ = ("_busy", "_busy_ns", "_drained_bytes", "_marked_ns")
 
@@ -78,13 +74,13 @@ class DrainMeter:
         self._marked_ns = 0
 
     def admitted(self, now_ns: int) -> None:
-        """Something is in flight from now on, if nothing was."""
+        """Start a busy period unless one is running."""
         if not self._busy:
             self._busy = True
             self._marked_ns = now_ns
 
     def drained(self, size_bytes: int, now_ns: int, *, busy: bool) -> None:
-        """That many bytes were committed; `busy`: others are still in flight."""
+        """Record committed bytes. `busy` says whether other publishes are still in flight."""
         self._busy_ns += now_ns - self._marked_ns
         self._drained_bytes += size_bytes
         self._marked_ns = now_ns
@@ -94,8 +90,8 @@ class DrainMeter:
             self._drained_bytes //= 2
 
     def estimate_ns(self, size_bytes: int, now_ns: int) -> int:
-        """How long that many bytes will take; 0 while too little was seen to say."""
-        # a stall that is going on counts too, or a stopped disk would look as fast as it was
+        """Estimate the time to commit `size_bytes`. Return 0 until there is enough history."""
+        # Include the current stall, or a stopped disk would still appear fast.
         busy_ns = self._busy_ns + (now_ns - self._marked_ns if self._busy else 0)
         if busy_ns < DRAIN_KNOWN_NS or self._drained_bytes == 0:
             return 0

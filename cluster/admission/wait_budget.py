@@ -1,10 +1,8 @@
-"""What waits for admission on a node, over all its partitions, and whose it is: nobody may fill all of it.
+"""Node-wide limits on publishes waiting for admission.
 
-    all that waits ── by way of node 2 ──> at most half of the link from there
-                   ── of one client ────> less than its connection may have unanswered
-                   ── for consumers, a rate, memory (long) ──> half of each: the rest is for whose turn comes soon
-
-A full partition must not stop others, nor the acknowledgements that come on the same connection. Pure.
+A full partition must not block other partitions, or acknowledgements on the same connection. Waiting publishes may
+therefore use only part of the request capacity of a peer link or client connection. Indefinite waits (backlog,
+rate, memory) get half of the node and link budgets, which reserves the rest for short waits.
 """
 
 from __future__ import annotations
@@ -17,21 +15,21 @@ from cluster.admission.outcomes import Reason
 K = TypeVar("K")
 
 NODE_WAITING_BYTES = 64 * 1_048_576
-"""Bytes of all publishes that wait for admission to any of a node's partitions."""
+"""Maximum waiting bytes across all partitions of a node."""
 THROUGH_PUBLISHES_MAX = 2_048
-"""Publishes that came by way of one other node and wait for admission here: half of what a link takes."""
+"""Maximum waiting publishes forwarded by one peer: half of a link's capacity."""
 THROUGH_BYTES_MAX = 32 * 1_048_576
-"""Their bytes, likewise."""
+"""Maximum waiting bytes forwarded by one peer."""
 LONG_WAITS_DIVISOR = 2
-"""The part of a waiting room for those that wait for nobody knows how long; the rest is for whose turn is soon."""
+"""Node and link budgets are divided by this factor for indefinite waits."""
 CLIENT_PUBLISHES_MAX = 256
-"""Publishes of one client that wait so on one node: a quarter of what a connection takes."""
+"""Maximum publishes per client for indefinite waits: a quarter of a connection's capacity."""
 CLIENT_BYTES_MAX = 2 * 1_048_576
-"""Their bytes, likewise."""
+"""Maximum bytes per client for indefinite waits."""
 
 
 class Share:
-    """What waits of somebody."""
+    """The waiting publishes and bytes of one client or peer."""
 
     __slots__ = ("publishes", "size_bytes")
 
@@ -41,21 +39,21 @@ class Share:
 
 
 class WaitingRoom:
-    """Of one node. A publish that is larger than a limit may wait where nothing else of that kind does."""
+    """One node's budgets for waiting publishes. A publish larger than a budget may wait if that budget is unused."""
 
     __slots__ = ("bytes_max", "clients", "nodes", "size_bytes")
 
     def __init__(self, bytes_max: int = NODE_WAITING_BYTES) -> None:
         self.bytes_max = bytes_max
         self.size_bytes = 0
-        """Sum over all partitions' waiting publishes."""
+        """Waiting bytes across all partitions."""
         self.nodes: dict[int, Share] = {}
-        """What of it came by way of another node: it holds questions of the link from there."""
+        """Usage by forwarding node. Each publish occupies an RPC slot on that node's link."""
         self.clients: dict[str, Share] = {}
-        """What of it is a client's: it holds requests of a connection."""
+        """Usage by client. Each publish occupies a request slot on the client's connection."""
 
     def refuses(self, waiter: Waiter, *, long: bool) -> Reason | None:
-        """Why a publish may not wait; `long`: nobody knows for how long it would wait."""
+        """Return why a publish may not wait, or None if it may. `long` marks an indefinite wait."""
         size_bytes = waiter.size_bytes
         parts = LONG_WAITS_DIVISOR if long else 1
         if self.size_bytes and self.size_bytes + size_bytes > self.bytes_max // parts:
@@ -71,7 +69,7 @@ class WaitingRoom:
         return None
 
     def enters(self, waiter: Waiter) -> None:
-        """A publish waits from now on."""
+        """Charge a newly queued publish to its budgets."""
         self.size_bytes += waiter.size_bytes
         shares = [self.clients.setdefault(waiter.owner, Share())]
         if waiter.through:
@@ -81,7 +79,7 @@ class WaitingRoom:
             share.size_bytes += waiter.size_bytes
 
     def leaves(self, waiter: Waiter) -> None:
-        """It is served, or gives up."""
+        """Refund a publish that has left the queue."""
         self.size_bytes -= waiter.size_bytes
         _take_from(self.clients, waiter.owner, waiter.size_bytes)
         if waiter.through:
@@ -97,5 +95,5 @@ def _take_from(shares: dict[K, Share], key: K, size_bytes: int) -> None:
     share.publishes -= 1
     share.size_bytes -= size_bytes
     if not share.publishes:
-        assert share.size_bytes == 0, "nobody waits, and has bytes"
+        assert share.size_bytes == 0, "waiting bytes without a waiting publish"
         del shares[key]

@@ -1,8 +1,6 @@
-"""Users, and what each may do in which virtual host. Stored here, and checked by those who let people in.
+"""Storage of users and their RabbitMQ-style permissions per virtual host. Enforcement is up to the gateways.
 
-user ──(virtual host)──> configure, write, read: regular expressions for names, as RabbitMQ has them
-
-A hash of a password is a secret like the password: nothing here shows it, not even in an error.
+Password hashes are secrets and never appear in errors or reprs.
 """
 
 from __future__ import annotations
@@ -18,70 +16,69 @@ from cluster.model.field_tables import check_short_text
 from plait.wire.errors import BadRequest, LimitReached, NotFound
 
 USERS_MAX = 10_000
-"""Users of a cluster."""
+"""Maximum users per cluster."""
 PERMISSIONS_MAX = 50_000
-"""Pairs of a user and a virtual host for which a cluster keeps permissions."""
+"""Maximum (user, virtual host) permission entries per cluster."""
 PATTERN_CHARACTERS_MAX = 1_000
-"""Characters of one pattern of a permission."""
+"""Maximum length of a permission pattern."""
 TAGS_MAX = 16
-"""Tags of a user."""
+"""Maximum tags per user."""
 TAG_CHARACTERS_MAX = 64
-"""Characters of a tag."""
+"""Maximum length of a tag."""
 
 _TAG = re.compile(r"[A-Za-z0-9._:-]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Someone who may come in."""
+    """A user account."""
 
     name: str
     password: str = field(repr=False)
-    """As cluster/auth/passwords.py hashes it; "": no password lets the user in."""
+    """The password hash. An empty string disables password login."""
     tags: tuple[str, ...] = ()
-    """What else the user is, "administrator" and the like; sorted."""
+    """Sorted role tags, such as "administrator"."""
 
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """What a user may do in a virtual host, as regular expressions that names must match; "" matches none."""
+    """A user's permissions in a virtual host, as regular expressions over names. An empty pattern matches nothing."""
 
     configure: str
-    """Declare, delete and bind."""
+    """Names the user may declare, delete and bind."""
     write: str
-    """Publish to."""
+    """Names the user may publish to."""
     read: str
-    """Consume from."""
+    """Names the user may consume from."""
 
 
 class Users:
-    """All of them. Changed by the catalogue alone; it sees to it that virtual hosts are there."""
+    """The user table. Only the catalogue modifies it, after checking that the virtual host exists."""
 
     def __init__(self) -> None:
         self._users: dict[str, User] = {}
         self._permissions: dict[tuple[str, str], Permissions] = {}  # by (user, virtual host)
 
     def get(self, name: str) -> User | None:
-        """The user of that name."""
         return self._users.get(name)
 
     def all(self) -> list[User]:
-        """All, in the order of their making."""
+        """Return all users in creation order."""
         return list(self._users.values())
 
     def permissions(self, user: str, host: str) -> Permissions | None:
-        """What a user may do in a virtual host; None: nothing, not even connect."""
+        """Return a user's permissions in a virtual host, or None if the user may not connect."""
         return self._permissions.get((user, host))
 
     def permissions_of(self, user: str) -> dict[str, Permissions]:
-        """The same for all virtual hosts."""
+        """Return a user's permissions by virtual host."""
         return {host: given for (name, host), given in self._permissions.items() if name == user}
 
-    # changing; each raises a PlaitError before it changes anything, and says whether it has
+    # Commands. Each validates before modifying the state, and returns whether the state changed.
 
     def put(self, command: PutUser) -> bool:
-        """Raises NameInvalid, BadRequest, LimitReached."""
-        check_short_text("user's name", command.name, 1)
+        """Create or update a user. Raises NameInvalid, BadRequest or LimitReached."""
+        check_short_text("user name", command.name, 1)
         tags = _checked_tags(command.tags)
         known = self._users.get(command.name)
         if command.keep_password:
@@ -97,7 +94,7 @@ class Users:
         return user != known
 
     def delete(self, command: DeleteUser) -> bool:
-        """Raises NotFound."""
+        """Delete a user and the user's permissions. Raises NotFound."""
         self._find(command.name)
         del self._users[command.name]
         for key in [key for key in self._permissions if key[0] == command.name]:
@@ -105,7 +102,7 @@ class Users:
         return True
 
     def permit(self, command: SetPermissions) -> bool:
-        """Raises NotFound, BadRequest, LimitReached."""
+        """Set a user's permissions in a virtual host. Raises NotFound, BadRequest or LimitReached."""
         self._find(command.user)
         for pattern in (command.configure, command.write, command.read):
             if len(pattern) > PATTERN_CHARACTERS_MAX:
@@ -117,20 +114,20 @@ class Users:
         known = self._permissions.get(key)
         if known is None and len(self._permissions) >= PERMISSIONS_MAX:
             raise LimitReached(
-                f"user {command.user!r} was permitted nothing: a cluster keeps at most {PERMISSIONS_MAX:,} "
-                "permissions; clear some first"
+                f"cannot set permissions for user {command.user!r}: a cluster keeps at most "
+                f"{PERMISSIONS_MAX:,} permissions; clear some first"
             )
         given = Permissions(command.configure, command.write, command.read)
         self._permissions[key] = given
         return given != known
 
     def clear(self, command: ClearPermissions) -> bool:
-        """Raises NotFound."""
+        """Remove a user's permissions in a virtual host. Raises NotFound."""
         self._find(command.user)
         return self._permissions.pop((command.user, command.host), None) is not None
 
     def drop_host(self, host: str) -> None:
-        """The virtual host is gone."""
+        """Remove all permissions for a deleted virtual host."""
         for key in [key for key in self._permissions if key[1] == host]:
             del self._permissions[key]
 
@@ -140,30 +137,29 @@ class Users:
             raise NotFound(f"there is no user {name!r:.300}; nothing was done")
         return user
 
-    # snapshots
-
     def plain(self) -> list[list[list[Any]]]:
-        """All of it as plain values; equal states give equal ones."""
+        """Return the users and permissions as canonical plain values."""
         users = [[user.name, user.password, list(user.tags)] for user in self._users.values()]
         rows = [[*key, given.configure, given.write, given.read] for key, given in self._permissions.items()]
         return [users, rows]
 
     def become(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
-        """What `plain` gave."""
         self._users = {name: User(name, password, tuple(tags)) for name, password, tags in users}
         self._permissions = {(user, host): Permissions(*given) for user, host, *given in permissions}
 
 
 def check_pattern(pattern: str) -> str:
-    """The pattern, if it is a regular expression. Raises BadRequest.
+    """Validate and return a regular expression. Raises BadRequest.
 
-    To be asked before a command is sent: nodes whose versions of Python differ in what they take for one must not
-    differ in what the catalogue is.
+    Call this before proposing a command, not while applying it: Python versions accept different patterns, so
+    replicas could diverge.
     """
     try:
         re.compile(pattern)
     except (re.error, RecursionError, OverflowError) as error:
-        raise BadRequest(f"{pattern!r:.100} is no regular expression: {error}; nothing was changed") from None
+        raise BadRequest(
+            f"{pattern!r:.100} is not a valid regular expression: {error}; nothing was changed"
+        ) from None
     return pattern
 
 

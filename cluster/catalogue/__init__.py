@@ -1,0 +1,1 @@
+"""The replicated cluster metadata and its state machine."""

@@ -1,9 +1,7 @@
-"""The settings that all nodes of a cluster share: what there is, what it may be, and what it is when nobody says.
+"""Cluster-wide settings (`plait cluster set`), with their defaults and valid ranges.
 
-plait cluster set NAME=VALUE ──> command ──> catalogue ──> whoever uses it reads it there, at that moment
-
-Only what was changed is kept, so that a later version's defaults come with it. Where a node or a topic has been
-told something else by name (a flag of `plait serve`, a setting of the topic), that counts for it.
+Only explicit values are stored, so an upgrade brings its new defaults. A `plait serve` flag or topic setting takes
+precedence over the cluster setting.
 """
 
 from __future__ import annotations
@@ -14,35 +12,35 @@ from difflib import get_close_matches
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
-from cluster.model.topic_settings import QUANTITY_MAX, Check, QueueSettings, Settings, whole
-from cluster.placement.placer import REPLICAS_DEFAULT, REPLICAS_MAX
+from cluster.model.topic_settings import QUANTITY_MAX, REPLICAS_MAX, Check, QueueSettings, Settings, whole
+from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
 
 DEAD_AFTER_S_DEFAULT = 300
-"""Silence after which a node is dead, unless the cluster says otherwise."""
+"""Default time without contact before a node is declared dead."""
 DEAD_AFTER_S_MAX = 7 * 86_400
-"""Longest such silence."""
+"""Maximum `dead_after_s`."""
 MOVES_DEFAULT = 32
-"""Groups that may be on their way to other members at a time, unless the cluster says otherwise."""
+"""Default limit on concurrent reassignments."""
 MOVES_MAX = 1_024
-"""Groups that may be on their way to other members at a time, whatever the cluster says."""
+"""Highest configurable limit on concurrent reassignments."""
 MOVE_BYTES_PER_S_DEFAULT = 64 * 1_048_576
-"""What one node sends in a second to replicas that are being added, unless the cluster says otherwise."""
+"""Default rate at which each node sends data to new replicas."""
 MOVE_BYTES_PER_S_MIN = 65_536
-"""The slowest that replicas can be told to be added."""
+"""Minimum `move_bytes_per_s`."""
 MEMORY_PERCENT_DEFAULT = 60
-"""Share of its machine's memory that a node uses until it refuses publishes, unless the cluster says otherwise."""
+"""Default percentage of machine memory at which a node refuses publishes."""
 MEMORY_PERCENT_MIN = 5
-"""Smallest such share."""
+"""Minimum `memory_percent`."""
 FREE_DISK_BYTES_DEFAULT = 256 * 1_048_576
-"""Free disk space below which a node refuses publishes, unless it or the cluster is told otherwise."""
+"""Default free disk space below which a node refuses publishes."""
 IN_FLIGHT_BYTES_MIN = 65_536
-"""Smallest limit of a partition's bytes in flight."""
+"""Minimum `partition_in_flight_bytes`."""
 IN_FLIGHT_PUBLISHES_MAX = 65_536
-"""Largest limit of a partition's publishes in flight."""
+"""Maximum `partition_in_flight_publishes`."""
 
 Value = int | None
-"""None: no limit."""
+"""A setting's value. None means unlimited."""
 
 
 def _setting(default: Value, check: Check, unit: str, description: str, over: str = "") -> Any:
@@ -61,14 +59,14 @@ def _limit(unit: str, description: str) -> Any:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSettings:
-    """All of them, with the values that they have now. `over`: what counts instead, where it is given by name."""
+    """Current values of the cluster settings. Each field's `over` metadata names what overrides it."""
 
     default_replicas: int = _number(
         REPLICAS_DEFAULT,
         1,
         REPLICAS_MAX,
         "replicas",
-        "Copies of each partition",
+        "Default number of replicas per partition",
         "replicas of the topic or queue",
     )
     dead_after_s: int = _number(
@@ -76,7 +74,7 @@ class ClusterSettings:
         1,
         DEAD_AFTER_S_MAX,
         "seconds",
-        "A node that is silent for so long is dead: others take over what it has",
+        "Time without contact before a node is declared dead and its replicas are reassigned",
         "--dead-after-s of the node that leads the catalogue",
     )
     moves: int = _number(
@@ -84,20 +82,20 @@ class ClusterSettings:
         1,
         MOVES_MAX,
         "groups",
-        "Groups that may be on their way to other nodes at a time",
+        "Maximum concurrent partition reassignments",
     )
     move_bytes_per_s: int | None = _setting(
         MOVE_BYTES_PER_S_DEFAULT,
         whole(MOVE_BYTES_PER_S_MIN, QUANTITY_MAX, "bytes per second", optional=True),
         "bytes per second",
-        "What each node sends at most to replicas that are being added; those in service are not slowed",
+        "Rate limit per node for copying data to new replicas; existing replicas are not throttled",
     )
     memory_percent: int = _number(
         MEMORY_PERCENT_DEFAULT,
         MEMORY_PERCENT_MIN,
         100,
         "percent",
-        "Share of its machine's memory that a node may use before it refuses publishes",
+        "Percentage of machine memory at which a node refuses publishes",
     )
     min_free_bytes: int = _number(
         FREE_DISK_BYTES_DEFAULT,
@@ -112,21 +110,21 @@ class ClusterSettings:
         IN_FLIGHT_BYTES_MIN,
         NODE_IN_FLIGHT_BYTES,
         "bytes",
-        "Bytes of a partition's publishes that are proposed and not committed",
+        "Maximum uncommitted publish bytes per partition",
     )
     partition_in_flight_publishes: int = _number(
         IN_FLIGHT_PUBLISHES,
         1,
         IN_FLIGHT_PUBLISHES_MAX,
         "publishes",
-        "A partition's publishes that are proposed and not committed",
+        "Maximum uncommitted publishes per partition",
     )
-    max_backlog_records: int | None = _limit("records", "Records that may wait in each partition of a queue")
-    max_backlog_bytes: int | None = _limit("bytes", "Bytes that may wait in each partition of a queue")
+    max_backlog_records: int | None = _limit("records", "Maximum backlog per queue partition, in records")
+    max_backlog_bytes: int | None = _limit("bytes", "Maximum backlog per queue partition, in bytes")
     max_publish_records_per_s: int | None = _limit(
-        "records per second", "Records that each partition takes in a second"
+        "records per second", "Publish rate limit per partition, in records"
     )
-    max_publish_bytes_per_s: int | None = _limit("bytes per second", "Bytes that each partition takes in a second")
+    max_publish_bytes_per_s: int | None = _limit("bytes per second", "Publish rate limit per partition, in bytes")
 
 
 NAMES = tuple(each.name for each in fields(ClusterSettings))
@@ -134,16 +132,16 @@ _FIELDS = {each.name: each for each in fields(ClusterSettings)}
 
 
 class SharedSettings:
-    """The cluster's, and which of them were changed. Changed by the catalogue alone."""
+    """The cluster settings and which of them are set explicitly. Only the catalogue modifies them."""
 
     def __init__(self) -> None:
         self.values = ClusterSettings()
         self._changed: dict[str, Value] = {}
 
     def change(self, values: Mapping[str, Any], reset: Sequence[Any]) -> bool:
-        """Give these values to some, and others their defaults. Whether that changes anything.
+        """Atomically set `values` and reset the names in `reset`. Return whether anything changed.
 
-        Raises SettingInvalid, having changed nothing.
+        Raises SettingInvalid.
         """
         given = checked(values, reset)
         wanted = {name: value for name, value in {**self._changed, **given}.items() if name not in reset}
@@ -153,11 +151,11 @@ class SharedSettings:
         return True
 
     def is_changed(self, name: str) -> bool:
-        """Whether it was given a value, and so does not follow its default."""
+        """Return whether a setting has an explicit value."""
         return name in self._changed
 
     def describe(self) -> list[dict[str, Any]]:
-        """All of them for people: name, value, default, unit, what it does, and what counts instead."""
+        """Return each setting's value and metadata for display."""
         return [
             {
                 "name": name,
@@ -176,19 +174,16 @@ class SharedSettings:
         given: dict[str, Any] = dict(self._changed)
         self.values = ClusterSettings(**given)
 
-    # snapshots
-
     def plain(self) -> dict[str, Value]:
-        """All that was changed; equal states give equal ones."""
+        """Return the explicitly set values in canonical order."""
         return dict(self._changed)
 
     def become(self, changed: Mapping[str, Value]) -> None:
-        """What `plain` gave."""
         self._become(changed)
 
 
 def limits_of(settings: Settings, shared: ClusterSettings) -> PartitionLimits:
-    """What a partition takes of a topic or queue with these settings, in a cluster with those."""
+    """Combine topic or queue settings with the cluster settings into admission limits."""
     queue = settings if isinstance(settings, QueueSettings) else None
     return PartitionLimits(
         in_flight_bytes=shared.partition_in_flight_bytes,
@@ -202,18 +197,18 @@ def limits_of(settings: Settings, shared: ClusterSettings) -> PartitionLimits:
 
 
 def checked(values: Mapping[str, Any], reset: Sequence[Any]) -> dict[str, Value]:
-    """The values, if all may be had. Raises SettingInvalid."""
+    """Validate a settings change and return the new values. Raises SettingInvalid."""
     for name in (*values, *reset):
         if name not in _FIELDS:
             raise SettingInvalid(_unknown(name))
         if name in values and name in reset:
-            raise SettingInvalid(f"setting {name} is given a value, and is to have its default: say one")
+            raise SettingInvalid(f"setting {name} cannot be both set and reset: choose one")
     return {name: _FIELDS[name].metadata["check"](name, value) for name, value in values.items()}
 
 
 def _unknown(name: object) -> str:
     if not isinstance(name, str):
-        return f"the name of a setting is a text, not {name!r:.60}"
+        return f"a setting name must be a string, not {name!r:.60}"
     near = get_close_matches(name, NAMES, n=1, cutoff=0.5)
-    hint = f"did you mean {near[0]}?" if near else f"known are {', '.join(NAMES)}"
+    hint = f"did you mean {near[0]}?" if near else f"valid settings are {', '.join(NAMES)}"
     return f"the cluster has no setting {name!r:.60}: {hint}"

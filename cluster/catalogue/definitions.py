@@ -1,10 +1,6 @@
-"""What clients of other protocols define, as one part of the catalogue.
+"""The catalogue's virtual hosts, exchanges, bindings, users and permissions.
 
-virtual hosts ─┬─ exchanges ── bindings ──> queues and topics
-               └─ permissions ── users
-
-What one of them needs of another is decided here: nothing is bound to what is not there, and nothing stays of what
-went. Pure, and changed by the catalogue alone.
+This module enforces referential integrity: a binding needs an existing destination, and deletions cascade.
 """
 
 from __future__ import annotations
@@ -33,21 +29,20 @@ from cluster.model.names import unqualified
 from plait.wire.errors import InUse, NotFound
 
 NOTHING_DEFINED: tuple[list[Any], ...] = ([], [[], []], [[], []])
-"""What `Definitions.plain` gives in the beginning."""
+"""The snapshot of empty Definitions."""
 
 
 class Definitions:
-    """All of them."""
+    """The virtual host, exchange and user tables. Only the catalogue modifies them."""
 
     def __init__(self, topics: Topics) -> None:
-        """`topics`: the catalogue's."""
         self._topics = topics
         self.hosts = VirtualHosts()
         self.exchanges = Exchanges()
         self.users = Users()
 
     def carry_out(self, command: Definition) -> bool:
-        """Whether the command has changed anything. Raises a PlaitError, having changed nothing."""
+        """Apply a command and return whether the state changed. A PlaitError leaves the state unchanged."""
         match command:
             case CreateVirtualHost():
                 return self.hosts.create(command)
@@ -74,7 +69,7 @@ class Definitions:
                 return self.users.clear(command)
 
     def topic_deleted(self, name: str) -> None:
-        """There is no queue or topic of that name any more."""
+        """Remove the bindings to a deleted queue or topic."""
         self.exchanges.drop_queue(name)
 
     def _delete_host(self, name: str) -> bool:
@@ -100,14 +95,11 @@ class Definitions:
                 "was bound: create it first"
             )
 
-    # snapshots
-
     def plain(self) -> list[list[Any]]:
-        """All of it as plain values; equal states give equal ones."""
+        """Return the definitions as canonical plain values."""
         return [self.hosts.plain(), self.exchanges.plain(), self.users.plain()]
 
     def become(self, hosts: Sequence[Any], exchanges: Sequence[Any], users: Sequence[Any]) -> None:
-        """What `plain` gave."""
         self.hosts.become(hosts)
         self.exchanges.become(*exchanges)
         self.users.become(*users)

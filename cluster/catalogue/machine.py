@@ -1,10 +1,7 @@
-"""The metadata group's state machine: what the cluster knows about itself.
+"""The catalogue: the deterministic state machine of the metadata Raft group.
 
-    command bytes ──apply_command(index)──> Result (an answer for the proposer) + the next state
-
-Pure and deterministic: every node applies the same commands in the same order and holds the same catalogue.
-A command that cannot be carried out is answered with an error and changes nothing. Ids come from counters in
-the state that only rise, so none is ever used again; deleting and creating a name gives new ones.
+A rejected command returns an error and changes nothing. Ids are never reused, so recreating a deleted name gives
+it new ids.
 """
 
 from __future__ import annotations
@@ -50,63 +47,62 @@ from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
 SNAPSHOT_FORMAT = 3
-"""Version of the encoding of a snapshot, from when on something of it is used that the earlier one cannot say."""
+"""Snapshot format that adds the feature level, cluster settings and definitions."""
 DEPTH_SNAPSHOT_FORMAT = 4
-"""The same, while there is something of feature 5: behind all else a map of parts by name."""
+"""Snapshot format that appends a map of named sections. Used while shared subscriptions exist (level 5)."""
 FIRST_SNAPSHOT_FORMAT = 2
-"""Version of the encoding until then: nodes that are not upgraded yet can read it."""
+"""Snapshot format used until a newer feature is in use, so that older nodes can read it."""
 METADATA_GROUP = 0
-"""The group that replicates this catalogue; partitions' groups follow from 1."""
+"""The Raft group that replicates the catalogue. Partition groups start at 1."""
 COORDINATOR_TOPIC = "plait.subscriptions"
-"""The internal topic whose partitions keep the positions of stream subscriptions, and consumer groups."""
+"""The internal topic that stores committed offsets, consumer groups and transactions."""
 COORDINATORS = 8
-"""Coordinator partitions of a cluster that is founded now; a subscription's name decides which one has it."""
+"""Coordinator partitions in a new cluster. A subscription's name determines its coordinator."""
 COORDINATORS_MAX = 64
-"""Coordinator partitions of any cluster."""
+"""Maximum coordinator partitions per cluster."""
 PRODUCER_BLOCK_IDS = 1_000
 """Producer ids given to a node at a time."""
 CLUSTER_ID_CHARACTERS_MAX = 64
-"""Characters of a cluster id."""
+"""Maximum length of a cluster id."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProducerBlock:
-    """Producer ids that one node may give out."""
+    """An inclusive range of producer ids allocated to one node."""
 
     first: int
     last: int
-    """Included."""
 
 
 Value = str | Node | Topic | ProducerBlock | None
-"""What a command comes to."""
+"""The return value of a command."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What became of one command."""
+    """The outcome of applying a command."""
 
     command: Command
     value: Value
-    """Bootstrap: the cluster id; of a command for a node: the node; for a topic: the topic; else nothing."""
+    """The cluster id (for Bootstrap), the affected node or topic, a block of producer ids, or None."""
     error: PlaitError | None
     changed: bool
-    """Whether the catalogue is another one now: no for an error, and for a create of what is there already."""
+    """Whether the catalogue changed. False for errors and for repeated creates."""
     version: int
-    """The catalogue's version behind this command."""
+    """The catalogue version after the command."""
 
 
 class Catalogue:
-    """The state. Everyone may read it; only `apply_command` and `restore` change it."""
+    """The cluster metadata. Only `apply_command` and `restore` modify it."""
 
     def __init__(self) -> None:
         self.cluster_id = ""
-        """"" until Bootstrap."""
+        """Empty until the cluster is bootstrapped."""
         self.version = 0
-        """How many commands have changed something."""
+        """Number of commands that have changed the catalogue."""
         self.applied_index = 0
         self.last_stamp_ms = 0
-        """Time as the log knows it: the largest stamp so far."""
+        """The highest command timestamp so far."""
         self._next_producer = 1
         self._members = Nodes()
         self._assignments = Assignments()
@@ -115,85 +111,84 @@ class Catalogue:
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
         self.subscriptions = Subscriptions(self._topics)
-        """The shared ones of topics."""
+        """The shared subscriptions of all topics."""
         self.features_used = FIRST_FEATURE
-        """What a node must know to be of the cluster: something of that may have been used."""
+        """The feature level in use. A node must support it to join."""
 
-    # reading
+    # Queries
 
     def topic(self, name: str) -> Topic | None:
-        """The topic or queue of that name."""
+        """Look up a topic or queue by name."""
         return self._topics.get(name)
 
     def topic_by_id(self, topic_id: int) -> Topic | None:
-        """The topic or queue of that id."""
         return self._topics.by_id(topic_id)
 
     def partition_of(self, group: int) -> tuple[Topic, int] | None:
-        """The topic and partition number that a group holds."""
+        """Return the topic and partition number of a Raft group."""
         return self._topics.partition_of(group)
 
     def topics(self, kind: Kind | None = None) -> Iterator[Topic]:
-        """All topics and queues, or those of one kind, the internal ones too, in the order of creation."""
+        """Iterate over topics and queues in creation order, including internal topics."""
         return self._topics.all(kind)
 
     @property
     def exclusive_queues(self) -> Mapping[str, Mapping[int, Topic]]:
-        """Queues that belong to a connection, by what that is called, and by id."""
+        """Exclusive queues, keyed by owning connection and then by id."""
         return self._topics.exclusive
 
     @property
     def settings(self) -> ClusterSettings:
-        """What the whole cluster is set to now."""
+        """The current cluster settings."""
         return self._shared.values
 
     @property
     def shared_settings(self) -> SharedSettings:
-        """The same, with what was changed."""
+        """The cluster settings, including which ones are set explicitly."""
         return self._shared
 
     def node(self, node_id: int) -> Node | None:
-        """The node of that id."""
         return self._members.get(node_id)
 
     def nodes(self) -> list[Node]:
-        """All nodes, by id."""
+        """Return all nodes, sorted by id."""
         return self._members.all()
 
     def node_was_removed(self, node_id: int) -> bool:
-        """Whether a node was of the cluster, and is not any more, for good."""
+        """Return whether a node was permanently removed from the cluster."""
         return self._members.was_removed(node_id)
 
     @property
     def features(self) -> int:
-        """What may be written, here and into any partition (cluster/model/features.py): all nodes know it, and no other
-        comes in. Below AGREED_FEATURE only the first is certain."""
+        """The feature level that the catalogue and partitions may write.
+
+        All nodes support this level. From ACTIVATION_FEATURE on, older nodes are also barred from joining.
+        """
         used = self.features_used
         return used if used >= AGREED_FEATURE else min(self.features_known, AGREED_FEATURE - 1)
 
     @property
     def features_known(self) -> int:
-        """What every node knows now."""
+        """The highest feature level that all nodes support."""
         return self._members.features
 
     def assignment(self, group: int) -> Assignment | None:
-        """Where a group's replicas are to be; None for one that is not there (any more)."""
+        """Return a Raft group's replica assignment, or None if the group does not exist."""
         return self._assignments.get(group)
 
     @property
     def assignments(self) -> Assignments:
-        """Of all groups."""
         return self._assignments
 
     def group_is_deleted(self, group: int) -> bool:
-        """Whether the group was given out and its topic deleted: its data may go.
+        """Return whether a Raft group's topic was deleted, so that its data may be removed.
 
-        A group that this catalogue never gave out is not deleted but unknown: its data must stay.
+        A group that this catalogue has not allocated yet is unknown, not deleted. Its data must stay.
         """
         return self._topics.group_is_deleted(group)
 
     def replica_is_gone(self, group: int, replica: int) -> bool:
-        """Whether the replica was given out and is neither wanted nor on its way out: its data may go."""
+        """Return whether a replica was allocated and has since left its group, so that its data may be removed."""
         assignment = self._assignments.get(group)
         if assignment is None:
             return self.group_is_deleted(group)
@@ -201,20 +196,20 @@ class Catalogue:
         return group != METADATA_GROUP and replica < assignment.next_replica and not there
 
     def consumer_may_live(self, consumer: str) -> bool:
-        """Whether a consumer's node is there, in the life in which the consumer came."""
+        """Return whether a consumer's node is alive and has not restarted since the consumer attached."""
         node_id, incarnation, _ = map(int, consumer.split("."))
         node = self._members.get(node_id)
         return node is not None and not node.dead and node.incarnation == incarnation
 
     def topic_is_deleted(self, topic_id: int) -> bool:
-        """Whether the topic was there and is not any more; False for one that this catalogue has not heard of."""
+        """Return whether a topic was deleted. An id that is not allocated yet gives False."""
         return self._topics.is_deleted(topic_id)
 
-    # changing
+    # Commands
 
     def apply_command(self, index: int, payload: Buffer) -> Result:
-        """Apply the committed command of that log index. Raises CommandUnknown, having changed nothing."""
-        assert index > self.applied_index, f"index {index} behind {self.applied_index}: applied twice"
+        """Apply a committed command. Raises CommandUnknown without changing the state."""
+        assert index > self.applied_index, f"index {index} is not after {self.applied_index}: applied twice"
         command = decode_command(payload)
         self.applied_index = index
         before = self.version
@@ -229,7 +224,7 @@ class Catalogue:
         if isinstance(command, Bootstrap):
             return self._bootstrap(command)
         if not self.cluster_id:
-            raise Unavailable("the cluster is not founded yet; nothing was done; try again")
+            raise Unavailable("the cluster is not bootstrapped yet; nothing was done; try again")
         return self._carry_out(command)
 
     def _carry_out(self, command: Command) -> Value:
@@ -263,7 +258,7 @@ class Catalogue:
                 return None
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
-        assert not isinstance(command, Bootstrap), "it was carried out before"
+        assert not isinstance(command, Bootstrap), "Bootstrap is handled by the caller"
         self._define(command)
         return None
 
@@ -273,10 +268,12 @@ class Catalogue:
         if not 0 < command.coordinators <= COORDINATORS_MAX:
             raise BadRequest(f"a cluster has 1 to {COORDINATORS_MAX} coordinators, not {command.coordinators}")
         if self.cluster_id and self.cluster_id != command.cluster_id:
-            raise AlreadyExists(f"this is cluster {self.cluster_id} already; {command.cluster_id} was not founded")
+            raise AlreadyExists(
+                f"cannot bootstrap {command.cluster_id}: this is already cluster {self.cluster_id}"
+            )
         if not self.cluster_id:
             if not command.founders:
-                raise BadRequest("a cluster is founded by one node at least; nothing was founded")
+                raise BadRequest("bootstrapping a cluster requires at least one node")
             self._members.found(command.founders, command.stamp_ms)
             self.cluster_id = command.cluster_id
             self._assignments.keep(METADATA_GROUP, metadata_founded(first_voters(command.founders)))
@@ -284,7 +281,7 @@ class Catalogue:
             self._add("topic", COORDINATOR_TOPIC, settings, self._changed(command.stamp_ms), ())
         return self.cluster_id
 
-    # nodes
+    # Nodes
 
     def _register(self, command: RegisterNode) -> Node:
         known = self._members.registered(command)
@@ -308,21 +305,21 @@ class Catalogue:
     def _check_version(self, features: int) -> None:
         if features < self.features_used:
             raise BadRequest(
-                f"this node's version knows feature {features}, and the cluster uses {self.features_used}; it was "
-                "not let in: start it with the version that the others have"
+                f"this node supports feature level {features}, but the cluster uses "
+                f"{self.features_used}; upgrade it to the version the other nodes run"
             )
 
     def _use_features(self, command: UseFeatures) -> None:
         if command.features > self.features_known:
-            raise Unavailable(f"not every node knows feature {command.features}; nothing was changed")
+            raise Unavailable(f"not every node supports feature level {command.features}; nothing was changed")
         if command.features > self.features_used:
             self._changed(command.stamp_ms)
             self.features_used = command.features
 
     def _give_catalogue(self, node: Node) -> None:
-        """Every node learns the catalogue; who votes is for the controller to say."""
+        """Add a node to the metadata group as a learner. The controller chooses the voters."""
         assignment = self._assignments.get(METADATA_GROUP)
-        assert assignment is not None, "it is there from the founding on"
+        assert assignment is not None, "the metadata group is assigned at bootstrap"
         if assignment.replica_on(node.node_id) is None:
             places = [*assignment.places, Place(node.node_id, False)]
             self._assignments.keep(METADATA_GROUP, assignment.reassigned(places, numbered=True))
@@ -335,8 +332,8 @@ class Catalogue:
         others = [each for each in self.nodes() if each.state == "active" and each.node_id != node.node_id]
         if node.state != "active" and not others:
             raise Unavailable(
-                f"node {node.node_id} is the last one that serves: nobody could take what it has; "
-                "nothing was changed"
+                f"node {node.node_id} is the last active node; nothing was changed: add a node to take "
+                "over its replicas first"
             )
         self._changed(command.stamp_ms)
         return self._members.change(node)
@@ -352,14 +349,14 @@ class Catalogue:
         node = self._members.find(command.node_id)
         if node.state != "leaving" or self._assignments.replicas_on(node.node_id):
             raise Unavailable(
-                f"node {node.node_id} still has {self._assignments.replicas_on(node.node_id)} replicas or was not "
-                "told to leave; it was not removed"
+                f"node {node.node_id} still has {self._assignments.replicas_on(node.node_id)} replicas "
+                "or is not leaving; it was not removed"
             )
         self._changed(command.stamp_ms)
         self._members.remove(node.node_id)
         return node
 
-    # topics
+    # Topics
 
     def _create(self, command: CreateTopic) -> Topic:
         needed = feature_of(command)
@@ -411,17 +408,17 @@ class Catalogue:
         return groups
 
     def _sites(self, avoid: Sequence[int]) -> list[Site]:
-        """Where new replicas may be."""
+        """Return the candidate nodes for new replicas."""
         active = [node for node in self.nodes() if node.state == "active"] or self.nodes()
         sites = self._assignments.sites(active)
         for node, site in zip(active, sites, strict=True):
             site.down = not node.incarnation or node.node_id in avoid
         return sites
 
-    # what clients of other protocols define, and the cluster's settings
+    # Subscriptions, definitions and cluster settings
 
     def _change_subscriptions(self, command: SubscriptionCommand) -> Topic | None:
-        """The topic, if that has other subscriptions now."""
+        """Apply a subscription command. Return the topic if its subscriptions changed."""
         needed = feature_of(command)
         check_features(needed, self.features_known)
         topic_id = self.subscriptions.carry_out(command, self.version + 1, self.consumer_may_live)
@@ -441,13 +438,13 @@ class Catalogue:
             self._changed(command.stamp_ms)
             self.features_used = max(self.features_used, needed)
 
-    # replicas
+    # Replicas
 
     def _reassign(self, command: Reassign) -> Topic | None:
         assignment = self._current(command.group, command.epoch)
         places = [Place(node, bool(votes)) for node, votes in command.places]
         if not any(votes for _, votes in places) or len({node for node, _ in places}) < len(places):
-            raise BadRequest(f"group {command.group} needs a voter, and each node once; nothing was changed")
+            raise BadRequest(f"group {command.group} needs a voter and distinct nodes; nothing was changed")
         for node, _ in places:
             self._members.find(node)
         self._changed(command.stamp_ms)
@@ -466,23 +463,23 @@ class Catalogue:
     def _current(self, group: int, epoch: int) -> Assignment:
         assignment = self._assignments.get(group)
         if assignment is None:
-            raise NotFound(f"group {group} is not there (any more); nothing was changed")
+            raise NotFound(f"group {group} does not exist; nothing was changed")
         if assignment.epoch != epoch:
-            raise Unavailable(f"group {group} was assigned anew meanwhile; nothing was changed")
+            raise Unavailable(f"group {group} was reassigned concurrently; nothing was changed")
         return assignment
 
     def _topic_of(self, group: int) -> Topic | None:
         found = self._topics.partition_of(group)
         return found[0] if found is not None else None
 
-    # ids and time
+    # Ids and time
 
     def _allocate(self, command: AllocateProducers) -> ProducerBlock:
         node = self._members.get(command.node_id)
         if node is None or node.incarnation != command.incarnation:
             raise NotFound(
-                f"node {command.node_id} is not in its incarnation {command.incarnation} (any more); "
-                "it was given no producer ids"
+                f"cannot allocate producer ids: incarnation {command.incarnation} of node "
+                f"{command.node_id} is not current"
             )
         self._changed(command.stamp_ms)
         first = self._next_producer
@@ -494,10 +491,10 @@ class Catalogue:
         self.last_stamp_ms = max(self.last_stamp_ms, stamp_ms)
         return self.last_stamp_ms
 
-    # snapshots
+    # Snapshots
 
     def snapshot(self) -> bytes:
-        """The whole state; equal states give equal bytes."""
+        """Encode the catalogue. Equal states give equal bytes."""
         parts = [
             FIRST_SNAPSHOT_FORMAT,
             self.cluster_id,
@@ -518,7 +515,7 @@ class Catalogue:
         return cbor2.dumps(parts, canonical=True)
 
     def restore(self, state: bytes) -> None:
-        """Become the state of a snapshot, whatever this was. Raises ValueError for another format."""
+        """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
         form, *rest = cbor2.loads(state)
         if form not in (FIRST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, DEPTH_SNAPSHOT_FORMAT):
             raise NewerVersion(
@@ -538,6 +535,6 @@ class Catalogue:
 
 
 def first_voters(founders: Mapping[int, int]) -> dict[int, bool]:
-    """Node to whether it votes on the catalogue from the beginning, of those who found a cluster."""
+    """Map each bootstrap node to whether it starts as a voter in the metadata group."""
     voters = metadata_voters(len(founders))
     return {node: number < voters for number, node in enumerate(sorted(founders))}

@@ -1,11 +1,8 @@
-"""The shared subscriptions of topics: which there are, with their settings. Part of the catalogue.
+"""The catalogue's table of shared subscriptions and their settings.
 
-    Subscribe ──> Subscription ──> the topic's partitions have it, and those that come later (node/partition/subscription_sync.py)
-                      │ not durable: Attend, Depart, its consumers ──the last one is gone──> it is gone
-
-Who consumes one that is not durable is kept here, and not where its partitions are led: so it outlives every
-change of leaders, and is not forgotten. A consumer that is cut off is one for as long as its node lives in the
-life in which it came. Pure, and changed by the catalogue alone.
+An ephemeral (non-durable) subscription is deleted with its last consumer. Its consumers are registered here, not
+on partition leaders, so that the list survives leader changes. An unreachable consumer still counts until its node
+restarts or is declared dead.
 """
 
 from __future__ import annotations
@@ -26,14 +23,14 @@ from cluster.model.subscription_settings import (
 from plait.wire.errors import LimitReached, NotFound, SettingInvalid, WrongKind
 
 SUBSCRIPTIONS_TOPIC_MAX = 200
-"""Shared subscriptions of one topic."""
+"""Maximum shared subscriptions per topic."""
 SUBSCRIPTIONS_MAX = 50_000
-"""Shared subscriptions of all topics of a cluster."""
+"""Maximum shared subscriptions per cluster."""
 ATTENDING_MAX = 10_000
-"""Consumers of one subscription that is not durable."""
+"""Maximum consumers per ephemeral subscription."""
 
 IsThere = Callable[[str], bool]
-"""Whether a consumer's node lives in the life in which the consumer came."""
+"""Tests whether a consumer's node is alive and has not restarted since the consumer attached."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,20 +38,19 @@ class Subscription:
     """One shared subscription of a topic."""
 
     subscription_id: int
-    """Never used again; later ones are higher. It is the catalogue's version behind the command that made it."""
+    """The catalogue version that created the subscription. Ids increase and are never reused."""
     topic_id: int
     name: str
     settings: SubscriptionSettings
     partitions: int
-    """How many the topic had when it was made: later ones are read from their beginning."""
+    """The topic's partition count at creation. Partitions added later are read from the beginning."""
     created_ms: int
     consumers: tuple[str, ...] = ()
-    """Of one that is not durable, in the order in which they came."""
+    """Consumers in registration order. Tracked only for ephemeral subscriptions."""
     attended: int = 0
-    """How many it has had."""
+    """Number of consumers ever registered."""
 
     def plain(self) -> list[Any]:
-        """As plain values."""
         return [
             self.subscription_id,
             self.topic_id,
@@ -68,46 +64,45 @@ class Subscription:
 
 
 def subscription_from(plain: Sequence[Any]) -> Subscription:
-    """What `plain` gave."""
+    """Decode the result of `Subscription.to_snapshot`."""
     number, topic_id, name, settings, partitions, created_ms, consumers, attended = plain
     given = subscription_settings_from(settings)
     return Subscription(number, topic_id, name, given, partitions, created_ms, tuple(consumers), attended)
 
 
 class Subscriptions:
-    """All of them."""
+    """All shared subscriptions of the cluster. Only the catalogue modifies them."""
 
     def __init__(self, topics: Topics) -> None:
-        """`topics`: the catalogue's."""
         self._topics = topics
-        self._by_id: dict[int, Subscription] = {}  # in the order of ids, because they only rise
-        self._by_topic: dict[int, dict[str, Subscription]] = {}  # no empty dict inside
-        self._passing: dict[int, Subscription] = {}  # those that are not durable
+        self._by_id: dict[int, Subscription] = {}  # in id order
+        self._by_topic: dict[int, dict[str, Subscription]] = {}  # inner dicts are never empty
+        self._passing: dict[int, Subscription] = {}
 
     def __bool__(self) -> bool:
         return bool(self._by_id)
 
     def of_topic(self, topic_id: int) -> dict[str, Subscription]:
-        """Those of a topic, by name."""
+        """Return a topic's subscriptions by name."""
         return dict(self._by_topic.get(topic_id, {}))
 
     def get(self, topic_id: int, name: str) -> Subscription | None:
-        """The one of that name."""
         return self._by_topic.get(topic_id, {}).get(name)
 
     def by_id(self, subscription_id: int) -> Subscription | None:
-        """The one of that id."""
         return self._by_id.get(subscription_id)
 
     def unattended(self, is_there: IsThere) -> Iterator[Subscription]:
-        """Those that are not durable and have no consumer."""
+        """Yield the ephemeral subscriptions that have no live consumer."""
         for each in self._passing.values():
             if not any(map(is_there, each.consumers)):
                 yield each
 
     def carry_out(self, command: SubscriptionCommand, version: int, is_there: IsThere) -> int:
-        """The id of the topic of which something is otherwise now; 0: nothing is. Raises a PlaitError, having
-        changed nothing. `version`: the catalogue's, if this changes something."""
+        """Apply a command and return the affected topic's id, or 0 if nothing changed.
+
+        `version` is the catalogue version after the change. A PlaitError leaves the state unchanged.
+        """
         match command:
             case Subscribe():
                 return self._subscribe(command, version)
@@ -124,7 +119,7 @@ class Subscriptions:
                 return self._remove(found)
 
     def topic_deleted(self, topic_id: int) -> None:
-        """They go with their topic."""
+        """Remove the subscriptions of a deleted topic."""
         for each in self._by_topic.pop(topic_id, {}).values():
             del self._by_id[each.subscription_id]
             self._passing.pop(each.subscription_id, None)
@@ -138,11 +133,11 @@ class Subscriptions:
             return 0
         settings = subscription_settings_from(command.settings)
         if settings.dead_letter == topic.name:
-            raise SettingInvalid(f"setting dead_letter: {topic.name} cannot take its own dead letters")
+            raise SettingInvalid(f"setting dead_letter: {topic.name} cannot receive its own dead letters")
         if len(self.of_topic(topic.topic_id)) >= SUBSCRIPTIONS_TOPIC_MAX or len(self._by_id) >= SUBSCRIPTIONS_MAX:
             raise LimitReached(
-                f"{command.name} was not made: a topic has at most {SUBSCRIPTIONS_TOPIC_MAX} shared subscriptions "
-                f"and a cluster {SUBSCRIPTIONS_MAX:,}; delete some first"
+                f"{command.name} was not created: a topic has at most {SUBSCRIPTIONS_TOPIC_MAX} shared "
+                f"subscriptions and a cluster {SUBSCRIPTIONS_MAX:,}; delete some first"
             )
         return self._keep(
             Subscription(version, topic.topic_id, command.name, settings, len(topic.groups), command.stamp_ms)
@@ -151,7 +146,7 @@ class Subscriptions:
     def _attend(self, command: Attend, is_there: IsThere) -> int:
         found = self._by_id.get(command.subscription_id)
         if found is None:
-            raise NotFound("the subscription is not there any more; nothing was attached: make it again")
+            raise NotFound("the subscription no longer exists; nothing was attached: create it again")
         if command.consumer in found.consumers:
             return 0
         present = [each for each in found.consumers if is_there(each)]
@@ -173,7 +168,7 @@ class Subscriptions:
         if topic is None or topic.internal:
             raise NotFound(f"there is no topic {name!r}; nothing was done: create it first")
         if topic.kind != "topic":
-            raise WrongKind(f"{name} is a queue, and has no subscriptions; nothing was done: consume it as it is")
+            raise WrongKind(f"{name} is a queue and has no subscriptions; consume from it directly")
         return topic
 
     def _find(self, topic: str, name: str) -> Subscription:
@@ -198,14 +193,11 @@ class Subscriptions:
             del self._by_topic[subscription.topic_id]
         return subscription.topic_id
 
-    # snapshots
-
     def plain(self) -> list[list[Any]]:
-        """All of it as plain values; equal states give equal ones."""
+        """Return the subscriptions as canonical plain values."""
         return [each.plain() for each in self._by_id.values()]
 
     def become(self, rows: Sequence[Sequence[Any]]) -> None:
-        """What `plain` gave."""
         self._by_id.clear()
         self._by_topic.clear()
         self._passing.clear()

@@ -1,8 +1,6 @@
-"""The topics and queues of a cluster, their ids, and the groups of their partitions.
+"""The catalogue's table of topics and queues, with one Raft group per partition.
 
-name ──> Topic (id, settings) ──> a group per partition ──> its replicas (cluster/placement/assignment_table.py)
-
-Ids and groups come from counters that only rise: what is deleted and created again is something else.
+Topic ids and group ids are never reused, so a recreated topic is distinct from the deleted one.
 """
 
 from __future__ import annotations
@@ -27,72 +25,70 @@ from cluster.model.topic_settings import (
 from plait.wire.errors import AlreadyExists, LimitReached, NameInvalid, NotFound, SettingInvalid
 
 TOPICS_MAX = 100_000
-"""Topics and queues of a cluster."""
+"""Maximum topics and queues per cluster."""
 PARTITIONS_TOTAL_MAX = 200_000
-"""Partitions of all topics and queues of a cluster together."""
+"""Maximum partitions per cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """A topic or queue as the cluster knows it."""
+    """The metadata of a topic or queue."""
 
     topic_id: int
     kind: Kind
     name: str
     settings: Settings
     groups: tuple[int, ...]
-    """The group of each partition."""
+    """The Raft group of each partition."""
     created_ms: int
 
     @property
     def internal(self) -> bool:
-        """Whether it is one of the broker's own."""
+        """Whether the topic is reserved for the broker."""
         return is_internal(self.name)
 
 
 class Topics:
-    """All of them. Changed by the catalogue alone."""
+    """All topics and queues of the cluster. Only the catalogue modifies them."""
 
     def __init__(self, first_group: int) -> None:
         self._first_group = first_group
         self._next_topic_id = 1
         self._next_group = first_group
-        self._topics: dict[int, Topic] = {}  # in the order of ids, because they only rise
+        self._topics: dict[int, Topic] = {}  # in id order
         self._by_name: dict[str, Topic] = {}
         self._by_group: dict[int, tuple[Topic, int]] = {}
         self.exclusive: dict[str, dict[int, Topic]] = {}
-        """Queues that belong to a connection, by that, and by id."""
-        # a topic hardly ever changes once made, so its part of the snapshot is encoded once
+        """Exclusive queues, keyed by owning connection and then by id."""
+        # Topics rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
 
     def get(self, name: str) -> Topic | None:
-        """The topic or queue of that name."""
         return self._by_name.get(name)
 
     def by_id(self, topic_id: int) -> Topic | None:
-        """The topic or queue of that id."""
         return self._topics.get(topic_id)
 
     def partition_of(self, group: int) -> tuple[Topic, int] | None:
-        """The topic and partition number that a group holds."""
+        """Return the topic and partition number of a Raft group."""
         return self._by_group.get(group)
 
     def all(self, kind: Kind | None = None) -> Iterator[Topic]:
-        """All, or those of one kind, the internal ones too, in the order of creation."""
+        """Iterate over topics and queues in creation order, including internal topics."""
         return (topic for topic in self._topics.values() if kind is None or topic.kind == kind)
 
     def group_is_deleted(self, group: int) -> bool:
-        """Whether the group was given out and its topic deleted."""
+        """Return whether a Raft group belonged to a topic that was deleted."""
         return self._first_group <= group < self._next_group and group not in self._by_group
 
     def is_deleted(self, topic_id: int) -> bool:
-        """Whether the topic was there and is not any more."""
+        """Return whether a topic id was allocated and later deleted."""
         return topic_id < self._next_topic_id and topic_id not in self._topics
 
-    # what commands ask for; each raises a PlaitError, and changes nothing
+    # Validation. These methods change nothing, and raise PlaitError for an invalid command.
 
     def created(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
-        """The topic, if it is there already; else what it is to be."""
+        """Return the topic if an identical one exists, or else the kind and settings to create."""
         kind = check_kind(command.kind)
         (check_topic_name if kind == "topic" else check_queue_name)(command.name)
         settings = settings_from(kind, command.settings)
@@ -110,16 +106,16 @@ class Topics:
         return kind, settings
 
     def deleted(self, command: DeleteTopic) -> Topic:
-        """The topic that is to go."""
+        """Return the topic to delete."""
         found = self._by_name.get(command.name)
         if found is None or command.topic_id not in (0, found.topic_id):
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was deleted")
         if found.internal:
-            raise NameInvalid(f"{command.name} is the broker's own; it was not deleted")
+            raise NameInvalid(f"{command.name} is an internal topic and cannot be deleted")
         return found
 
     def resized(self, command: ResizeTopic) -> tuple[Topic, Settings]:
-        """The topic, and the settings that it is to have."""
+        """Return the topic and its settings after the resize."""
         found = self._by_name.get(command.name)
         if found is None or found.internal:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
@@ -142,7 +138,7 @@ class Topics:
         return found, settings
 
     def changed(self, command: ChangeTopic) -> tuple[Topic, Settings]:
-        """The topic, and the settings that it is to have."""
+        """Return the topic and its settings after the change."""
         found = self._by_name.get(command.name)
         if found is None or found.internal:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
@@ -150,26 +146,24 @@ class Topics:
         _check_dead_letter(found.name, settings)
         return found, settings
 
-    # changing
+    # Updates
 
     def take_groups(self, count: int) -> tuple[int, ...]:
-        """So many groups that nobody has had."""
+        """Allocate `count` new Raft group ids."""
         groups = tuple(range(self._next_group, self._next_group + count))
         self._next_group += count
         return groups
 
     def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
-        """There is one more."""
         topic = Topic(self._next_topic_id, kind, name, settings, tuple(groups), created_ms)
         self._next_topic_id += 1
         return self._keep(topic)
 
     def grow(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
-        """It has these settings, and these groups besides."""
+        """Replace a topic's settings and append partitions for `groups`."""
         return self._keep(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
 
     def remove(self, topic: Topic) -> None:
-        """It is gone."""
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
         if name := _connection_of(topic):
             del self.exclusive[name][topic.topic_id]
@@ -188,19 +182,19 @@ class Topics:
         self._encoded[topic.topic_id] = _encode(topic)
         return topic
 
-    # snapshots
+    # Snapshots
 
     @property
     def counters(self) -> tuple[int, int]:
-        """The next topic's id, and the next group."""
+        """The next topic id and the next Raft group id."""
         return self._next_topic_id, self._next_group
 
     def encoded(self) -> list[bytes]:
-        """As parts of a snapshot."""
+        """Return one snapshot row per topic."""
         return list(self._encoded.values())
 
     def become(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:
-        """What `counters` and `encoded` gave."""
+        """Restore the table from the results of `counters` and `encoded`."""
         self._next_topic_id, self._next_group = next_topic_id, next_group
         for former in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
             former.clear()
@@ -221,7 +215,7 @@ def _connection_of(topic: Topic) -> str | None:
 
 def _check_dead_letter(name: str, settings: Settings) -> None:
     if settings.dead_letter == name:
-        raise SettingInvalid(f"setting dead_letter: {name} cannot take its own dead letters")
+        raise SettingInvalid(f"setting dead_letter: {name} cannot receive its own dead letters")
 
 
 def _difference(found: Topic, kind: Kind, settings: Settings) -> str:

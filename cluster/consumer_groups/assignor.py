@@ -1,10 +1,7 @@
-"""Which member of a consumer group should have which partition: balanced, and with as few moves as possible. Pure.
+"""Sticky partition assignor for consumer groups.
 
-    members with their topics, partitions, who should have what so far ──> who should have what now
-
-Members of the same topics differ by at most one partition. A member keeps what it has unless balance takes it
-away.
-Balance is over all topics together, so that a group of many topics with one partition each is shared out, too.
+Members that subscribe to the same topics differ by at most one partition. A partition moves only if balance
+requires it. Load is balanced across all topics, so many single-partition topics are spread out too.
 """
 
 from __future__ import annotations
@@ -13,7 +10,7 @@ import heapq
 from collections.abc import Iterable, Mapping
 
 Place = tuple[int, int]
-"""A partition of a topic: (topic id, partition)."""
+"""A (topic id, partition) pair."""
 
 
 def assign(
@@ -22,16 +19,16 @@ def assign(
     targets: Mapping[Place, str],
     owners: Mapping[Place, str],
 ) -> dict[Place, str]:
-    """Who should have each partition.
+    """Return the target member for each partition.
 
-    `members`: the topics of each. `partitions`: how many each topic has. `targets`: who should have had what so
-    far. `owners`: who holds what now; who holds what nobody should have had is asked first.
+    `members` gives each member's topics, and `partitions` each topic's partition count. A partition preferably
+    stays with its previous target in `targets`, or else with its current owner in `owners`.
     """
     return _Assigning(members, partitions).assign(targets, owners)
 
 
 class _Assigning:
-    """One computation."""
+    """Working state of one assignment."""
 
     def __init__(self, members: Mapping[str, Iterable[int]], partitions: Mapping[int, int]) -> None:
         self._partitions = partitions
@@ -45,9 +42,8 @@ class _Assigning:
         self._wants = {topic: frozenset(names) for topic, names in self._members_of.items()}
 
     def assign(self, targets: Mapping[Place, str], owners: Mapping[Place, str]) -> dict[Place, str]:
-        """See `assign`."""
         free = self._keep(targets, owners)
-        if len(set(self._wants.values())) == 1:  # everybody wants the same, as members mostly do
+        if len(set(self._wants.values())) == 1:  # the common case: identical subscriptions
             free += self._take_back(owners)
             free = self._give_back(free, owners)
             self._share_out(free)
@@ -66,7 +62,7 @@ class _Assigning:
         }
 
     def _keep(self, targets: Mapping[Place, str], owners: Mapping[Place, str]) -> list[Place]:
-        """Leave with everybody what it has; the rest is returned."""
+        """Assign partitions to their previous target or owner, and return the unassigned ones."""
         free: list[Place] = []
         for topic in self._members_of if self._held else ():
             for partition in range(self._partitions[topic]):
@@ -86,7 +82,7 @@ class _Assigning:
         self._load[name] += 1
 
     def _share_out(self, free: list[Place]) -> None:
-        """Give each of them to whoever has least."""
+        """Assign each free partition to the least loaded subscriber."""
         heaps: dict[int, list[tuple[int, str]]] = {}
         for place in free:
             topic = place[0]
@@ -94,17 +90,19 @@ class _Assigning:
                 heaps[topic] = [(self._load[name], name) for name in self._members_of[topic]]
                 heapq.heapify(heaps[topic])
             heap = heaps[topic]
-            while heap[0][0] != self._load[heap[0][1]]:  # it was given something of another topic meanwhile
+            while heap[0][0] != self._load[heap[0][1]]:  # stale entry: another topic raised the load
                 heapq.heapreplace(heap, (self._load[heap[0][1]], heap[0][1]))
             name = heap[0][1]
             self._give(place, name)
             heapq.heapreplace(heap, (self._load[name], name))
 
-    # where everybody wants the same
+    # Identical subscriptions
 
     def _take_back(self, owners: Mapping[Place, str]) -> list[Place]:
-        """From everybody what is more than its share; best what it does not hold yet. Whoever has most may keep
-        most, so that no more moves than must."""
+        """Revoke and return the partitions above each member's quota, preferring those it does not own yet.
+
+        The most loaded members get the larger quotas, which minimizes moves.
+        """
         total = sum(self._partitions[topic] for topic in self._members_of)
         least, more = divmod(total, len(self._held))
         taken: list[Place] = []
@@ -124,7 +122,7 @@ class _Assigning:
         return taken
 
     def _give_back(self, free: list[Place], owners: Mapping[Place, str]) -> list[Place]:
-        """To whoever holds it still, if that has less than its share; the rest is returned."""
+        """Assign free partitions to their current owners if those are below quota, and return the rest."""
         least = sum(self._partitions[topic] for topic in self._members_of) // len(self._held)
         rest: list[Place] = []
         for place in free:
@@ -135,13 +133,13 @@ class _Assigning:
                 rest.append(place)
         return rest
 
-    # where wishes differ
+    # Differing subscriptions
 
     def _level(self, topic: int, owned: Mapping[tuple[int, str], set[int]]) -> bool:
-        """Move partitions of a topic from whoever has most to whoever has least; whether anything moved. `owned`:
-        what everybody holds now, by topic.
+        """Move a topic's partitions from the most to the least loaded member, and return whether any moved.
 
-        Each move makes the sum of the squares of what members have smaller, so this comes to an end.
+        `owned` is the current ownership by (topic, member). Each move lowers the sum of squared loads, so the loop
+        terminates.
         """
         names, moved = self._members_of[topic], False
         while len(names) > 1:
@@ -157,8 +155,10 @@ class _Assigning:
         return moved
 
     def _move(self, topic: int, giver: str, taker: str, owned: Mapping[tuple[int, str], set[int]]) -> None:
-        """One partition; best one that the taker holds, else one that the giver does not hold yet. It is one of
-        thousands, thousands of times: with sets that takes a tenth of the time."""
+        """Move one partition, preferring one that the recipient owns, then one that the donor does not own yet.
+
+        Set operations make this ten times faster with thousands of partitions.
+        """
         given = self._held[giver][topic]
         of_taker, of_giver = owned.get((topic, taker), set()), owned.get((topic, giver), set())
         partition = max(given & of_taker or given - of_giver or given)

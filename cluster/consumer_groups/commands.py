@@ -1,7 +1,7 @@
-"""Commands to the consumer groups of a coordinator partition, and their form in its log.
+"""Consumer group commands and their encoding in a coordinator partition's log.
 
-A command is the byte GROUP_COMMAND and a CBOR array: [number of its kind, field, field, ...]. A later version only
-appends fields or kinds; a reader that meets a kind it does not know must not go on (CommandUnknown).
+A command is the byte GROUP_COMMAND followed by the CBOR array [kind, *fields]. New versions may only append fields
+or kinds. A replica must stop at an unknown kind (CommandUnknown).
 """
 
 from __future__ import annotations
@@ -14,27 +14,27 @@ import cbor2
 from cluster.model.commands import CommandUnknown
 
 GROUP_COMMAND = 8
-"""First byte: what tells these commands from those to the positions, which share the log."""
+"""First byte, which distinguishes group commands from offset commands in the same log."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinGroup:
-    """A member comes in, or comes again: with the same topics that changes nothing."""
+    """Add a member to a group. Rejoining with the same topics does not change the assignment."""
 
     group: str
     member: str
     client: str
-    """Its name, for people."""
+    """The client's display name."""
     topics: tuple[tuple[int, int], ...]
-    """(topic id, how many partitions it has) of all that it wants."""
+    """(topic id, partition count) of each subscribed topic."""
     session_ms: int
-    """How long it may be silent."""
+    """The session timeout."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class LeaveGroup:
-    """A member is gone: by its own word, or because its session ended."""
+    """Remove a member that left or whose session expired."""
 
     group: str
     member: str
@@ -44,7 +44,7 @@ class LeaveGroup:
 
 @dataclass(frozen=True, slots=True)
 class AcknowledgeAssignment:
-    """A member holds no more than what it was told with this generation."""
+    """Confirm that a member has released all partitions outside its assignment for this generation."""
 
     group: str
     member: str
@@ -54,7 +54,7 @@ class AcknowledgeAssignment:
 
 @dataclass(frozen=True, slots=True)
 class TopicGrew:
-    """A topic has so many partitions now."""
+    """Record a topic's increased partition count."""
 
     topic_id: int
     partitions: int
@@ -63,14 +63,14 @@ class TopicGrew:
 
 @dataclass(frozen=True, slots=True)
 class CommitAsMember:
-    """A member's commit, which counts while it holds those partitions."""
+    """Commit offsets, provided that the member still owns the partitions."""
 
     group: str
     member: str
     generation: int
-    """The one that the member knew when it made the commit."""
+    """The member's generation when it sent the commit."""
     commit: bytes
-    """The commit itself, as it goes into the log where there is no group."""
+    """The encoded offset commit, in the format used without a group."""
 
 
 GroupCommand = JoinGroup | LeaveGroup | AcknowledgeAssignment | TopicGrew | CommitAsMember
@@ -86,17 +86,17 @@ _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
 
 def encode_group_command(command: GroupCommand) -> bytes:
-    """The command as an entry's payload; equal commands give equal bytes."""
+    """Encode a command as a canonical log entry payload."""
     return bytes((GROUP_COMMAND,)) + cbor2.dumps([_NUMBERS[type(command)], *astuple(command)], canonical=True)
 
 
 def decode_group_command(payload: bytes) -> GroupCommand:
-    """The command that `encode_group_command` wrote. Raises CommandUnknown."""
+    """Decode a log entry payload. Raises CommandUnknown."""
     try:
         number, *values = cbor2.loads(payload[1:])
         kind, types = _KINDS[number]
     except (cbor2.CBORError, ValueError, TypeError, KeyError, EOFError) as error:
-        raise CommandUnknown(f"no command to a consumer group: {payload!r:.100}") from error
+        raise CommandUnknown(f"invalid consumer group command: {payload!r:.100}") from error
     if payload[0] != GROUP_COMMAND or tuple(map(type, values)) != types:
         raise CommandUnknown(f"{kind.__name__} with fields {values!r:.100}")
     if kind is JoinGroup:
@@ -108,4 +108,4 @@ def _pairs(items: list[Any]) -> tuple[tuple[int, int], ...]:
     try:
         return tuple((int(first), int(second)) for first, second in items)
     except (TypeError, ValueError) as error:
-        raise CommandUnknown(f"the topics of a JoinGroup are {items!r:.100}") from error
+        raise CommandUnknown(f"invalid topics in JoinGroup: {items!r:.100}") from error

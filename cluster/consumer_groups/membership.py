@@ -1,18 +1,13 @@
-"""Consumer groups of one coordinator partition: who is in, who should have which partition, who holds it. Pure.
+"""Consumer group membership and partition ownership for one coordinator partition.
 
-    join, leave, resize ──> targets: who should have what (group_assignment)
-                                │
-    a partition:   held by A, meant for A ──> held by A, meant for B ──A acknowledged, or is gone──> held by B
-                   (A is told of it)          (nobody is told of it)                                 (B is told)
+A group consists of the readers of one subscription. Rebalancing is cooperative (KIP-429, KIP-848): only partitions
+that move are revoked, and the new owner gets a partition only after the old owner acknowledges the revocation or
+leaves. A partition is never assigned to two members at once.
 
-A group is the readers of one subscription. Rebalances are cooperative (as in KIP-429 and KIP-848): only what
-moves is
-taken away, and nobody gets a partition before its last holder has said that it let go of it, or is gone. So at no
-time have two members been told of the same partition and not yet been told otherwise.
+A member's generation identifies the last change to its assignment. An offset commit is valid for partitions that
+the member has owned since the commit's generation or earlier.
 
-A member's *generation* is the number of the last change to what it is told. It acknowledges by generation, and it
-commits by generation: a commit counts for partitions that the member has held since that generation or longer.
-Time plays no part here: whoever leads decides that a session has ended, and says so with a command.
+This state has no timers. The leader detects expired sessions and proposes LeaveGroup.
 """
 
 from __future__ import annotations
@@ -34,21 +29,21 @@ from plait.wire.errors import LimitReached, StaleGeneration
 from replication.machine.interface import NewerVersion
 
 GROUPS_MAX = 5_000
-"""Consumer groups with members that one coordinator partition keeps."""
+"""Maximum non-empty consumer groups per coordinator partition."""
 GROUP_MEMBERS_MAX = 250
-"""Members of one consumer group."""
+"""Maximum members per consumer group."""
 COORDINATED_MEMBERS_MAX = 20_000
-"""Members of all consumer groups of one coordinator partition."""
+"""Maximum members per coordinator partition."""
 MEMBER_TOPICS_MAX = 100
-"""Topics that one member reads."""
+"""Maximum topics per member."""
 GROUP_PARTITIONS_MAX = 10_000
-"""Partitions of all topics of a consumer group together, when a member joins."""
+"""Maximum partitions per consumer group, checked when a member joins."""
 COORDINATED_PARTITIONS_MAX = 500_000
-"""Partitions of all consumer groups of one coordinator partition, when a member joins."""
+"""Maximum partitions across a coordinator's groups, checked when a member joins."""
 SESSION_MS_MIN = 100
-"""Shortest session of a member."""
+"""Minimum session timeout."""
 SESSION_MS_MAX = 1_800_000
-"""Longest session of a member."""
+"""Maximum session timeout."""
 
 SNAPSHOT_FORMAT = 1
 """First element of a snapshot."""
@@ -56,11 +51,10 @@ SNAPSHOT_FORMAT = 1
 
 @dataclass(frozen=True, slots=True)
 class Assigned:
-    """What a member is told: it may read these partitions."""
+    """The sorted partitions that a member may read in a generation."""
 
     generation: int
     partitions: tuple[Place, ...]
-    """Sorted."""
 
 
 @dataclass(slots=True)
@@ -73,7 +67,7 @@ class Member:
     joined_ms: int
     generation: int
     held: dict[Place, int] = field(default_factory=dict)
-    """What nobody else may have, with the generation from which on."""
+    """The partitions the member owns, each with the generation in which it was granted."""
 
 
 @dataclass(slots=True)
@@ -82,38 +76,38 @@ class Group:
 
     members: dict[str, Member] = field(default_factory=dict)
     partitions: dict[int, int] = field(default_factory=dict)
-    """How many partitions each topic has that some member wants."""
+    """Partition count of each subscribed topic."""
     targets: dict[Place, str] = field(default_factory=dict)
-    """Who should have what; never somebody who is no member."""
+    """The target owner of each partition, always a current member."""
     holders: dict[Place, str] = field(default_factory=dict)
-    """Who holds what: the members' `held`, turned round."""
+    """The current owner of each partition: the inverse of `Member.held`."""
 
     def told(self, place: Place) -> str | None:
-        """The member that is told of a partition."""
+        """Return a partition's owner, or None if the partition is unowned or being revoked."""
         holder = self.holders.get(place)
         return holder if holder is not None and self.targets.get(place) == holder else None
 
 
 Woken = list[tuple[str, str]]
-"""(group, member) of those to whom something else is told now."""
+"""The (group, member) pairs whose assignment changed."""
 
 
 class GroupMembership:
     """All groups of one coordinator partition. A group without members is not kept."""
 
     def __init__(self) -> None:
-        # In any order: what changes several goes through them sorted, or replicas would number that differently.
+        # Iterate in sorted order when changing several groups, so that replicas assign the same generations.
         self._groups: dict[str, Group] = {}
         self._members = 0
         self._partitions = 0
         self._generation = 0
         self.last_stamp_ms = 0
-        """The largest stamp so far; never falls."""
+        """The highest command timestamp so far."""
 
-    # commands
+    # Commands
 
     def join(self, command: JoinGroup) -> tuple[Assigned, Woken]:
-        """A member comes in. Raises LimitReached, having changed nothing."""
+        """Add a member and rebalance. Raises LimitReached without changing the state."""
         self._check_join(command)
         group = self._groups.get(command.group)
         if group is None:
@@ -130,7 +124,7 @@ class GroupMembership:
         return self._assigned(group, command.member), woken
 
     def leave(self, command: LeaveGroup) -> Woken:
-        """A member is gone, and what it held is free. Somebody who is no member changes nothing."""
+        """Remove a member and reassign its partitions. Unknown members are ignored."""
         group = self._groups.get(command.group)
         member = group.members.pop(command.member, None) if group is not None else None
         if group is None or member is None:
@@ -145,7 +139,7 @@ class GroupMembership:
         return woken
 
     def acknowledge(self, command: AcknowledgeAssignment) -> Woken:
-        """A member has let go of all that it was not told of; an acknowledgement of something older is void."""
+        """Transfer a member's revoked partitions to their targets. Stale generations are ignored."""
         group = self._groups.get(command.group)
         member = group.members.get(command.member) if group is not None else None
         if group is None or member is None or member.generation != command.generation:
@@ -157,7 +151,7 @@ class GroupMembership:
         return self._grant(command.group, group, set(), freed)
 
     def resize(self, command: TopicGrew) -> Woken:
-        """A topic has more partitions now: they are shared out in every group that reads it."""
+        """Assign a topic's new partitions in every group that subscribes to it."""
         self._passed(command.stamp_ms)
         woken: Woken = []
         for name, group in sorted(self._groups.items()):
@@ -166,7 +160,7 @@ class GroupMembership:
         return woken
 
     def forget_topic(self, topic_id: int) -> Woken:
-        """A topic is gone."""
+        """Remove a deleted topic from all groups."""
         woken: Woken = []
         for name, group in sorted(self._groups.items()):
             gone = [place for place in group.holders if place[0] == topic_id]
@@ -180,10 +174,10 @@ class GroupMembership:
             woken += self._rebalance(name, group, {}, told)
         return woken
 
-    # questions
+    # Queries
 
     def check_commit(self, command: CommitAsMember, topic_id: int, partitions: Iterable[int]) -> None:
-        """Raises StaleGeneration unless the member has held these partitions since what it knew."""
+        """Raise StaleGeneration unless the member has owned the partitions since the commit's generation."""
         group = self._groups.get(command.group)
         member = group.members.get(command.member) if group is not None else None
         if member is None:
@@ -195,30 +189,30 @@ class GroupMembership:
         ]
         if lost:
             raise StaleGeneration(
-                f"{command.member} of group {command.group} does not hold the partitions {lost[:10]} (any more) "
-                f"that it knew of in generation {command.generation}; nothing was committed: whoever holds them "
-                "now reads on from what was committed before",
+                f"{command.member} of group {command.group} does not hold the partitions {lost[:10]} "
+                f"from generation {command.generation}; nothing was committed: their new owners resume "
+                "from the last committed offsets",
                 partitions=lost[:100],
             )
 
     def check_single(self, subscription: str, topic_id: int) -> None:
-        """Raises StaleGeneration if a group reads the topic: who is no member must not move its positions."""
+        """Raise StaleGeneration if a group reads the topic, because only members may then commit offsets."""
         group = self._groups.get(subscription)
         if group is not None and topic_id in group.partitions:
             raise StaleGeneration(
-                f"subscription {subscription} is read by a group of {len(group.members)}; nothing was committed: "
-                "only its members can commit, so join it, or end them first"
+                f"subscription {subscription} is read by a group of {len(group.members)}; nothing was "
+                "committed: only its members can commit, so join the group or stop its members first"
             )
 
     def assigned(self, group: str, member: str) -> Assigned:
-        """What a member is told now. Raises StaleGeneration for one that is no member."""
+        """Return a member's current assignment. Raises StaleGeneration for an unknown member."""
         found = self._groups.get(group)
         if found is None or member not in found.members:
             raise no_member(group, member)
         return self._assigned(found, member)
 
     def owes_acknowledgement(self, group: str, member: str) -> bool:
-        """Whether the member holds something that is meant for somebody else."""
+        """Return whether a member still owns a revoked partition."""
         found = self._groups.get(group)
         if found is None or member not in found.members:
             return False
@@ -226,19 +220,19 @@ class GroupMembership:
 
     @property
     def untouched(self) -> bool:
-        """There never was a member."""
+        """Whether no member has ever joined."""
         return self._generation == 0
 
     def group(self, name: str) -> Group | None:
-        """A group that has members."""
+        """Return a consumer group, or None if it has no members."""
         return self._groups.get(name)
 
     def names(self) -> list[str]:
-        """The groups that have members, sorted."""
+        """Return the sorted names of all groups that have members."""
         return sorted(self._groups)
 
     def sessions(self) -> list[tuple[str, str, int]]:
-        """(group, member, session_ms) of all members."""
+        """Return (group, member, session_ms) for every member."""
         return [
             (name, member, group.members[member].session_ms)
             for name, group in self._groups.items()
@@ -246,14 +240,14 @@ class GroupMembership:
         ]
 
     def topics(self) -> dict[int, int]:
-        """The topics of all groups, with the fewest partitions that some group knows of."""
+        """Map each subscribed topic to the lowest partition count recorded by any group."""
         found: dict[int, int] = {}
         for group in self._groups.values():
             for topic, count in group.partitions.items():
                 found[topic] = min(count, found.get(topic, count))
         return found
 
-    # inside
+    # Internals
 
     def _check_join(self, command: JoinGroup) -> None:
         group = self._groups.get(command.group, Group())
@@ -262,11 +256,11 @@ class GroupMembership:
         more = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
         for so_far, most, what in (
             (len(self._groups) + (command.group not in self._groups), GROUPS_MAX, "groups"),
-            (len(group.members) + new, GROUP_MEMBERS_MAX, "members of a group"),
-            (self._members + new, COORDINATED_MEMBERS_MAX, "members of the groups of one coordinator"),
-            (len(command.topics), MEMBER_TOPICS_MAX, "topics of a member"),
-            (known + more, GROUP_PARTITIONS_MAX, "partitions of a group"),
-            (self._partitions + more, COORDINATED_PARTITIONS_MAX, "partitions of the groups of one coordinator"),
+            (len(group.members) + new, GROUP_MEMBERS_MAX, "members per group"),
+            (self._members + new, COORDINATED_MEMBERS_MAX, "members per coordinator"),
+            (len(command.topics), MEMBER_TOPICS_MAX, "topics per member"),
+            (known + more, GROUP_PARTITIONS_MAX, "partitions per group"),
+            (self._partitions + more, COORDINATED_PARTITIONS_MAX, "partitions per coordinator"),
         ):
             if so_far > most:
                 raise LimitReached(
@@ -282,8 +276,7 @@ class GroupMembership:
         return Assigned(found.generation, tuple(told))
 
     def _rebalance(self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()) -> Woken:
-        """Decide anew who should have what, and give what is free. `also`: who is to be told whatever comes of
-        it."""
+        """Recompute the targets and grant unowned partitions. Members in `also` always get a new generation."""
         wanted = sorted({topic for member in group.members.values() for topic in member.topics})
         self._partitions -= sum(group.partitions.values())
         known = group.partitions | sizes
@@ -302,7 +295,7 @@ class GroupMembership:
         return self._grant(name, group, changed & group.members.keys(), group.targets)
 
     def _grant(self, name: str, group: Group, changed: set[str], places: Iterable[Place]) -> Woken:
-        """Give those of these places that nobody holds to whom they are meant for; count the change."""
+        """Grant unowned partitions to their targets, and advance the generation of each affected member."""
         free = [place for place in places if place not in group.holders and place in group.targets]
         if not changed and not free:
             return []
@@ -315,10 +308,10 @@ class GroupMembership:
             group.members[member].generation = self._generation
         return [(name, member) for member in sorted(changed)]
 
-    # snapshots
+    # Snapshots
 
     def snapshot(self) -> bytes:
-        """The state; equal states give equal bytes."""
+        """Encode all groups. Equal states give equal bytes."""
         groups = []
         for name in sorted(self._groups):
             group = self._groups[name]
@@ -342,7 +335,7 @@ class GroupMembership:
         return cbor2.dumps([SNAPSHOT_FORMAT, self._generation, self.last_stamp_ms, groups])
 
     def restore(self, state: bytes) -> None:
-        """Become the state of a snapshot. Raises ValueError for a format of a newer version."""
+        """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
         form, *rest = cbor2.loads(state)
         if form != SNAPSHOT_FORMAT:
             raise NewerVersion(f"consumer groups of format {form}; this version reads {SNAPSHOT_FORMAT}")
@@ -361,15 +354,15 @@ class GroupMembership:
 
 
 def no_member(group: str, member: str) -> StaleGeneration:
-    """The answer to somebody who is in no such group."""
+    """Build the error for a request from a client that is not in the group."""
     return StaleGeneration(
-        f"{member} is no member of group {group} (any more), so others may have its partitions; nothing was done: "
-        "join again"
+        f"{member} is not a member of group {group}, so its partitions may have been reassigned; nothing "
+        "was done: join again"
     )
 
 
 def _places(flat: list[int]) -> dict[Place, int]:
-    """Triples (topic, partition, number), one behind the other."""
+    """Decode a flat list of (topic, partition, number) triples."""
     return {
         (topic, partition): number
         for topic, partition, number in zip(flat[::3], flat[1::3], flat[2::3], strict=True)

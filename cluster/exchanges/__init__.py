@@ -1,0 +1,1 @@
+"""AMQP topology: virtual hosts, exchanges and bindings."""

@@ -1,9 +1,6 @@
-"""The bindings of a cluster's exchanges, found by either end.
+"""Exchange bindings, indexed by source and by destination.
 
-source exchange ──(routing key, arguments)──> queue, topic or exchange
-
-Two bindings are the same if all of that is the same; so its canonical bytes are what one is kept under, and are
-its part of the snapshot.
+All fields together identify a binding, so its canonical encoding is both its key and its snapshot row.
 """
 
 from __future__ import annotations
@@ -17,35 +14,35 @@ from cluster.model.field_tables import Arguments
 from plait.wire.errors import LimitReached
 
 BINDINGS_MAX = 50_000
-"""Bindings of a cluster, in all virtual hosts together."""
+"""Maximum bindings per cluster, across all virtual hosts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Binding:
-    """One of them."""
+    """A route from an exchange to a queue, topic or exchange."""
 
     host: str
     source: str
     to: str
-    """"queue" (or topic) or "exchange"."""
+    """The destination type: "queue" (which includes topics) or "exchange"."""
     destination: str
-    """A queue or topic by the cluster's name for it; an exchange of the same host."""
+    """The qualified name of a queue or topic, or an exchange in the same virtual host."""
     routing_key: str
     arguments: Arguments = field(default_factory=dict, hash=False)
 
     def key(self) -> bytes:
-        """What it is kept under."""
+        """Return the canonical encoding that identifies the binding."""
         row = [self.host, self.source, self.to, self.destination, self.routing_key, self.arguments]
         return cbor2.dumps(row, canonical=True)
 
     @property
     def end(self) -> tuple[str, ...]:
-        """What it goes to: queues are the cluster's, exchanges are a host's."""
+        """The destination's index key. Queue names are cluster-wide, and exchange names are per virtual host."""
         return (self.destination,) if self.to == "queue" else (self.host, self.destination)
 
 
 class Bindings:
-    """All of them, in the order of their making."""
+    """All bindings of the cluster, in creation order."""
 
     def __init__(self) -> None:
         self._by_key: dict[bytes, Binding] = {}
@@ -56,27 +53,26 @@ class Bindings:
         return len(self._by_key)
 
     def all(self, host: str) -> list[Binding]:
-        """All of a virtual host."""
+        """Return the bindings of a virtual host."""
         return [each for each in self._by_key.values() if each.host == host]
 
     def of_source(self, host: str, exchange: str) -> list[Binding]:
-        """Those from an exchange."""
+        """Return the bindings whose source is `exchange`."""
         return list(self._by_source.get((host, exchange), {}).values())
 
     def to_exchange(self, host: str, exchange: str) -> list[Binding]:
-        """Those to an exchange."""
+        """Return the bindings whose destination is `exchange`."""
         return list(self._by_end.get((host, exchange), {}).values())
 
     def to_queue(self, name: str) -> list[Binding]:
-        """Those to a queue or topic of the cluster, from whichever virtual host."""
+        """Return the bindings to a queue or topic from all virtual hosts."""
         return list(self._by_end.get((name,), {}).values())
 
     def has(self, binding: Binding) -> bool:
-        """Whether it is there."""
         return binding.key() in self._by_key
 
     def add(self, binding: Binding) -> bool:
-        """Whether it was not there. Raises LimitReached, having changed nothing."""
+        """Add a binding and return whether it is new. Raises LimitReached without changing the state."""
         key = binding.key()
         if key in self._by_key:
             return False
@@ -94,7 +90,7 @@ class Bindings:
         self._by_end.setdefault(binding.end, {})[key] = binding
 
     def remove(self, binding: Binding) -> bool:
-        """Whether it was there."""
+        """Remove a binding and return whether it existed."""
         key = binding.key()
         if self._by_key.pop(key, None) is None:
             return False
@@ -107,18 +103,15 @@ class Bindings:
         return True
 
     def drop_host(self, host: str) -> None:
-        """All of a virtual host are gone."""
+        """Remove all bindings of a virtual host."""
         for each in self.all(host):
             self.remove(each)
 
-    # snapshots
-
     def encoded(self) -> list[bytes]:
-        """As parts of a snapshot."""
+        """Return one snapshot row per binding."""
         return list(self._by_key)
 
     def become(self, encoded: Sequence[bytes]) -> None:
-        """What `encoded` gave."""
         for former in (self._by_key, self._by_source, self._by_end):
             former.clear()
         for each in encoded:

@@ -1,11 +1,7 @@
-"""Exchanges, and what is bound to them: the tables by which AMQP's publishes will be routed.
+"""The table of exchanges and their bindings.
 
-publish ──> exchange ──binding (routing key, arguments)──> queue or topic
-               │  └────binding─────────────────────────> exchange ──> ...
-               └alternate-exchange, where nothing matches
-
-As in AMQP 0-9-1 (1.2, class exchange) with RabbitMQ's additions: bindings between exchanges, internal exchanges,
-alternate exchanges. Every virtual host has PREDECLARED; nobody can delete or change those.
+Follows AMQP 0-9-1 (1.2, class exchange) with RabbitMQ's extensions: exchange-to-exchange bindings, internal
+exchanges and alternate exchanges. The PREDECLARED exchanges cannot be changed or deleted.
 """
 
 from __future__ import annotations
@@ -22,23 +18,21 @@ from cluster.model.field_tables import Arguments, check_short_text, encode_argum
 from plait.wire.errors import AlreadyExists, BadRequest, InUse, LimitReached, NameInvalid, NotFound
 
 EXCHANGES_MAX = 10_000
-"""Exchanges that clients have declared in a cluster, in all virtual hosts together."""
+"""Maximum client-declared exchanges per cluster, across all virtual hosts."""
 TYPES = ("direct", "fanout", "topic", "headers")
 DEFAULT_EXCHANGE = ""
-"""To which every queue is bound under its own name, and nothing else."""
+"""The exchange that implicitly binds every queue by its name and accepts no other bindings."""
 RESERVED_PREFIX = "amq."
-"""What the names of the broker's own exchanges begin with."""
+"""Name prefix of built-in exchanges."""
 ALTERNATE_EXCHANGE = "alternate-exchange"
-"""The argument that names where a message goes that nothing matches; the only one in which exchanges differ."""
+"""Argument naming the exchange for unroutable messages. No other argument is compared on redeclaration."""
 MATCH = "x-match"
-"""The argument of a binding to a headers exchange: how many of the others must match."""
+"""Binding argument of a headers exchange that says whether all or any headers must match."""
 MATCHES = ("all", "any", "all-with-x", "any-with-x")
 
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """One of them."""
-
     host: str
     name: str
     type: str
@@ -49,7 +43,7 @@ class Exchange:
 
     @property
     def alternate(self) -> str:
-        """The exchange that takes what nothing here matches; "": none does."""
+        """The exchange that receives unroutable messages, or an empty string if there is none."""
         return str(self.arguments.get(ALTERNATE_EXCHANGE, ""))
 
 
@@ -62,15 +56,15 @@ PREDECLARED = {
     "amq.match": "headers",
     "amq.rabbitmq.trace": "topic",
 }
-"""Name to type of the exchanges that every virtual host has."""
+"""The built-in exchanges of every virtual host, and their types."""
 
 
 class Exchanges:
-    """All of a cluster, with their bindings. Changed by the catalogue alone, which knows that hosts are there."""
+    """All exchanges and bindings. Only the catalogue modifies them, after checking that the virtual host exists."""
 
     def __init__(self) -> None:
         self._declared: dict[tuple[str, str], Exchange] = {}
-        # an exchange never changes once declared, so its part of the snapshot is encoded once
+        # Exchanges are immutable, so their snapshot rows are cached.
         self._encoded: dict[tuple[str, str], bytes] = {}
         self.bindings = Bindings()
 
@@ -78,13 +72,13 @@ class Exchanges:
         return len(self._declared)
 
     def get(self, host: str, name: str) -> Exchange | None:
-        """The exchange of that name in a virtual host that is there."""
+        """Look up an exchange. The virtual host must exist."""
         if name in PREDECLARED:
             return Exchange(host, name, PREDECLARED[name], internal=name == "amq.rabbitmq.trace")
         return self._declared.get((host, name))
 
     def find(self, host: str, name: str) -> Exchange:
-        """The same. Raises NotFound."""
+        """Return an exchange or raise NotFound."""
         found = self.get(host, name)
         if found is None:
             raise NotFound(
@@ -93,26 +87,26 @@ class Exchanges:
         return found
 
     def all(self, host: str) -> list[Exchange]:
-        """All of a virtual host that is there, by name."""
+        """Return the exchanges of an existing virtual host, sorted by name."""
         own = [each for each in self._declared.values() if each.host == host]
         known = [found for name in PREDECLARED if (found := self.get(host, name)) is not None]
         return sorted([*known, *own], key=lambda each: each.name)
 
-    # changing; each raises a PlaitError before it changes anything, and says whether it has
+    # Commands. Each validates before modifying the state, and returns whether the state changed.
 
     def declare(self, command: DeclareExchange) -> bool:
-        """Raises NameInvalid, AlreadyExists, BadRequest, LimitReached."""
+        """Create an exchange if needed. Raises NameInvalid, AlreadyExists, BadRequest or LimitReached."""
         wanted = _wanted(command)
         if wanted.name == DEFAULT_EXCHANGE:
-            raise NameInvalid("the default exchange is not declared by anybody; nothing was done")
+            raise NameInvalid("the default exchange cannot be declared")
         found = self.get(wanted.host, wanted.name)
         if found is not None:
             _check_same(found, wanted)
             return False
         if wanted.name.startswith(RESERVED_PREFIX):
             raise NameInvalid(
-                f"exchange {wanted.name!r}: names that begin with {RESERVED_PREFIX!r} are the broker's own; "
-                "nothing was declared"
+                f"exchange {wanted.name!r}: names that begin with {RESERVED_PREFIX!r} are reserved; "
+                "choose another name"
             )
         if len(self._declared) >= EXCHANGES_MAX:
             raise LimitReached(
@@ -123,29 +117,31 @@ class Exchanges:
         return True
 
     def delete(self, command: DeleteExchange) -> bool:
-        """Raises NotFound, NameInvalid, InUse."""
+        """Delete an exchange and its bindings. Raises NotFound, NameInvalid or InUse."""
         found = self.find(command.host, command.name)
         if found.name in PREDECLARED:
-            raise NameInvalid(f"exchange {found.name!r} is the broker's own; it was not deleted")
+            raise NameInvalid(f"exchange {found.name!r} is built in and cannot be deleted")
         if command.if_unused and self.bindings.of_source(found.host, found.name):
             raise InUse(f"exchange {found.name!r} has bindings; it was not deleted")
         self._drop(self._forget(found))
         return True
 
     def bind(self, command: Bind) -> bool:
-        """`command.destination` is known to be there if it is a queue. Raises NotFound, NameInvalid, BadRequest,
-        LimitReached."""
+        """Add a binding. The caller checks that a destination queue exists.
+
+        Raises NotFound, NameInvalid, BadRequest or LimitReached.
+        """
         source = self._ends(command)
         check_short_text("routing key", command.routing_key)
         if source.type == "headers" and command.arguments.get(MATCH, "all") not in MATCHES:
             raise BadRequest(
-                f"argument {MATCH} is {command.arguments[MATCH]!r:.60}: it is one of {', '.join(MATCHES)}; "
+                f"argument {MATCH} is {command.arguments[MATCH]!r:.60}: use one of {', '.join(MATCHES)}; "
                 "nothing was bound"
             )
         return self.bindings.add(_binding(command))
 
     def unbind(self, command: Unbind) -> bool:
-        """Raises NotFound, NameInvalid, BadRequest."""
+        """Remove a binding. Raises NotFound, NameInvalid or BadRequest."""
         self._ends(command)
         binding = _binding(command)
         if not self.bindings.has(binding):
@@ -157,22 +153,22 @@ class Exchanges:
         return True
 
     def drop_queue(self, name: str) -> None:
-        """The queue or topic of that name is gone."""
+        """Remove the bindings to a deleted queue or topic."""
         self._drop(self.bindings.to_queue(name))
 
     def drop_host(self, host: str) -> None:
-        """The virtual host is gone."""
+        """Remove the exchanges and bindings of a deleted virtual host."""
         for each in [each for each in self._declared.values() if each.host == host]:
             self._forget(each)
         self.bindings.drop_host(host)
 
     def _ends(self, command: Bind | Unbind) -> Exchange:
-        """The exchange that is bound from; both ends are there, and may be bound."""
+        """Check that a binding's exchanges exist and may be bound, and return the source."""
         if command.to not in ("queue", "exchange"):
-            raise BadRequest(f"a binding goes to a queue or an exchange, not to a {command.to!r:.40}")
+            raise BadRequest(f"a binding's destination must be a queue or an exchange, not {command.to!r:.40}")
         ends = [command.source, command.destination] if command.to == "exchange" else [command.source]
         if DEFAULT_EXCHANGE in ends:
-            raise NameInvalid("the default exchange has the bindings that it has; nothing was done")
+            raise NameInvalid("the bindings of the default exchange cannot be changed")
         source, *_ = [self.find(command.host, name) for name in ends]
         return source
 
@@ -183,13 +179,13 @@ class Exchanges:
         self._encoded[key] = cbor2.dumps(row, canonical=True)
 
     def _forget(self, exchange: Exchange) -> list[Binding]:
-        """It is gone; the bindings that must follow it."""
+        """Remove an exchange and return its bindings, which the caller must remove."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
         return [*self.bindings.of_source(*key), *self.bindings.to_exchange(*key)]
 
     def _drop(self, doomed: Iterable[Binding]) -> None:
-        """These bindings are gone, and with the last one of an exchange that is to go then, the exchange."""
+        """Remove bindings, and any auto-delete exchange that loses its last binding."""
         waiting = list(doomed)
         while waiting:
             binding = waiting.pop()
@@ -199,14 +195,11 @@ class Exchanges:
             if source is not None and source.auto_delete and not self.bindings.of_source(source.host, source.name):
                 waiting += self._forget(source)
 
-    # snapshots
-
     def plain(self) -> list[list[bytes]]:
-        """All of it as plain values; equal states give equal ones."""
+        """Return the canonical snapshot rows of exchanges and bindings."""
         return [list(self._encoded.values()), self.bindings.encoded()]
 
     def become(self, exchanges: Sequence[bytes], bindings: Sequence[bytes]) -> None:
-        """What `plain` gave."""
         self._declared.clear()
         self._encoded.clear()
         for each in exchanges:
@@ -215,17 +208,16 @@ class Exchanges:
 
 
 def _wanted(command: DeclareExchange) -> Exchange:
-    check_short_text("exchange's name", command.name)
+    check_short_text("exchange name", command.name)
     if command.type not in TYPES:
         raise BadRequest(
-            f"exchange {command.name!r} has the type {command.type!r:.60}: it is one of {', '.join(TYPES)}; "
-            "nothing was declared"
+            f"exchange {command.name!r} has the unknown type {command.type!r:.60}: use one of {', '.join(TYPES)}"
         )
     encode_arguments(command.arguments)
     alternate: Any = command.arguments.get(ALTERNATE_EXCHANGE, "")
     if not isinstance(alternate, str):
-        raise BadRequest(f"argument {ALTERNATE_EXCHANGE} names an exchange; {alternate!r:.60} does not")
-    check_short_text("alternate exchange's name", alternate)
+        raise BadRequest(f"argument {ALTERNATE_EXCHANGE} must be an exchange name, not {alternate!r:.60}")
+    check_short_text("alternate exchange name", alternate)
     return Exchange(
         command.host,
         command.name,

@@ -1,9 +1,7 @@
-"""Virtual hosts: the worlds that AMQP's clients name when they connect, each with its own exchanges and rights.
+"""AMQP virtual hosts, each with its own exchanges and permissions.
 
-virtual host ──namespace──> names of queues and topics        "/" ──> orders        "shop" ──> shop.orders
-
-A queue of a virtual host is the cluster's queue of that name in the host's namespace, so that every protocol sees
-the same queues. "/" has no namespace, is there from the beginning, and stays.
+A virtual host maps to a namespace, so every protocol sees the same queues: `orders` in the namespace `shop` is the
+queue `shop.orders`. The virtual host "/" has no namespace and always exists.
 """
 
 from __future__ import annotations
@@ -18,44 +16,41 @@ from cluster.model.names import check_namespace
 from plait.wire.errors import AlreadyExists, LimitReached, NameInvalid, NotFound
 
 ROOT = "/"
-"""The virtual host of those who name none."""
+"""The default virtual host."""
 VIRTUAL_HOSTS_MAX = 1_000
-"""Virtual hosts of a cluster."""
+"""Maximum virtual hosts per cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class VirtualHost:
-    """One of them."""
-
     name: str
     namespace: str
-    """What stands before the names of its queues, with a dot between; "": nothing does."""
+    """The prefix of the host's queue names, without the dot. Empty for the default virtual host."""
 
 
 class VirtualHosts:
-    """All of them. Changed by the catalogue alone."""
+    """The virtual host table. Only the catalogue modifies it."""
 
     def __init__(self) -> None:
         self._hosts = {ROOT: VirtualHost(ROOT, "")}
 
     def all(self) -> list[VirtualHost]:
-        """All, in the order of their making."""
+        """Return all virtual hosts in creation order."""
         return list(self._hosts.values())
 
     def get(self, name: str) -> VirtualHost | None:
-        """The virtual host of that name."""
         return self._hosts.get(name)
 
     def find(self, name: str) -> VirtualHost:
-        """The virtual host of that name. Raises NotFound."""
+        """Return a virtual host or raise NotFound."""
         host = self._hosts.get(name)
         if host is None:
             raise NotFound(f"there is no virtual host {name!r:.300}; nothing was done: create it first")
         return host
 
     def create(self, command: CreateVirtualHost) -> bool:
-        """Whether that changes anything. Raises NameInvalid, AlreadyExists, LimitReached."""
-        check_short_text("virtual host's name", command.name, 1)
+        """Create a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
+        check_short_text("virtual host name", command.name, 1)
         found = self._hosts.get(command.name)
         if found is not None:
             if found.namespace == command.namespace:
@@ -65,14 +60,12 @@ class VirtualHosts:
                 "nothing was changed"
             )
         if not check_namespace(command.namespace):
-            raise NameInvalid(
-                f"only {ROOT} has no namespace; virtual host {command.name} was not created: name one"
-            )
+            raise NameInvalid(f"virtual host {command.name} needs a namespace; only {ROOT} has none")
         for other in self._hosts.values():
             if other.namespace == command.namespace:
                 raise AlreadyExists(
-                    f"namespace {command.namespace} is that of virtual host {other.name}; {command.name} was not "
-                    "created: name another one"
+                    f"namespace {command.namespace} belongs to virtual host {other.name}; {command.name} "
+                    "was not created: choose another namespace"
                 )
         if len(self._hosts) >= VIRTUAL_HOSTS_MAX:
             raise LimitReached(
@@ -83,24 +76,20 @@ class VirtualHosts:
         return True
 
     def removable(self, name: str) -> VirtualHost:
-        """The virtual host, if it may go. Raises NotFound, NameInvalid."""
+        """Return a virtual host if it may be deleted. Raises NotFound or NameInvalid."""
         host = self.find(name)
         if name == ROOT:
-            raise NameInvalid(f"virtual host {ROOT} is always there; it was not deleted")
+            raise NameInvalid(f"the default virtual host {ROOT} cannot be deleted")
         return host
 
     def remove(self, name: str) -> None:
-        """It is gone."""
         del self._hosts[name]
 
-    # snapshots
-
     def plain(self) -> list[list[Any]]:
-        """All but the one that is always there, as plain values."""
+        """Return all virtual hosts except the default one as plain values."""
         return [[host.name, host.namespace] for host in self._hosts.values() if host.name != ROOT]
 
     def become(self, hosts: Sequence[Sequence[Any]]) -> None:
-        """What `plain` gave."""
         self._hosts = {ROOT: VirtualHost(ROOT, "")}
         for name, namespace in hosts:
             self._hosts[name] = VirtualHost(name, namespace)

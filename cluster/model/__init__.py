@@ -1,0 +1,1 @@
+"""Names, settings, feature levels and catalogue commands."""

@@ -1,7 +1,7 @@
-"""Commands to the catalogue, and their form in the metadata group's log.
+"""Catalogue commands and their encoding in the metadata log.
 
-A command is a CBOR array: [FORMAT, number of its kind, field, field, ...]. A later version only appends
-fields or kinds; a reader that meets a kind it does not know must not go on (CommandUnknown).
+A command is the CBOR array [FORMAT, kind, *fields]. New versions may only append fields or kinds. A replica must
+stop at an unknown kind (CommandUnknown).
 """
 
 from __future__ import annotations
@@ -29,24 +29,24 @@ class CommandUnknown(NewerVersion):
 
 @dataclass(frozen=True, slots=True)
 class Bootstrap:
-    """Found the cluster: gives it its id and its internal topics."""
+    """Initialize the cluster with its id and internal topics."""
 
     cluster_id: str
     stamp_ms: int
     founders: Mapping[int, int] = field(default_factory=lambda: {1: 0}, hash=False)
-    """Node to disk of those who are there from the beginning."""
+    """The disk id of each bootstrap node, by node id."""
     coordinators: int = 1
-    """Coordinator partitions; fixed from then on, for a subscription's name decides which one has it."""
+    """Number of coordinator partitions. Cannot change, because subscriptions map to them by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class AddNode:
-    """Give an id to a node that wants to join. The same disk always gets the same one."""
+    """Allocate an id to a joining node. The same disk always gets the same id."""
 
     disk: int
     name: str
     peer: str
-    """"host:port" at which other nodes reach it."""
+    """The node's peer address, as host:port."""
     native: str
     rack: str
     features: int
@@ -55,29 +55,29 @@ class AddNode:
 
 @dataclass(frozen=True, slots=True)
 class RegisterNode:
-    """A node has started: gives it its next incarnation.
+    """Record that a node has started a new incarnation.
 
-    May be sent again, and may come late: a start that is known already changes nothing, an older one is refused.
+    Safe to retry or delay: the current incarnation changes nothing, and an older one is rejected.
     """
 
     node_id: int
     name: str
     stamp_ms: int
     start: int = 0
-    """Its incarnation, by the node's own durable count of its starts; 0: one more than the last one."""
+    """The incarnation from the node's durable start counter, or 0 to increment the previous one."""
     native: str = ""
-    """"host:port" at which clients reach it; "": it does not say."""
+    """The node's client address as host:port, or empty if not advertised."""
     peer: str = ""
-    """"host:port" at which other nodes reach it; "": as before."""
+    """The node's peer address as host:port, or empty to keep the previous one."""
     rack: str = ""
-    """Where it stands: replicas are spread over racks; "": nowhere in particular."""
+    """The rack label used to spread replicas, or empty for none."""
     features: int = 0
-    """What it knows (cluster/model/features.py)."""
+    """The highest feature level the node supports."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChangeNode:
-    """Have a node serve ("active"), hand over what it has ("draining"), or do so and go for good ("leaving")."""
+    """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
 
     node_id: int
     state: str
@@ -86,7 +86,7 @@ class ChangeNode:
 
 @dataclass(frozen=True, slots=True)
 class Declare:
-    """A node has been silent for too long in that incarnation, or was heard again."""
+    """Mark a node's incarnation as dead after a timeout, or as alive again."""
 
     node_id: int
     incarnation: int
@@ -96,7 +96,7 @@ class Declare:
 
 @dataclass(frozen=True, slots=True)
 class RemoveNode:
-    """Strike out a leaving node that has no replicas any more; its id is never given again."""
+    """Remove a leaving node that has no replicas left. Its id is never reused."""
 
     node_id: int
     stamp_ms: int
@@ -111,60 +111,60 @@ class CreateTopic:
     settings: Mapping[str, Any] = field(hash=False)
     stamp_ms: int
     avoid: list[int] = field(default_factory=list, hash=False)
-    """Nodes that are down: they get replicas only where there are no others."""
+    """Nodes that are down. They get replicas only as a last resort."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteTopic:
-    """Delete a topic or queue; its groups are then nobody's."""
+    """Delete a topic or queue and its Raft groups."""
 
     name: str
     topic_id: int
-    """Delete only this one, not one that was made later under the same name; 0: whichever has the name."""
+    """The expected id, which protects a topic recreated under the same name. Use 0 to skip the check."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class ResizeTopic:
-    """Give a topic or queue more partitions (never fewer), or another number of replicas."""
+    """Increase the partition count or change the replication factor of a topic or queue."""
 
     name: str
     partitions: int
-    """0: as many as it has."""
+    """The new partition count, or 0 to leave it unchanged."""
     replicas: int
-    """0: as it has."""
+    """The new replication factor, or 0 to leave it unchanged."""
     stamp_ms: int
     avoid: list[int] = field(default_factory=list, hash=False)
-    """As in CreateTopic."""
+    """Nodes that are down. They get replicas only as a last resort."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChangeTopic:
-    """Give settings of a topic or queue other values while it serves."""
+    """Change the settings of an existing topic or queue."""
 
     name: str
     settings: Mapping[str, Any] = field(hash=False)
-    """Those that are to change."""
+    """Only the settings to change."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Reassign:
-    """Have a group's replicas on these nodes, in the order in which they are to lead."""
+    """Set the target nodes of a Raft group, in order of leader preference."""
 
     group: int
     epoch: int
-    """Of the assignment that this was decided from; another one is refused."""
+    """The assignment epoch this command is based on. The command is rejected if the epoch has changed."""
     places: list[list[int]] = field(hash=False)
-    """[node, 1 for a voter or 0 for a learner] each."""
+    """One [node, is_voter] pair per replica, with 1 for a voter and 0 for a learner."""
     renew: list[int] = field(hash=False)
-    """Nodes whose replica is lost: it is taken out, and a new one put in its place."""
+    """Nodes whose replica was lost and must be replaced by a new one."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class WentOver:
-    """A group has exactly the members of that epoch's assignment: what left it may be deleted."""
+    """Record that a Raft group has reached its target members, so that removed replicas may be deleted."""
 
     group: int
     epoch: int
@@ -182,10 +182,9 @@ class AllocateProducers:
 
 @dataclass(frozen=True, slots=True)
 class UseFeatures:
-    """All nodes know so much: it is used from now on, and none is let in any more that knows less."""
+    """Activate a feature level that all nodes support. Older nodes can no longer join."""
 
     features: int
-    """See cluster/model/features.py."""
     stamp_ms: int
 
 
@@ -228,7 +227,7 @@ _NUMBERS: dict[type[Command], int] = {
     **SUBSCRIPTION_NUMBERS,
 }
 _FIRST_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
-"""Of commands to which fields were appended: how many they began with."""
+"""The original field count of commands that later gained optional fields."""
 _KINDS: dict[int, type[Command]] = {number: kind for kind, number in _NUMBERS.items()}
 _FIELD_TYPES: dict[type[Command], tuple[type, ...]] = {
     Bootstrap: (str, int, dict, int),
@@ -251,7 +250,7 @@ _FIELD_TYPES: dict[type[Command], tuple[type, ...]] = {
 
 
 def feature_of(command: Command) -> int:
-    """What all nodes must know before the command may be sent (cluster/model/features.py)."""
+    """Return the feature level required to propose a command."""
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
     if isinstance(command, ChangeTopic | UseFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
@@ -260,12 +259,12 @@ def feature_of(command: Command) -> int:
 
 
 def encode_command(command: Command) -> bytes:
-    """The command as an entry's payload; equal commands give equal bytes."""
+    """Encode a command as a canonical log entry payload."""
     return cbor2.dumps([FORMAT, _NUMBERS[type(command)], *astuple(command)], canonical=True)
 
 
 def decode_command(payload: Buffer) -> Command:
-    """The command that `encode_command` wrote. Raises CommandUnknown, which shows no field: it may be a secret."""
+    """Decode a log entry payload. Raises CommandUnknown, which omits field values because they may be secret."""
     try:
         parts = cbor2.loads(bytes(payload))
     except (cbor2.CBORError, ValueError, EOFError) as error:

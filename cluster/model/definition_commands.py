@@ -1,7 +1,6 @@
-"""Commands about what other protocols' clients define, and about settings of the whole cluster.
+"""Catalogue commands for virtual hosts, exchanges, bindings, users and cluster settings.
 
-Part of the catalogue's commands (cluster/model/commands.py): the same log, the same encoding. No node is sent one of
-them before all nodes know them (cluster/model/features.py).
+They require DEFINITIONS_FEATURE and are encoded by `cluster.model.commands`.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class CreateVirtualHost:
-    """A world of exchanges and rights, whose queues have this namespace."""
+    """Create a virtual host whose queues are in `namespace`."""
 
     name: str
     namespace: str
@@ -22,7 +21,7 @@ class CreateVirtualHost:
 
 @dataclass(frozen=True, slots=True)
 class DeleteVirtualHost:
-    """It is to go with its exchanges, bindings and permissions; it must have no queues any more."""
+    """Delete a virtual host with its exchanges, bindings and permissions. The host must have no queues."""
 
     name: str
     stamp_ms: int
@@ -30,41 +29,41 @@ class DeleteVirtualHost:
 
 @dataclass(frozen=True, slots=True)
 class DeclareExchange:
-    """There is to be an exchange like this; the same again is fine."""
+    """Create an exchange unless an equivalent one exists."""
 
     host: str
     name: str
     type: str
     durable: bool
     auto_delete: bool
-    """It goes when the last binding from it goes."""
+    """Whether the exchange is deleted when its last outgoing binding is removed."""
     internal: bool
-    """No client may publish to it."""
+    """Whether clients are barred from publishing to the exchange."""
     arguments: Mapping[str, Any] = field(hash=False)
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteExchange:
-    """It is to go with its bindings."""
+    """Delete an exchange and its bindings."""
 
     host: str
     name: str
     if_unused: bool
-    """Only if nothing is bound to it."""
+    """Whether to fail if the exchange has outgoing bindings."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Bind:
-    """What comes to an exchange is to go on to a queue, a topic, or another exchange."""
+    """Bind a queue, topic or exchange to a source exchange."""
 
     host: str
     source: str
     to: str
-    """"queue" or "exchange"."""
+    """The destination type: "queue" or "exchange"."""
     destination: str
-    """A queue or topic by the cluster's name for it, its namespace included; an exchange of the same host."""
+    """The qualified name of a queue or topic, or an exchange in the same virtual host."""
     routing_key: str
     arguments: Mapping[str, Any] = field(hash=False)
     stamp_ms: int
@@ -72,7 +71,7 @@ class Bind:
 
 @dataclass(frozen=True, slots=True)
 class Unbind:
-    """The same binding is to go."""
+    """Remove the binding that has exactly these fields."""
 
     host: str
     source: str
@@ -85,20 +84,20 @@ class Unbind:
 
 @dataclass(frozen=True, slots=True)
 class PutUser:
-    """There is to be such a user."""
+    """Create or update a user."""
 
     name: str
     password: str = field(repr=False)
-    """As cluster/auth/passwords.py has hashed it, with a salt that was drawn outside; "": none lets the user in."""
+    """The salted password hash. An empty string disables password login."""
     keep_password: bool
-    """Have the password that the user has already."""
+    """Whether to keep the existing password and ignore `password`."""
     tags: list[str] = field(hash=False)
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteUser:
-    """The user is to go, and what it was permitted."""
+    """Delete a user and the user's permissions."""
 
     name: str
     stamp_ms: int
@@ -106,7 +105,7 @@ class DeleteUser:
 
 @dataclass(frozen=True, slots=True)
 class SetPermissions:
-    """What a user may do in a virtual host: regular expressions for the names of what it may be done to."""
+    """Set a user's permissions in a virtual host, as regular expressions over resource names."""
 
     host: str
     user: str
@@ -118,7 +117,7 @@ class SetPermissions:
 
 @dataclass(frozen=True, slots=True)
 class ClearPermissions:
-    """A user may do nothing more in a virtual host."""
+    """Revoke a user's access to a virtual host."""
 
     host: str
     user: str
@@ -127,7 +126,7 @@ class ClearPermissions:
 
 @dataclass(frozen=True, slots=True)
 class ChangeClusterSettings:
-    """Settings of the whole cluster are to have these values, or their defaults again."""
+    """Set cluster settings or reset them to their defaults."""
 
     values: Mapping[str, Any] = field(hash=False)
     reset: list[str] = field(hash=False)
@@ -146,7 +145,7 @@ Definition = (
     | SetPermissions
     | ClearPermissions
 )
-"""What cluster/catalogue/definitions.py carries out."""
+"""The commands applied by `cluster.catalogue.definitions`."""
 NUMBERS: dict[type[Any], int] = {
     CreateVirtualHost: 13,
     DeleteVirtualHost: 14,

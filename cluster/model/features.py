@@ -1,8 +1,7 @@
-"""What the nodes of a cluster must know of each other's versions.
+"""Feature levels, which make rolling upgrades safe.
 
-A cluster is upgraded node by node. What older nodes cannot read would stop their replicas (nothing is skipped), so
-it is written only when all nodes have said that they know it. As soon as they have, the catalogue says that it is
-used (node/metadata/feature_upgrade.py): then no node is let in any more that does not know it, and only then it is written.
+A replica stops at a log entry that it cannot read. A new format is therefore written only after all nodes report
+support for its level and the catalogue has activated that level. From then on, older nodes cannot join.
 """
 
 from __future__ import annotations
@@ -10,43 +9,43 @@ from __future__ import annotations
 from plait.wire.errors import Unavailable
 
 FEATURES = 6
-"""What this version knows; one more with every kind of command, or field of one, that is added.
+"""The highest level this version supports. New commands and command fields need a new level.
 
-1: nodes that join, placement, and moves.
+1: joining nodes, placement and reassignment.
 2: consumer groups.
-3: virtual hosts, exchanges, bindings, users, permissions, and settings of the cluster.
-4: messages that ask for something: a time, a priority, an order, to be delivered once; rules of queues.
-5: queues and topics in depth: looking, claiming, purging, subscriptions, transactions, compaction.
+3: virtual hosts, exchanges, bindings, users, permissions and cluster settings.
+4: delivery options (delay, TTL, priority, message groups, deduplication) and queue delivery rules.
+5: browsing, claiming, purging, shared subscriptions, transactions and compaction.
 6: uncounted requeues, discard counters, flow control in bytes, and batches over 16 MiB decompressed.
 """
 FIRST_FEATURE = 0
-"""What every version knows."""
+"""The level that every version supports."""
 GROUPS_FEATURE = 2
-"""From which on nodes know consumer groups."""
+"""The first level with consumer groups."""
 DEFINITIONS_FEATURE = 3
-"""From which on nodes know what cluster/model/definition_commands.py has."""
+"""The first level with virtual hosts, exchanges, users and cluster settings."""
 SPECIALS_FEATURE = 4
-"""From which on nodes know entries with specials, and rules of subscriptions."""
+"""The first level with record attributes and subscription delivery rules."""
 DEPTH_FEATURE = 5
-"""From which on nodes know what queues and topics have in depth (docs/queues-and-topics.md)."""
+"""The first level with queue administration, shared subscriptions, transactions and compaction."""
 ACCOUNTING_FEATURE = 6
 """The first level with uncounted requeues and discard counters."""
 AGREED_FEATURE = 5
-"""From which on the catalogue says what is used. Of what came before it does so only of what it has itself."""
+"""The first level that is activated explicitly. Earlier levels are recorded only when the catalogue uses them."""
 
 
 _WORDS = {
     GROUPS_FEATURE: "consumer groups",
-    DEFINITIONS_FEATURE: "virtual hosts, exchanges, users, and settings of the cluster",
-    SPECIALS_FEATURE: "messages with a time, a priority, a group or a deduplication id",
-    DEPTH_FEATURE: "what this asks of a queue or topic",
+    DEFINITIONS_FEATURE: "virtual hosts, exchanges, users and cluster settings",
+    SPECIALS_FEATURE: "messages with a delay, TTL, priority, group or deduplication id",
+    DEPTH_FEATURE: "this queue or topic operation",
     ACCOUNTING_FEATURE: "feature level 6",
 }
 
 
 def check_features(needed: int, known: int) -> None:
-    """Raises Unavailable unless all nodes know what is needed; `known`: what they do."""
+    """Raise Unavailable if the cluster's feature level is below `needed`."""
     if known < needed:
         raise Unavailable(
-            f"not every node of the cluster knows {_WORDS[needed]}; nothing was done: upgrade the others"
+            f"not every node of the cluster supports {_WORDS[needed]}; nothing was done: upgrade the others"
         )

@@ -1,7 +1,7 @@
-"""Which names things may have, and how a namespace goes in front of a name.
+"""Name validation and namespace prefixes.
 
-A name is what users type, what files and metrics show, and what other protocols carry, so it keeps to the
-characters that all of them take. Names that begin with "plait." are the broker's own.
+Names appear in commands, files, metrics and other protocols, so they use only characters that are safe in all of
+them. The prefix "plait." is reserved.
 """
 
 from __future__ import annotations
@@ -11,66 +11,66 @@ import re
 from plait.wire.errors import NameInvalid
 
 NAME_CHARACTERS_MAX = 200
-"""Characters of a topic's, queue's or subscription's name, with its namespace in front."""
+"""Maximum length of a topic, queue or subscription name, including its namespace."""
 NAMESPACE_CHARACTERS_MAX = 40
-"""Characters of a namespace."""
+"""Maximum length of a namespace."""
 NODE_NAME_CHARACTERS_MAX = 200
-"""Characters of the name that a node gives itself."""
+"""Maximum length of a node name."""
 
 INTERNAL_PREFIX = "plait."
-"""What the names of the broker's own topics begin with; users cannot create or delete those."""
+"""Name prefix of internal topics, which users cannot create or delete."""
 
 _NAME = re.compile(r"[A-Za-z0-9._-]+", re.ASCII)
 _NAMESPACE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 
 
 def check_topic_name(name: str) -> str:
-    """The name, if a user's topic may have it. Raises NameInvalid."""
+    """Validate and return a topic name. Raises NameInvalid."""
     return _check_users_name("topic", name)
 
 
 def check_queue_name(name: str) -> str:
-    """The name, if a user's queue may have it. Raises NameInvalid."""
+    """Validate and return a queue name. Raises NameInvalid."""
     return _check_users_name("queue", name)
 
 
 def check_subscription_name(name: str) -> str:
-    """The name, if a subscription may have it. Raises NameInvalid."""
+    """Validate and return a subscription name. Raises NameInvalid."""
     return _check_users_name("subscription", name)
 
 
 def check_transaction_name(name: str) -> str:
-    """The name, if a transaction may have it. Raises NameInvalid."""
+    """Validate and return a transactional id. Raises NameInvalid."""
     return _check_users_name("transaction", name)
 
 
 def check_node_name(name: str) -> str:
-    """The name, if a node may have it. Raises NameInvalid."""
+    """Validate and return a node name. Raises NameInvalid."""
     return _check("node", name, _NAME, "letters, digits, '.', '_' and '-'", NODE_NAME_CHARACTERS_MAX)
 
 
 def check_namespace(namespace: str) -> str:
-    """The namespace, if a client may have it; "" means none. Raises NameInvalid."""
+    """Validate and return a namespace, which may be empty. Raises NameInvalid."""
     if namespace == "":
         return namespace
     _check("namespace", namespace, _NAMESPACE, "letters, digits, '_' and '-'", NAMESPACE_CHARACTERS_MAX)
     if qualified(namespace, "").startswith(INTERNAL_PREFIX):
-        raise NameInvalid(f"namespace {namespace!r} is the broker's own; choose another one")
+        raise NameInvalid(f"namespace {namespace!r} is reserved; choose another one")
     return namespace
 
 
 def is_internal(name: str) -> bool:
-    """Whether the name is one of the broker's own."""
+    """Return whether a name is reserved for the broker."""
     return name.startswith(INTERNAL_PREFIX)
 
 
 def qualified(namespace: str, name: str) -> str:
-    """The name as the broker knows it: with the client's namespace in front."""
+    """Prefix a name with the client's namespace."""
     return f"{namespace}.{name}" if namespace else name
 
 
 def unqualified(namespace: str, name: str) -> str | None:
-    """The name as a client of the namespace knows it; None if it is not one of that namespace's."""
+    """Strip the namespace from a name. Return None if the name is outside the namespace."""
     if not namespace:
         return name
     prefix = f"{namespace}."
@@ -80,15 +80,15 @@ def unqualified(namespace: str, name: str) -> str | None:
 def _check_users_name(what: str, name: str) -> str:
     _check(what, name, _NAME, "letters, digits, '.', '_' and '-'", NAME_CHARACTERS_MAX)
     if name in (".", ".."):
-        raise NameInvalid(f"{what} name {name!r} would be a folder; choose another one")
+        raise NameInvalid(f"{what} name {name!r} is a special directory name; choose another one")
     if is_internal(name):
-        raise NameInvalid(f"{what} name {name!r}: names that begin with {INTERNAL_PREFIX!r} are the broker's own")
+        raise NameInvalid(f"{what} name {name!r}: names that begin with {INTERNAL_PREFIX!r} are reserved")
     return name
 
 
 def _check(what: str, name: str, allowed: re.Pattern[str], words: str, characters_max: int) -> str:
     if not isinstance(name, str) or not name:
-        raise NameInvalid(f"a {what} needs a name that is a text of 1 to {characters_max} characters")
+        raise NameInvalid(f"a {what} needs a name that is a string of 1 to {characters_max} characters")
     if len(name) > characters_max:
         raise NameInvalid(
             f"{what} name of {len(name)} characters ({name[:20]!r}...): at most {characters_max} are allowed"

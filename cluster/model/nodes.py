@@ -1,6 +1,7 @@
-"""The nodes of a cluster: who they are, where they are reached, and what they are to do.
+"""Cluster membership: node ids, addresses and lifecycle states.
 
-AddNode (a disk) ──> id ──RegisterNode (a start)──> active ⇄ draining ──> leaving ──(has nothing more)──> removed
+AddNode allocates an id, and RegisterNode records each start. A node is active, draining or leaving. A leaving node
+is removed once it has no replicas.
 """
 
 from __future__ import annotations
@@ -14,15 +15,15 @@ from cluster.model.names import check_node_name
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
 
 NODES_MAX = 64
-"""Nodes of a cluster: each has a replica of the catalogue."""
+"""Maximum nodes per cluster. Every node has a catalogue replica."""
 REMOVED_MAX = 100_000
-"""Removed nodes that a cluster remembers, so that none of them comes back."""
+"""Maximum removed node ids that are remembered to keep those nodes from rejoining."""
 NODE_ID_MAX = 2**31 - 1
 """Largest node id (Kafka's protocol has 32 bits for it)."""
 ADDRESS_CHARACTERS_MAX = 280
-"""Characters of an address: a name of 253, a port, and brackets."""
+"""Maximum length of an address: a 253-character host name, a port and brackets."""
 RACK_CHARACTERS_MAX = 64
-"""Characters of a rack's name."""
+"""Maximum length of a rack name."""
 
 State = Literal["active", "draining", "leaving"]
 STATES: tuple[State, ...] = ("active", "draining", "leaving")
@@ -30,30 +31,30 @@ STATES: tuple[State, ...] = ("active", "draining", "leaving")
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node as the cluster knows it."""
+    """A node's entry in the catalogue."""
 
     node_id: int
     name: str
     incarnation: int
-    """How often it has started; 0: never, from 1."""
+    """Number of times the node has started."""
     registered_ms: int
-    """When it last did."""
+    """When the node last started."""
     native: str = ""
-    """"host:port" at which clients reach it; "": unknown."""
+    """The client address as host:port, or empty if unknown."""
     peer: str = ""
-    """"host:port" at which other nodes reach it; "": unknown."""
+    """The peer address as host:port, or empty if unknown."""
     rack: str = ""
     disk: int = 0
-    """The number of its data directory; 0: unknown."""
+    """The id of the node's data directory, or 0 if unknown."""
     features: int = 0
-    """What its version knows (cluster/model/features.py)."""
+    """The highest feature level the node supports."""
     state: State = "active"
     dead: bool = False
-    """It has been silent for so long that others take over what it has."""
+    """Whether the node has been unreachable long enough for its replicas to be reassigned."""
 
 
 class Nodes:
-    """All of them. Changed by the catalogue alone."""
+    """The node table. Only the catalogue modifies it."""
 
     def __init__(self) -> None:
         self._nodes: dict[int, Node] = {}
@@ -64,42 +65,41 @@ class Nodes:
         return len(self._nodes)
 
     def get(self, node_id: int) -> Node | None:
-        """The node of that id."""
         return self._nodes.get(node_id)
 
     def all(self) -> list[Node]:
-        """All, by id."""
+        """Return all nodes, sorted by id."""
         return [self._nodes[node_id] for node_id in sorted(self._nodes)]
 
     def was_removed(self, node_id: int) -> bool:
-        """Whether that node was of the cluster, and must not come back."""
+        """Return whether a node was removed and must not rejoin."""
         return node_id in self._removed
 
     @property
     def features(self) -> int:
-        """What all nodes know that have ever started."""
+        """The highest feature level supported by all nodes that have ever started."""
         return min((node.features for node in self._nodes.values() if node.incarnation), default=0)
 
-    # changing; each raises a PlaitError before it changes anything
+    # Commands. Each validates before modifying the state.
 
     def found(self, founders: Mapping[int, int], stamp_ms: int) -> None:
-        """Those who are there from the beginning."""
+        """Add the cluster's initial nodes."""
         for node_id in founders:
             _check_id(node_id)
         for node_id, disk in sorted(founders.items()):
             self._keep(Node(node_id, f"node-{node_id}", 0, stamp_ms, disk=disk))
 
     def joined(self, disk: int) -> Node | None:
-        """The node that has this disk."""
+        """Return the node that owns a disk id, if any."""
         return next((node for node in self._nodes.values() if disk and node.disk == disk), None)
 
     def add(self, command: AddNode, stamp_ms: int) -> Node:
-        """A node with a disk that is new here."""
+        """Add a node with a new disk id and allocate its node id."""
         _check(command.name, command.peer, command.native, command.rack)
         if command.disk < 1:
-            raise BadRequest("a node that joins names the number of its disk; it was not added")
+            raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
         if len(self._nodes) >= NODES_MAX:
-            raise LimitReached(f"the cluster has {NODES_MAX:,} nodes, the most there can be; none was added")
+            raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
         return self._keep(
             Node(
                 self._next,
@@ -115,17 +115,17 @@ class Nodes:
         )
 
     def registered(self, command: RegisterNode) -> Node | None:
-        """The node, if this start of it is known already; None if it is news. Raises for what cannot be one."""
+        """Validate a registration. Return the node if this incarnation is already registered. Raises PlaitError."""
         _check_id(command.node_id)
         _check(command.name, command.peer, command.native, command.rack)
         if self.was_removed(command.node_id):
             raise AlreadyExists(
-                f"node {command.node_id} was removed from this cluster, and cannot come back as it was; it was "
-                "not registered: start it with an empty data directory and --join, as a new node"
+                f"node {command.node_id} was removed from this cluster and cannot rejoin: start it with "
+                "an empty data directory and --join, as a new node"
             )
         known = self._nodes.get(command.node_id)
         if known is None and len(self._nodes) >= NODES_MAX:
-            raise LimitReached(f"the cluster has {NODES_MAX:,} nodes, the most there can be; none was added")
+            raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
         incarnation = known.incarnation if known else 0
         if known is not None and 0 < command.start == incarnation:
             return known
@@ -137,7 +137,7 @@ class Nodes:
         return None
 
     def register(self, command: RegisterNode, stamp_ms: int) -> Node:
-        """A node has started, as `registered` has allowed."""
+        """Record a node's new incarnation. Call `check_registration` first."""
         known = self._nodes.get(command.node_id) or Node(command.node_id, command.name, 0, stamp_ms)
         return self._keep(
             replace(
@@ -154,31 +154,31 @@ class Nodes:
         )
 
     def declared(self, command: Declare) -> Node:
-        """What the node would be. Raises NotFound."""
+        """Return the node with its liveness updated, without storing it. Raises NotFound."""
         node = self.find(command.node_id)
         return replace(node, dead=command.dead) if node.incarnation == command.incarnation else node
 
     def find(self, node_id: int) -> Node:
-        """The node of that id. Raises NotFound."""
+        """Return a node or raise NotFound."""
         node = self._nodes.get(node_id)
         if node is None:
             raise NotFound(f"the cluster has no node {node_id}; nothing was done: see plait cluster status")
         return node
 
     def changed(self, command: ChangeNode) -> Node:
-        """What the node would be. Raises NotFound, BadRequest."""
+        """Return the node with its state updated, without storing it. Raises NotFound or BadRequest."""
         node = self.find(command.node_id)
         for state in STATES:
             if state == command.state:
                 return replace(node, state=state)
-        raise BadRequest(f"a node is {', '.join(STATES)}, not {command.state!r}; nothing was changed")
+        raise BadRequest(f"node state must be one of {', '.join(STATES)}, not {command.state!r}")
 
     def change(self, node: Node) -> Node:
-        """It is this from now on."""
+        """Store an updated node."""
         return self._keep(node)
 
     def remove(self, node_id: int) -> None:
-        """It is gone for good."""
+        """Remove a node permanently."""
         del self._nodes[node_id]
         self._removed[node_id] = None
         while len(self._removed) > REMOVED_MAX:
@@ -189,15 +189,12 @@ class Nodes:
         self._next = max(self._next, node.node_id + 1)
         return node
 
-    # snapshots
-
     def plain(self) -> tuple[int, list[list[Any]], list[int]]:
-        """All of it as plain values; equal states give equal ones."""
+        """Return the node table as canonical plain values."""
         nodes = [[getattr(node, each.name) for each in fields(Node)] for node in self.all()]
         return self._next, nodes, sorted(self._removed)
 
     def become(self, following: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:
-        """What `plain` gave."""
         self._next = following
         self._nodes = {node[0]: Node(*node) for node in nodes}
         self._removed = dict.fromkeys(removed)

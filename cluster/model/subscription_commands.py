@@ -1,7 +1,4 @@
-"""Commands about the shared subscriptions of topics: which there are, and who consumes those that are not durable.
-
-Part of the catalogue's commands (cluster/model/commands.py), carried out by cluster/catalogue/subscriptions.py.
-"""
+"""Catalogue commands for shared subscriptions and the consumers of ephemeral subscriptions."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Subscribe:
-    """There is to be a shared subscription of a topic like this; the same again is fine."""
+    """Create a shared subscription unless one with the same settings exists."""
 
     topic: str
     name: str
@@ -22,7 +19,7 @@ class Subscribe:
 
 @dataclass(frozen=True, slots=True)
 class Unsubscribe:
-    """It is to go, with what it has not acknowledged."""
+    """Delete a shared subscription and its backlog."""
 
     topic: str
     name: str
@@ -31,38 +28,39 @@ class Unsubscribe:
 
 @dataclass(frozen=True, slots=True)
 class Attend:
-    """A subscription that is not durable has one consumer more."""
+    """Add a consumer to an ephemeral subscription."""
 
     subscription_id: int
     consumer: str
-    """node.incarnation.number: unique for ever."""
+    """The consumer id, `node.incarnation.number`, which is never reused."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Depart:
-    """It has one consumer less."""
+    """Remove a consumer from an ephemeral subscription."""
 
     subscription_id: int
     consumer: str
     cancelled: bool
-    """The consumer said that it is done: if it was the last one, the subscription goes with it. Otherwise its
-    connection was lost, and it may come back."""
+    """True if the consumer cancelled, which deletes the subscription if no live consumer remains. False if the
+    consumer lost its connection and may reconnect.
+    """
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Vanish:
-    """It has had no consumers for long enough, and goes; unless somebody has come since."""
+    """Delete an unused ephemeral subscription, unless a consumer has registered in the meantime."""
 
     subscription_id: int
     attended: int
-    """How many consumers it had had when that was found."""
+    """The subscription's registration count when it was found to be unused."""
     stamp_ms: int
 
 
 SubscriptionCommand = Subscribe | Unsubscribe | Attend | Depart | Vanish
-"""What cluster/catalogue/subscriptions.py carries out."""
+"""The commands applied by `cluster.catalogue.subscriptions`."""
 SUBSCRIPTION_NUMBERS: dict[type[Any], int] = {Subscribe: 35, Unsubscribe: 36, Attend: 37, Depart: 38, Vanish: 39}
 SUBSCRIPTION_FIELD_TYPES: dict[type[Any], tuple[type, ...]] = {
     Subscribe: (str, str, dict, int),

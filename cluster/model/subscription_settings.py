@@ -1,7 +1,7 @@
-"""The settings of a topic's shared subscription: what there is, and what it may be.
+"""Settings of shared subscriptions.
 
-They are given when it is made and stay as they are. Where it starts counts then only; all else holds for as long
-as it is there, so whoever names something else later is refused.
+Settings are fixed at creation. Subscribing again with different values fails, except that the start position is
+ignored.
 """
 
 from __future__ import annotations
@@ -18,40 +18,40 @@ from plait.wire.filters import Filter, filter_from
 Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
 _BEGINNING_ONLY = ("start", "start_ms")
-"""Settings that are about the beginning of a subscription."""
+"""Settings that apply only when the subscription is created."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionSettings:
-    """Of one shared subscription."""
-
     start: Start = "beginning"
-    """In each partition that the topic has then; those that it gets later are read from their beginning."""
+    """The start position in existing partitions. Partitions added later are read from the beginning."""
     start_ms: int | None = None
-    """Instead: the first record with at least this timestamp (ms since 1970 UTC)."""
+    """Start at the first record at or after this Unix time. Overrides `start`."""
     durable: bool = True
-    """It stays until it is deleted; otherwise it goes with its last consumer."""
+    """If false, the subscription is deleted when its last consumer leaves."""
     max_deliveries: int | None = None
-    """Deliveries after which a record is given up; None: it never is."""
+    """Deliveries after which a record is dead-lettered or discarded. None means unlimited."""
     dead_letter: str | None = None
-    """The queue that takes what is given up; None: it is done."""
+    """The dead-letter queue. If None, failed records are discarded."""
     filter: Filter | None = None
-    """Only what matches is delivered; all else is done. None: everything is."""
+    """If set, only matching records are delivered and the rest are skipped."""
 
 
 def subscription_settings_from(given: Mapping[str, Any]) -> SubscriptionSettings:
-    """What the mapping asks for, with defaults for the rest. Raises SettingInvalid."""
+    """Validate settings and fill in the defaults. Raises SettingInvalid."""
     values: dict[str, Any] = {}
     for name, value in given.items():
         check = _CHECKS.get(name)
         if check is None:
-            raise SettingInvalid(f"a subscription has no setting {name!r:.100}: known are {', '.join(_CHECKS)}")
+            raise SettingInvalid(
+                f"a subscription has no setting {name!r:.100}: valid settings are {', '.join(_CHECKS)}"
+            )
         values[name] = check(name, value)
     return SubscriptionSettings(**values)
 
 
 def settings_as_given(settings: SubscriptionSettings) -> dict[str, Any]:
-    """Those that are not as they are by themselves, as plain values: `subscription_settings_from` reads them."""
+    """Return the non-default settings in the form that `subscription_settings_from` accepts."""
     found = {each.name: getattr(settings, each.name) for each in fields(settings)}
     given = {each.name: found[each.name] for each in fields(settings) if found[each.name] != each.default}
     if settings.filter is not None:
@@ -60,7 +60,7 @@ def settings_as_given(settings: SubscriptionSettings) -> dict[str, Any]:
 
 
 def check_same(name: str, there: SubscriptionSettings, given: Mapping[str, Any]) -> None:
-    """Raises AlreadyExists where something is given that is otherwise, but for where it starts."""
+    """Raise AlreadyExists if a given setting, other than the start position, differs from the existing one."""
     asked = subscription_settings_from(given)
     for key in given:
         ours, other = getattr(there, key), getattr(asked, key)

@@ -1,0 +1,1 @@
+"""Replica placement, rebalancing and leader lookup."""

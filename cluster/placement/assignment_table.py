@@ -1,4 +1,4 @@
-"""The assignments of all groups, and what they add up to for each node."""
+"""Replica assignments of all Raft groups, with load totals per node."""
 
 from __future__ import annotations
 
@@ -13,36 +13,35 @@ from cluster.placement.placer import Site
 
 
 class Assignments:
-    """By group. Changed by the catalogue alone."""
+    """Assignments by Raft group. Only the catalogue modifies them."""
 
     def __init__(self) -> None:
         self._by_group: dict[int, Assignment] = {}
-        # an assignment changes rarely, so its part of the snapshot is encoded once
+        # Assignments rarely change, so their snapshot rows are cached.
         self._encoded: dict[int, bytes] = {}
-        self._replicas: dict[int, int] = {}  # by node, how many it is to have
-        self._held: dict[int, int] = {}  # by node, these and those that leave it
-        self._preferred: dict[int, int] = {}  # by node, how many it is to lead
+        self._replicas: dict[int, int] = {}  # target replicas per node
+        self._held: dict[int, int] = {}  # target and leaving replicas per node
+        self._preferred: dict[int, int] = {}  # preferred leaderships per node
         self._unsettled: dict[int, None] = {}
 
     def get(self, group: int) -> Assignment | None:
-        """A group's assignment."""
         return self._by_group.get(group)
 
     def items(self) -> Iterator[tuple[int, Assignment]]:
-        """Every group with its assignment, in the order of their making."""
+        """Iterate over (group, assignment) pairs in creation order."""
         return iter(self._by_group.items())
 
     @property
     def unsettled(self) -> Collection[int]:
-        """The groups that are on their way to other members."""
+        """The Raft groups with a reassignment in progress."""
         return self._unsettled.keys()
 
     def replicas_on(self, node: int) -> int:
-        """Replicas that a node has, or is to have, those that leave it included."""
+        """Count a node's target and leaving replicas."""
         return self._held.get(node, 0)
 
     def sites(self, nodes: Sequence[Node]) -> list[Site]:
-        """Nodes as places for replicas, with what they have."""
+        """Return the rack and current load of each node."""
         replicas, preferred, held = self._replicas, self._preferred, self._held
         return [
             Site(node, rack, replicas.get(node, 0), preferred.get(node, 0), held.get(node, 0))
@@ -50,7 +49,7 @@ class Assignments:
         ]
 
     def keep(self, group: int, assignment: Assignment) -> None:
-        """The group has this one from now on."""
+        """Set a Raft group's assignment."""
         self._count(group, -1)
         self._by_group[group] = assignment
         self._count(group, 1)
@@ -61,7 +60,7 @@ class Assignments:
         self._encoded[group] = _encode(group, assignment)
 
     def drop(self, group: int) -> None:
-        """The group is gone."""
+        """Remove a deleted Raft group."""
         self._count(group, -1)
         del self._by_group[group], self._encoded[group]
         self._unsettled.pop(group, None)
@@ -75,15 +74,14 @@ class Assignments:
             self._replicas[node] = self._replicas.get(node, 0) + one
         for node in {*wanted, *(each.node for each in assignment.leaving)}:
             self._held[node] = self._held.get(node, 0) + one
-        if group:  # the metadata group is led by whoever is elected
+        if group:  # the metadata group has no preferred leader
             self._preferred[assignment.preferred] = self._preferred.get(assignment.preferred, 0) + one
 
     def encoded(self) -> list[bytes]:
-        """As parts of a snapshot."""
+        """Return one snapshot row per assignment."""
         return list(self._encoded.values())
 
     def become(self, encoded: Sequence[bytes]) -> None:
-        """What `encoded` gave."""
         counts = (self._replicas, self._held, self._preferred)
         for former in (self._by_group, self._encoded, *counts, self._unsettled):
             former.clear()

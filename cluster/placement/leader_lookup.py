@@ -1,11 +1,4 @@
-"""Where a request goes: which partition, and which node leads it. Decisions only.
-
-    publish ──> PartitionChooser ──partition──> LeaderTable ──leader──> asked there
-                                                     ^                     │ does not lead: perhaps a hint
-                                                     └────── Search <──────┘ whom to ask next, or how long to rest
-
-node/routing/partitioner.py, node/routing/rpc_client.py and node/routing/publish_forwarder.py act on them.
-"""
+"""Routing decisions for `node.routing`: choosing a partition and finding its leader."""
 
 from __future__ import annotations
 
@@ -16,28 +9,27 @@ from plait.wire.partitioning import partition_for_key
 from replication.runtime.environment import Buffer
 
 STICKY_BYTES = 65_536
-"""Bytes of keyless publishes that go to one partition before the next one has its turn (as KIP-794)."""
+"""Bytes of keyless publishes sent to one partition before switching to the next (KIP-794)."""
 
 
 class PartitionChooser:
-    """Chooses a partition for publishes to one topic that name none.
+    """Sticky partitioner for publishes that do not specify a partition.
 
-    A key always goes to the same partition. What has no key stays with one partition for STICKY_BYTES, so that
-    batches grow, and then moves on to the next. A publish that is sent again keeps the partition that it was
-    given first: it is not chosen anew.
+    A key always maps to the same partition. Keyless publishes stay on one partition for STICKY_BYTES, so that
+    batches grow. A retried publish must keep its original partition.
     """
 
     __slots__ = ("_current", "_sent_bytes", "partitions")
 
     def __init__(self, partitions: int, start: int = 0) -> None:
-        """`start` is where keyless publishes begin; nodes differ in it, so that they spread."""
+        """`start` is the first partition for keyless publishes. Nodes use different values to spread load."""
         assert partitions > 0, "a topic without partitions"
         self.partitions = partitions
         self._current = start % partitions
         self._sent_bytes = 0
 
     def choose(self, key: Buffer | None, size_bytes: int, without_leader: Container[int] = ()) -> int:
-        """The partition, from 0. Keyless ones avoid partitions `without_leader` as long as there are others."""
+        """Choose a partition. Keyless publishes avoid those in `without_leader` if possible."""
         if key is not None:
             return partition_for_key(key, self.partitions)
         if self._sent_bytes >= STICKY_BYTES:
@@ -56,28 +48,28 @@ class PartitionChooser:
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """Who leads a group, as far as this node has heard."""
+    """The last known leader of a Raft group."""
 
     node_id: int
     term: int
 
 
 class LeaderTable:
-    """The leaders of all groups that this node has heard of. News of an older term changes nothing."""
+    """Cache of Raft group leaders. Updates from older terms are ignored."""
 
     __slots__ = ("_leaders", "_terms")
 
     def __init__(self) -> None:
         self._leaders: dict[int, Leader] = {}
-        # the newest term heard of, also where its leader is lost: its old news must not bring it back
+        # The highest term seen. Kept after a leader is lost, so that a stale hint cannot restore it.
         self._terms: dict[int, int] = {}
 
     def leader(self, group: int) -> Leader | None:
-        """Who leads the group; None if nobody that is known."""
+        """Return the group's leader, or None if unknown."""
         return self._leaders.get(group)
 
     def heard(self, group: int, leader: Leader) -> bool:
-        """A node leads a group in a term; False if that is old news."""
+        """Record a leader hint. Return False if its term is not newer than the known term."""
         if leader.term <= self._terms.get(group, -1):
             return False
         self._leaders[group] = leader
@@ -85,50 +77,50 @@ class LeaderTable:
         return True
 
     def proved(self, group: int, node_id: int, term: int) -> None:
-        """A node has just answered as the leader of that term: better than anything that was heard."""
+        """Record that a node responded as leader, which overrides hints for the same term."""
         if term >= self._terms.get(group, -1):
             self._leaders[group] = Leader(node_id, term)
             self._terms[group] = term
 
     def lost(self, group: int, term: int) -> None:
-        """The leader of that term does not lead (any more); one of a later term stays."""
+        """Invalidate the cached leader, unless it belongs to a later term."""
         if term >= self._terms.get(group, -1):
             self._terms[group] = term
             self._leaders.pop(group, None)
 
     def forget(self, group: int) -> None:
-        """The group is deleted."""
+        """Remove a deleted Raft group."""
         self._leaders.pop(group, None)
         self._terms.pop(group, None)
 
 
 REST_MS_MIN = 10
-"""First wait after everybody was asked and nobody led; each further one is twice as long."""
+"""Initial backoff after a round finds no leader. Doubles each round."""
 REST_MS_MAX = 200
-"""Longest such wait."""
+"""Maximum backoff between rounds of a leader search."""
 SEARCH_MS = 5_000
-"""How long a leader is looked for before a client is told that there is none."""
+"""How long to search for a leader before failing the client's request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Ask that node next."""
+    """The search should try this node next."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """Everybody was asked: wait for so long, then ask again."""
+    """The search has tried all nodes and should wait before the next round."""
 
     rest_ms: int
 
 
 class Search:
-    """Whom to ask until somebody is found who leads a group.
+    """Chooses which node to try next when looking for a Raft group's leader.
 
-    In each round every node is asked once at most: first who is said to lead, then the replicas in their order.
-    Hints that point in a circle end there. Between rounds it rests, longer each time.
+    Each round tries the hinted leader and then the replicas, each at most once, so circular hints terminate.
+    Rounds are separated by exponential backoff.
     """
 
     __slots__ = ("_asked", "_rest_ms")
@@ -138,7 +130,7 @@ class Search:
         self._rest_ms = REST_MS_MIN
 
     def next(self, leader: int, replicas: Sequence[int]) -> Ask | Rest:
-        """What to do now, with what is known now: who is said to lead (0: nobody), and who has replicas."""
+        """Return the next step, given the hinted leader (0 if unknown) and the nodes that have replicas."""
         for node in (leader, *replicas):
             if node and node not in self._asked:
                 self._asked[node] = None
@@ -148,5 +140,5 @@ class Search:
         return Rest(rest_ms)
 
     def retract(self, node: int) -> None:
-        """That node was asked for something older than what it has said since: it may be asked once more."""
+        """Allow a node to be tried again in this round, because newer information about it has arrived."""
         self._asked.pop(node, None)

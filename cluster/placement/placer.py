@@ -1,8 +1,6 @@
-"""Which nodes are to have a group's replicas. Pure; cluster/placement/rebalance.py decides when something is to move.
+"""Rack-aware replica placement.
 
-    nodes with their racks and loads, how many are wanted ──> places, the first one is to lead
-
-On nodes that are up, so that a new group can begin; then spread over racks, then over nodes by what they have.
+Placement prefers nodes that are up, so that a new group can start, then distinct racks, then the lowest load.
 """
 
 from __future__ import annotations
@@ -11,37 +9,35 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from cluster.placement.assignment import FOUNDERS_MAX, Place
+from cluster.placement.assignment import Place
 
 REPLICAS_DEFAULT = 3
-"""Replicas of a partition whose topic does not say how many, unless the cluster's settings do."""
-REPLICAS_MAX = FOUNDERS_MAX
-"""Replicas that a topic may ask for."""
+"""Replication factor when neither the topic nor the cluster sets one."""
 METADATA_VOTERS_MAX = 5
-"""Nodes that vote on the catalogue; all others learn it."""
+"""Maximum voters in the metadata group. All other nodes are learners."""
 
 
 @dataclass(slots=True)
 class Site:
-    """A node as a place for replicas."""
+    """A candidate node for replicas, with its rack and load."""
 
     node: int
     rack: str
     replicas: int
-    """What it is to have."""
+    """Number of target replicas on the node."""
     preferred: int
-    """How many groups it is to lead."""
+    """Number of groups that prefer the node as leader."""
     held: int = 0
-    """What it has, and what it is still giving away."""
+    """Number of target and leaving replicas on the node."""
     down: bool = False
-    """It serves nobody now, or has never started: only where there is no other."""
+    """Whether the node is down or has never started. Such nodes are chosen last."""
 
 
 def shape(wanted: int | None, nodes: int, default: int = REPLICAS_DEFAULT) -> tuple[int, int]:
-    """(voters, learners) of a group, when so many are wanted (None: no matter) and there are so many nodes.
+    """Return (voters, learners) for a replication factor (None for the default) and a node count.
 
-    As many as the default says where they are to be had. Of two nodes one votes: with two voters the loss of
-    either would stop both. Who asks for an even number gets it.
+    The voter count is odd unless an even factor is requested and can be met. With two voters, losing either node
+    would stop the group.
     """
     target = wanted or default
     there = max(1, min(target, nodes))
@@ -51,12 +47,12 @@ def shape(wanted: int | None, nodes: int, default: int = REPLICAS_DEFAULT) -> tu
 
 
 def metadata_voters(nodes: int) -> int:
-    """How many of so many nodes vote on the catalogue."""
+    """Return the number of metadata voters for a cluster of this size."""
     return shape(METADATA_VOTERS_MAX, nodes)[0]
 
 
 def place(wanted: int | None, sites: Sequence[Site], default: int = REPLICAS_DEFAULT) -> list[Place]:
-    """Places for a new group, whose load is added to the sites'."""
+    """Place a new group's replicas, preferred leader first, and add them to the nodes' loads."""
     voters, learners = shape(wanted, len(sites), default)
     chosen = pick(voters + learners, sites, ())
     leader = min(chosen[:voters], key=lambda site: (site.down, site.preferred, site.replicas, site.node))
@@ -69,7 +65,7 @@ def place(wanted: int | None, sites: Sequence[Site], default: int = REPLICAS_DEF
 
 
 def pick(count: int, sites: Iterable[Site], beside: Iterable[Site]) -> list[Site]:
-    """So many sites, or all there are: as few as possible in one rack, counting those `beside` which they come."""
+    """Pick up to `count` nodes, spread across racks together with the `existing` replicas."""
     left = list(sites)
     crowd: dict[str, int] = {}
     for site in beside:

@@ -1,9 +1,7 @@
-"""What should move: replicas off nodes that are dead or to go, onto nodes that have less; and who is to lead.
+"""Rebalancing: move replicas off dead or draining nodes, and even out replicas and leaders.
 
-    assignment, wanted replicas, fleet ──> better places, or none
-
-One decision for one group, from what is known now; the loads that it changes are counted at once, so that those
-that are taken one after the other do not all choose the same node. Pure: node/metadata/controller.py asks, and proposes.
+The controller plans one group at a time. Each plan updates the node loads immediately, so that consecutive plans
+do not all choose the same node.
 """
 
 from __future__ import annotations
@@ -16,11 +14,11 @@ from cluster.placement.assignment import Assignment, Place
 from cluster.placement.placer import REPLICAS_DEFAULT, Site, metadata_voters, pick, shape
 
 UNEVEN = 2
-"""Difference in replicas, or in groups led, from which it is worth moving one."""
+"""Minimum difference in replica or leader count that justifies a move."""
 
 
 class Fleet:
-    """The nodes of one moment, as places for replicas."""
+    """The state and load of all nodes during one rebalancing pass."""
 
     def __init__(
         self,
@@ -29,39 +27,39 @@ class Fleet:
         up: Collection[int],
         default_replicas: int = REPLICAS_DEFAULT,
     ) -> None:
-        """`up`: the nodes that are heard of. `default_replicas`: of groups for which nobody says how many."""
+        """`up` lists the reachable nodes. `default_replicas` applies to groups without a replication factor."""
         self._default_replicas = default_replicas
         self.sites = {site.node: site for site in sites}
         self._states = {node.node_id: node.state for node in nodes}
         self.whole = {node.node_id for node in nodes if node.state == "active" and not node.dead}
-        """Those whose replicas may stay where they are."""
+        """Nodes that are active and not declared dead. Their replicas may stay."""
         self.takers = {node for node in self.whole if node in up}
-        """Those that may be given replicas."""
+        """Healthy, reachable nodes, which may receive new replicas."""
 
     @property
     def size(self) -> int:
-        """Nodes that count: those that are to go for good do not."""
+        """Number of nodes that are not leaving."""
         return sum(state != "leaving" for state in self._states.values())
 
     def shape(self, replicas: int | None, nodes: int) -> tuple[int, int]:
-        """(voters, learners) of a group, when so many are wanted (None: no matter) and there are so many nodes."""
+        """Return (voters, learners) for a replication factor (None for the default) and a node count."""
         return shape(replicas, nodes, self._default_replicas)
 
     def may_keep(self, node: int) -> bool:
-        """Whether a replica may stay on a node if it can go nowhere else."""
+        """Return whether a node may keep a replica that cannot move elsewhere."""
         return self._states.get(node, "leaving") != "leaving"
 
     def is_whole(self, node: int) -> bool:
-        """Whether it is to have replicas, and lead."""
+        """Return whether a node may host replicas and lead."""
         return node in self.whole
 
     def free(self, beside: Collection[int]) -> list[Site]:
-        """Where one more replica may go."""
+        """Return the nodes that can receive a replica, other than the `existing` ones."""
         return [self.sites[node] for node in sorted(self.takers) if node not in beside]
 
 
 def improved(assignment: Assignment, replicas: int | None, fleet: Fleet) -> list[Place] | None:
-    """Better places for a group of which so many replicas are wanted (None: no matter); or None."""
+    """Return a better placement for a group, or None to leave it. `replicas` is None for the default factor."""
     voters, learners = fleet.shape(replicas, fleet.size)
     now = assignment.nodes
     chosen = _kept(assignment, voters + learners, fleet)
@@ -80,7 +78,7 @@ def improved(assignment: Assignment, replicas: int | None, fleet: Fleet) -> list
 
 
 def is_hopeless(assignment: Assignment, places: Sequence[Place], fleet: Fleet) -> bool:
-    """Whether a group on its way is to vote on a node that died, or is to go, and by these places would not."""
+    """Return whether the current target has a voter on an unhealthy node that the new placement avoids."""
     voting = {node for node, votes in places if votes}
     return any(
         each.votes and not fleet.is_whole(each.node) and each.node not in voting for each in assignment.wanted
@@ -88,9 +86,9 @@ def is_hopeless(assignment: Assignment, places: Sequence[Place], fleet: Fleet) -
 
 
 def metadata_places(assignment: Assignment, fleet: Fleet) -> list[Place] | None:
-    """Better places for the catalogue: every node has it, some vote; None: it is well placed."""
+    """Return a better placement for the metadata group, which spans all nodes, or None to leave it."""
     nodes = [node for node in assignment.nodes if fleet.may_keep(node) or _is_needed(node, fleet)]
-    nodes += sorted(fleet.takers - set(assignment.nodes))  # taken back after they were told to leave
+    nodes += sorted(fleet.takers - set(assignment.nodes))  # nodes reactivated after they began leaving
     able = [node for node in nodes if node in fleet.takers or node in assignment.voters.values()]
     ranked = sorted(able, key=lambda node: _rank(assignment, node, fleet))
     voting = set(ranked[: metadata_voters(len(able))])
@@ -99,17 +97,17 @@ def metadata_places(assignment: Assignment, fleet: Fleet) -> list[Place] | None:
 
 
 def _is_needed(node: int, fleet: Fleet) -> bool:
-    """A node that leaves keeps the catalogue until it has nothing else."""
+    """Return whether a leaving node still hosts partitions and so needs its catalogue replica."""
     return node in fleet.sites and fleet.sites[node].held > 1
 
 
 def _rank(assignment: Assignment, node: int, fleet: Fleet) -> tuple[bool, bool, int]:
-    """Those first that may vote on the catalogue rather than others: whole ones, then those that do already."""
+    """Return the sort key for metadata voters: healthy nodes first, then current voters."""
     return not fleet.is_whole(node), node not in assignment.voters.values(), node
 
 
 def _kept(assignment: Assignment, count: int, fleet: Fleet) -> list[int]:
-    """Of the nodes that have replicas those that are to keep them, as many as are wanted."""
+    """Return up to `count` healthy nodes that should keep their replicas."""
     good = [each for each in assignment.wanted if fleet.is_whole(each.node)]
     good.sort(key=lambda each: (not each.votes, fleet.sites[each.node].replicas))
     return [each.node for each in good[:count]]
@@ -120,10 +118,9 @@ def _sites(fleet: Fleet, nodes: Iterable[int]) -> list[Site]:
 
 
 def _evened(chosen: list[int], fleet: Fleet) -> list[int]:
-    """The same nodes, or one of them exchanged: for one in a rack that has less of the group, or else for one that
-    has less and shares its rack with no more of them."""
+    """Replace at most one node, to improve rack spread or else to even out load without worsening the spread."""
     free = fleet.free(chosen)
-    best: tuple[tuple[int, int, int, int], int] | None = None  # how good an exchange is, and the node that goes
+    best: tuple[tuple[int, int, int, int], int] | None = None  # (rank of the swap, node to replace)
     for node in chosen:
         if not fleet.is_whole(node):
             continue
@@ -140,14 +137,13 @@ def _evened(chosen: list[int], fleet: Fleet) -> list[int]:
 
 
 def _closer(taker: Site, giver: Site, crowd: Mapping[str, int]) -> int:
-    """How many more of a group share a rack with its replica when that goes there; a rack without a name, as of a
-    node that was not started with one yet, is no reason to go."""
+    """Return how many more replicas would share the moved replica's rack. Moving to an unlabelled node gives 0."""
     here = crowd.get(giver.rack, 0) if giver.rack else 0
     return crowd.get(taker.rack, 0) - here if taker.rack else 0
 
 
 def _ordered(assignment: Assignment, chosen: Sequence[int], voters: int, fleet: Fleet) -> list[Place]:
-    """Who votes, and in which order they are to lead: as it was, as far as that is good."""
+    """Choose the voters and the leader preference order, keeping the current ones where possible."""
     order = {node: number for number, node in enumerate(assignment.nodes)}
     voted = {each.node for each in assignment.wanted if each.votes}
     ranked = sorted(

@@ -1,0 +1,1 @@
+"""Replicated state of the transaction coordinator."""

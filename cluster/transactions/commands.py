@@ -1,7 +1,7 @@
-"""Commands to the transactions of a coordinator partition, and their form in its log.
+"""Transaction commands and their encoding in a coordinator partition's log.
 
-A command is the byte TRANSACTION_COMMAND and a CBOR array: [number of its kind, field, field, ...]. A later
-version only appends fields or kinds; a reader that meets a kind it does not know must not go on (CommandUnknown).
+A command is the byte TRANSACTION_COMMAND followed by the CBOR array [kind, *fields]. New versions may only append
+fields or kinds. A replica must stop at an unknown kind (CommandUnknown).
 """
 
 from __future__ import annotations
@@ -13,23 +13,23 @@ import cbor2
 from cluster.model.commands import CommandUnknown
 
 TRANSACTION_COMMAND = 45
-"""First byte: what tells these commands from those to positions and groups, which share the log."""
+"""First byte, which distinguishes transaction commands from offset and group commands in the same log."""
 
 
 @dataclass(frozen=True, slots=True)
 class BeginTransaction:
-    """Somebody begins a transaction under this id; whoever had one under it is out."""
+    """Begin a transaction and fence the previous producer with this transactional id."""
 
     name: str
     producer_id: int
-    """One that nobody ever had; used where the id has none, or has used up the epochs of its own."""
+    """An unused producer id, taken if the transactional id is new or has exhausted its epochs."""
     timeout_ms: int
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class JoinTransaction:
-    """The transaction may come to these groups from now on: they are told of its end."""
+    """Add Raft groups as participants, so that they receive the transaction's outcome."""
 
     name: str
     producer_id: int
@@ -40,20 +40,20 @@ class JoinTransaction:
 
 @dataclass(frozen=True, slots=True)
 class EndTransaction:
-    """It is decided, unless it was before."""
+    """Commit or abort a transaction, unless its outcome is already decided."""
 
     name: str
     producer_id: int
     epoch: int
     committed: bool
     why: str
-    """Of one that is given up, for people."""
+    """The human-readable reason for an abort."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class FinishTransaction:
-    """All its groups have carried out the decision."""
+    """Record that all participants have applied the transaction's outcome."""
 
     name: str
     producer_id: int
@@ -63,24 +63,24 @@ class FinishTransaction:
 
 @dataclass(frozen=True, slots=True)
 class StagePositions:
-    """Positions of a stream subscription that count if a transaction is committed."""
+    """Stage a stream subscription's offsets, which take effect if the transaction commits."""
 
     producer_id: int
     epoch: int
     until_ms: int
-    """After that it is refused."""
+    """The log time after which this command is rejected."""
     commit: bytes
-    """The commit itself, as it goes into the log without a transaction."""
+    """The encoded offset commit, in the format used outside transactions."""
     member: str
-    """Of the subscription's group; "": it has none."""
+    """The consumer group member, or empty for a standalone reader."""
     generation: int
-    """The one that the member knew."""
+    """The member's generation when it sent the commit."""
     stamp_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class SettlePositions:
-    """A transaction has ended: its positions count, or are forgotten."""
+    """Apply or discard the staged offsets of a transaction that has ended."""
 
     producer_id: int
     epoch: int
@@ -90,7 +90,7 @@ class SettlePositions:
 
 
 TableCommand = BeginTransaction | JoinTransaction | EndTransaction | FinishTransaction
-"""Of the partition that has the transaction's id."""
+"""Commands for the coordinator that owns the transactional id."""
 TransactionCommand = TableCommand | StagePositions | SettlePositions
 
 _KINDS: dict[int, tuple[type[TransactionCommand], tuple[type, ...]]] = {
@@ -105,18 +105,18 @@ _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
 
 def encode_transaction_command(command: TransactionCommand) -> bytes:
-    """The command as an entry's payload; equal commands give equal bytes."""
+    """Encode a command as a canonical log entry payload."""
     fields = [_NUMBERS[type(command)], *astuple(command)]
     return bytes((TRANSACTION_COMMAND,)) + cbor2.dumps(fields, canonical=True)
 
 
 def decode_transaction_command(payload: bytes) -> TransactionCommand:
-    """The command that `encode_transaction_command` wrote. Raises CommandUnknown."""
+    """Decode a log entry payload. Raises CommandUnknown."""
     try:
         number, *values = cbor2.loads(payload[1:])
         kind, types = _KINDS[number]
     except (cbor2.CBORError, ValueError, TypeError, KeyError, EOFError) as error:
-        raise CommandUnknown(f"no command to a transaction: {payload!r:.100}") from error
+        raise CommandUnknown(f"invalid transaction command: {payload!r:.100}") from error
     if payload[0] != TRANSACTION_COMMAND or tuple(map(type, values)) != types:
         raise CommandUnknown(f"{kind.__name__} with fields {values!r:.100}")
     if kind is JoinTransaction:

@@ -1,11 +1,11 @@
-"""Transactions that have ended, for a place that they come to: nothing of them may begin there any more.
+"""Fences that stop a delayed request from reopening an ended transaction on a partition.
 
-A transaction may begin somewhere until a time that its coordinator sets, by the clock of that place's log. Its end
-is remembered as long, so that what was late on its way begins nothing that nobody would end.
+The coordinator sets a deadline for opening a transaction, which the partition checks against its log time. A fence
+lasts until the same deadline, so no transaction can be left open without a coordinator to end it.
 
-That clock may be far ahead, since a log's time never goes back. Whoever is refused for its sake only is told what
-it shows, and may begin until LATE_MS after that, if the transaction turns out to be ongoing still: its end comes
-later than that, and is remembered for LATE_MS, too. Pure.
+Log time never decreases, so it may be far ahead of real time. A request rejected only for its deadline gets the
+log time back. If the transaction is still ongoing, the caller may retry with that time plus LATE_MS. This is safe
+because the transaction ends later, and its fence also lasts LATE_MS.
 """
 
 from __future__ import annotations
@@ -19,24 +19,23 @@ from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 LATE_MS = 60_000
-"""How long after its time limit a transaction may still come to a partition, by the clock of that one."""
+"""Grace period after a transaction's timeout in which it may still open on a partition, in log time."""
 LOOKED_AT = 10
-"""Remembered ends that are looked at whenever another one comes: those that are over are forgotten, the others
-wait for their next turn. So one that lasts long holds up nothing."""
+"""Fences checked for expiry each time one is added. Live fences rotate to the back, so they never block cleanup.
+"""
 
 
 class Fences:
-    """Transactions that have ended: nothing of them may begin any more."""
+    """The highest ended epoch of each recent transactional producer."""
 
     def __init__(self) -> None:
-        self._ended: OrderedDict[int, tuple[int, int]] = OrderedDict()  # producer id: (epoch, until when)
+        self._ended: OrderedDict[int, tuple[int, int]] = OrderedDict()  # producer id -> (epoch, expiry)
 
     def __len__(self) -> int:
         return len(self._ended)
 
     def end(self, stamp_ms: int, producer_id: int, epoch: int, until_ms: int) -> None:
-        """That epoch and all before it have ended; they cannot begin after `until_ms` anyway, unless they were
-        told that the clock is ahead of that."""
+        """Fence this and all earlier epochs until `until_ms`, or for LATE_MS if that time has passed."""
         if until_ms < stamp_ms:
             until_ms = stamp_ms + LATE_MS
         known = self._ended.pop(producer_id, (-1, 0))
@@ -48,26 +47,26 @@ class Fences:
                 self._ended.move_to_end(producer_id)
 
     def refuse(self, stamp_ms: int, producer_id: int, epoch: int, until_ms: int) -> TransactionAborted | None:
-        """Why a transaction cannot begin that may do so until `until_ms`; with `clock_ms` if only for its time."""
+        """Return an error if the transaction is fenced or past `until_ms`. Only the latter error has `clock_ms`."""
         whose = f"the transaction of producer {producer_id}, epoch {epoch}"
         if epoch <= self._ended.get(producer_id, (-1, 0))[0]:
             return TransactionAborted(f"{whose} has ended; nothing was done: begin a new one", epoch=epoch)
         if stamp_ms > until_ms:
             return TransactionAborted(
-                f"{whose} came {(stamp_ms - until_ms) / 1_000:,.0f} s too late, by the clock of where it came to; "
-                "nothing was done: begin a new one",
+                f"{whose} arrived {(stamp_ms - until_ms) / 1_000:,.0f} s too late by the partition's "
+                "clock; nothing was done: begin a new one",
                 epoch=epoch,
                 clock_ms=stamp_ms,
             )
         return None
 
     def snapshot(self) -> Steps[list[bytes]]:
-        """Canonical: whose turn is next is part of the state."""
+        """Encode the fences canonically. Their cleanup order is part of the state."""
         return pack_rows((producer_id, *known) for producer_id, known in list(self._ended.items()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[Fences]:
-        """What `snapshot` described."""
+        """Rebuild the fences from a snapshot, in steps."""
         fences = cls()
         for producer_id, epoch, until_ms in unpack_rows(snapshot):
             fences._ended[producer_id] = epoch, until_ms

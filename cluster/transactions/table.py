@@ -1,15 +1,11 @@
-"""Transactions of a coordinator partition: who has one under which id, where it has been, and what it came to.
+"""The replicated transaction table of a coordinator partition.
 
-                     ┌─ commit ───────────────────────> committing ──all groups know──> committed ─┐
-    begin ──> ongoing                                                                              ├──> begin
-       ^             └─ abort, time limit, next begin ─> aborting ───all groups know──> aborted ───┘
-       └─── joins: the groups that it comes to, each before it comes there
+    ongoing ──commit─────────────────────> committing ──participants done──> committed
+        └─────abort, timeout, next begin─> aborting ────participants done──> aborted
 
-After Kafka's transaction coordinator (KIP-98), with an epoch for every transaction (KIP-890): a producer id and an
-epoch are one transaction, and what is late of an earlier one is refused wherever it arrives.
-
-Pure and replicated: changed by commands only. What is decided stays so; whoever leads the partition carries it out
-(node/coordinator/transaction_coordinator.py), however often that is begun anew.
+Modelled on Kafka's transaction coordinator (KIP-98), with one epoch per transaction (KIP-890), so that delayed
+requests of earlier transactions are rejected everywhere. A partition must be added as a participant before it is
+used. Decisions are final, and each new leader resumes delivering them to the participants.
 """
 
 from __future__ import annotations
@@ -36,56 +32,57 @@ from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import Moment, Moments, pack_rows, unpack_rows
 
 TRANSACTION_MS_MIN = 1_000
-"""Shortest time limit of a transaction."""
+"""Minimum transaction timeout."""
 TRANSACTION_MS_MAX = 900_000
-"""Longest time limit of a transaction: for so long readers of a topic may have to wait."""
+"""Maximum transaction timeout, which bounds how long a transaction can block a topic's readers."""
 TRANSACTION_GROUPS_MAX = 1_000
-"""Partitions that one transaction may publish to, acknowledge in, or have positions in."""
+"""Maximum partitions in which one transaction may publish, acknowledge or commit offsets."""
 TRANSACTION_IDS_MAX = 100_000
-"""Transactional ids that one coordinator partition remembers."""
+"""Maximum transactional ids per coordinator partition."""
 TRANSACTION_QUIET_MS = 7 * 24 * 3600 * 1000
-"""How long an id is remembered that nobody uses (Kafka's transactional.id.expiration.ms)."""
+"""How long an idle transactional id is kept (Kafka's transactional.id.expiration.ms)."""
 TRANSACTION_QUIET_MS_LEAST = 10_000
-"""How long it is remembered where there are too many, for whoever lost the answer to a commit. So many can hardly
-end within that time: as long as old ones have ended there is room for new ones."""
+"""How long an idle id is kept when the table is full. Long enough to retry a commit whose response was lost, and
+short enough that ended transactions can hardly fill the table.
+"""
 FORGOTTEN_TOGETHER = 100
-"""Ids that are forgotten at a time, at the most."""
+"""Maximum ids expired by one command."""
 OUTCOMES_KEPT = 5
-"""Last transactions of an id whose outcomes can be asked for."""
+"""Number of earlier outcomes kept per transactional id."""
 EPOCH_MAX = 32_766
-"""Highest epoch of a producer id; an id goes on with another producer id behind it."""
+"""The highest epoch. After it, the transactional id switches to a new producer id."""
 
 SNAPSHOT_FORMAT = 1
 """First element of a snapshot."""
 
 ONGOING, COMMITTING, ABORTING, COMMITTED, ABORTED = range(5)
 STATES = ("ongoing", "committing", "aborting", "committed", "aborted")
-"""What people call them."""
+"""Display names of the transaction states."""
 
 
 class Begun(NamedTuple):
-    """A transaction that was begun."""
+    """The producer id and epoch that identify a new transaction."""
 
     producer_id: int
     epoch: int
 
 
 class Decision(NamedTuple):
-    """What a transaction comes to."""
+    """Whether a transaction commits or aborts."""
 
     committed: bool
     why: str
-    """Of one that was given up."""
+    """The reason for an abort."""
     finished: bool
-    """All partitions have carried it out."""
+    """Whether all participants have applied the decision."""
 
 
 FENCED = "another one was begun with the same id"
-"""Why a transaction was given up whose owner is out."""
+"""The abort reason of a fenced transaction. Stored in snapshots and compared, so the text must not change."""
 
 
 class Outcome(NamedTuple):
-    """What an earlier one came to."""
+    """The result of an earlier transaction with the same transactional id."""
 
     producer_id: int
     epoch: int
@@ -95,66 +92,66 @@ class Outcome(NamedTuple):
 
 @dataclass(slots=True)
 class Transaction:
-    """The newest one of an id."""
+    """The latest transaction of a transactional id."""
 
     producer_id: int
     epoch: int
     timeout_ms: int
     began_ms: int
     last_ms: int
-    """When it was last heard of."""
+    """Log time of the last activity."""
     state: int = ONGOING
     why: str = ""
     groups: set[int] = field(default_factory=set)
-    """Where it may have been; none any more when they all know its end."""
+    """The participating Raft groups. Cleared once all have applied the decision."""
     outcomes: list[Outcome] = field(default_factory=list)
-    """Of those before it, the newest last."""
+    """Outcomes of earlier transactions, oldest first."""
 
     @property
     def until_ms(self) -> int:
-        """After that it comes to no further partition."""
+        """The deadline for opening the transaction on a partition."""
         return self.began_ms + self.timeout_ms + LATE_MS
 
     @property
     def is_decided(self) -> bool:
-        """It is not carried out everywhere yet."""
+        """Whether the outcome is decided but not yet applied by all participants."""
         return self.state in (COMMITTING, ABORTING)
 
     @property
     def has_ended(self) -> bool:
-        """Nothing is left to do."""
+        """Whether all participants have applied the outcome."""
         return self.state in (COMMITTED, ABORTED)
 
     @property
     def decision(self) -> Decision:
-        """What it comes to; of one that is not ongoing."""
+        """The transaction's outcome. Not valid while the transaction is ongoing."""
         return Decision(self.state in (COMMITTING, COMMITTED), self.why, self.has_ended)
 
 
 class TransactionTable:
-    """The replicated state."""
+    """The transactions of one coordinator partition, by transactional id."""
 
     def __init__(self) -> None:
-        self._by_name: OrderedDict[str, Transaction] = OrderedDict()  # who was quiet for longest comes first
-        self._ended: OrderedDict[str, None] = OrderedDict()  # those of them that have ended, in the same order
+        self._by_name: OrderedDict[str, Transaction] = OrderedDict()  # longest idle first
+        self._ended: OrderedDict[str, None] = OrderedDict()  # ids of ended transactions, in the same order
         self.log_time_ms = 0
         self.unended: dict[str, None] = {}
-        """Ids whose transaction has not ended: those that somebody must look after."""
+        """Ids whose transaction the leader must still time out or complete."""
         self._moments: Moments[str] = Moments()
 
     def __len__(self) -> int:
         return len(self._by_name)
 
     def get(self, name: str) -> Transaction | None:
-        """The newest transaction of an id; not to be changed."""
+        """Return the latest transaction of an id. The caller must not modify it."""
         return self._by_name.get(name)
 
     def names(self) -> list[str]:
-        """All ids, those that were quiet for longest first."""
+        """Return all transactional ids, longest idle first."""
         return list(self._by_name)
 
     def apply(self, command: TableCommand) -> Begun | Decision | None:
-        """Apply a command; its result. Raises PlaitError, having changed nothing."""
+        """Apply a command and return its result. Raises PlaitError if the command is rejected."""
         self.log_time_ms = max(self.log_time_ms, command.stamp_ms)
         self._moments.before(command.name)
         try:
@@ -175,7 +172,7 @@ class TransactionTable:
         return None
 
     def _begin(self, command: BeginTransaction) -> Begun | None:
-        """The new transaction; None: the one before it is not carried out yet, or given up just now."""
+        """Begin a transaction, aborting any ongoing one. Return None until the previous transaction has ended."""
         now_ms, name = self.log_time_ms, command.name
         former = self._by_name.get(name)
         if former is None:
@@ -224,8 +221,8 @@ class TransactionTable:
             if (outcome.producer_id, outcome.epoch) == (command.producer_id, command.epoch):
                 return Decision(outcome.committed, outcome.why, True)
         raise OutcomeUnknown(
-            f"transaction {command.name} was followed by so many others with the same id, or is so old, that "
-            "nobody knows any more what it came to; nothing was changed",
+            f"the outcome of transaction {command.name} is no longer known: it expired, or too many "
+            "later transactions used the same id; nothing was changed",
             forgotten=True,
         )
 
@@ -238,7 +235,7 @@ class TransactionTable:
     def _decide(self, transaction: Transaction, state: int, why: str) -> None:
         transaction.state, transaction.last_ms = state, self.log_time_ms
         transaction.why = "" if state == COMMITTING else why
-        if not transaction.groups:  # it has been nowhere
+        if not transaction.groups:  # no participants to notify
             transaction.state = COMMITTED if state == COMMITTING else ABORTED
 
     def _look(self, name: str) -> None:
@@ -254,10 +251,10 @@ class TransactionTable:
             self._by_name.move_to_end(name)
 
     def _make_room(self) -> None:
-        """For one more id. Raises LimitReached.
+        """Expire idle ids to make space for a new one. Raises LimitReached.
 
-        Who is forgotten can begin again, as another producer: what is late of the former one is refused all the
-        same. Only the outcomes of its last transactions are known no more.
+        An expired id can begin again with a new producer id, and delayed requests of the old producer are still
+        rejected. Only the recorded outcomes are lost.
         """
         for name in list(islice(self._ended, FORGOTTEN_TOGETHER)):
             quiet_ms = TRANSACTION_QUIET_MS if len(self) < TRANSACTION_IDS_MAX else TRANSACTION_QUIET_MS_LEAST
@@ -267,21 +264,22 @@ class TransactionTable:
             del self._by_name[name], self._ended[name]
         if len(self) >= TRANSACTION_IDS_MAX:
             raise LimitReached(
-                f"{TRANSACTION_IDS_MAX:,} transactional ids are in use; nothing was begun: use some of them again",
+                f"cannot begin a transaction: {TRANSACTION_IDS_MAX:,} transactional ids are in use; "
+                "reuse an existing id",
                 limit=TRANSACTION_IDS_MAX,
             )
 
     def snapshot(self) -> Steps[bytes]:
-        """The state, as of now; equal states give equal bytes."""
+        """Encode the table as of this call, in steps. Equal states give equal bytes."""
         return _snapshot(self.log_time_ms, list(self._by_name), self._moments.begin(partial(_row, self._by_name)))
 
     def become(self, other: TransactionTable) -> None:
-        """Have the state of one that is not used any more."""
+        """Take over the state of `other`, which must not be used afterwards."""
         vars(self).update(vars(other))
 
     @classmethod
     def restored(cls, state: bytes) -> Steps[TransactionTable]:
-        """What `snapshot` described. Raises ValueError for a format of a newer version."""
+        """Rebuild a table from a snapshot, in steps. Raises NewerVersion for an unknown format."""
         form, *rest = cbor2.loads(state)
         if form != SNAPSHOT_FORMAT:
             raise NewerVersion(f"transactions of format {form}; this version reads {SNAPSHOT_FORMAT}")
