@@ -1,4 +1,4 @@
-"""The formats that SDK and server share: record batches, native frames and messages. All pure."""
+"""Formats shared by the SDK and the server: record batches, native frames and messages. No I/O."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ PORT_MAX = 65_535
 
 
 def split_address(text: str) -> tuple[str, int]:
-    """(host, port) of "HOST:PORT" or "[IPV6]:PORT"; the host may be empty. Raises ValueError."""
+    """Parse "HOST:PORT" or "[IPV6]:PORT" into (host, port). The host may be empty. Raises ValueError."""
     host, colon, port = text.rpartition(":")
     if not colon or not port.isascii() or not port.isdigit() or int(port) > PORT_MAX:
         raise ValueError(f"{text!r} is not an address: write HOST:PORT, such as 127.0.0.1:4150")
@@ -15,5 +15,5 @@ def split_address(text: str) -> tuple[str, int]:
 
 
 def join_address(host: str, port: int) -> str:
-    """What `split_address` takes apart."""
+    """Format an address as "HOST:PORT" or "[IPV6]:PORT"."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

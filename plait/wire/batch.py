@@ -1,7 +1,6 @@
-"""Record batches: the form in which records travel, are replicated and are stored (Kafka's RecordBatch, magic 2).
+"""Record batches (Kafka's RecordBatch, magic 2), the format used for transfer, replication and storage.
 
-This is the front door. The rooms behind it: `header` (the fixed 61 bytes), `checks` (is it valid?), `records`
-(what is inside: walking, runs), `builder` (making them).
+Re-exports the main names of `header`, `checks`, `records` and `builder`.
 """
 
 from __future__ import annotations

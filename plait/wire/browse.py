@@ -1,4 +1,4 @@
-"""Requests that look at a queue and change nothing: peek, pending, trace. Their answers are maps (`Described`)."""
+"""Read-only requests for browsing a queue: PEEK, PENDING and TRACE. Each response is a map (`Described`)."""
 
 from __future__ import annotations
 
@@ -14,69 +14,69 @@ PENDING = 51
 TRACE = 52
 
 PEEK_MESSAGES_MAX = 1_000
-"""Messages in one answer to PEEK."""
+"""Maximum messages in a PEEK response."""
 PENDING_RANGES_MAX = 1_000
-"""Ranges of messages in one answer to PENDING."""
+"""Maximum ranges in a PENDING response."""
 HEADER_VALUE_BYTES_MAX = 1_000
-"""Bytes of the header's value that PEEK looks for."""
+"""Maximum size of the header value in a PEEK filter."""
 STATES = ("ready", "waiting", "leased", "delayed", "held", "dead-letter")
-"""What a message in a queue can be: to be had now; behind another one of its group; with a consumer; not yet to be
-had; part of a transaction that has not ended; on its way to the dead-letter queue."""
+"""Message states. A "waiting" message is blocked by an earlier one in its message group, a "held" message is
+locked by an open transaction, and a "dead-letter" message is being moved to the dead-letter queue.
+"""
 
 
 @dataclass(slots=True)
 class Peek(Request):
-    """Asks for a page of messages: `messages` and `after`, the [priority, offset] to go on from, or null."""
+    """Read a page of messages. Returns `messages` and the cursor `after`, which is [priority, offset] or null."""
 
     KIND = PEEK
     name: str
     partition: int
     subscription: str
-    """"" for a queue."""
+    """Empty for a queue."""
     order: str
-    """"offset": all; "delivery": those that are ready, in the order in which they are delivered."""
+    """Either "offset" for all messages, or "delivery" for ready messages in delivery order."""
     priority: int
-    """Where to begin in the order of delivery, with `offset`; PRIORITY_MAX for the first page."""
+    """With `offset`, the cursor in delivery order. Use PRIORITY_MAX for the first page."""
     offset: int
     limit: int
     state: str
-    """One of STATES; "": any."""
+    """Filter by one of STATES, unless empty."""
     header: str
-    """Only with that header; "": any."""
+    """Filter by header name, unless empty."""
     value: bytes | None
-    """Only with that value of the header; null: any."""
+    """Filter by the header's value, unless null."""
     since_ms: int
     until_ms: int
-    """Only with a timestamp from the one on and before the other (ms since 1970)."""
+    """Filter by Unix timestamp, from `since_ms` inclusive to `until_ms` exclusive."""
 
 
 @dataclass(slots=True)
 class Pending(Request):
-    """Asks for a page of what is leased: `ranges` and `after`, as for PEEK; there, the priority means nothing."""
+    """List a page of leased messages. Returns `ranges` and a cursor `after` as in PEEK, with an unused priority."""
 
     KIND = PENDING
     name: str
     partition: int
     subscription: str
-    """"" for a queue."""
+    """Empty for a queue."""
     offset: int
     limit: int
     consumer: str
-    """Only what that one holds; "": all."""
+    """Filter by consumer, unless empty."""
     idle_ms: int
-    """Only what was leased so long ago."""
+    """Minimum time since a message was leased."""
 
 
 @dataclass(slots=True)
 class Trace(Request):
-    """Asks where a message is, and what has happened to it: `state`, `published_ms`, `events`, `known_since_ms`
-    and `acks_since_ms`."""
+    """Get a message's state and history: `state`, `published_ms`, `events`, `known_since_ms`, `acks_since_ms`."""
 
     KIND = TRACE
     name: str
     partition: int
     subscription: str
-    """"" for a queue."""
+    """Empty for a queue."""
     offset: int
 
 

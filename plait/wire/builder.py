@@ -1,6 +1,6 @@
-"""Making record batches: one record at a time, or from many values at once.
+"""Encoding of record batches, record by record or from a list of values.
 
-The parts of all records are collected in a list and joined once; values are not copied before that.
+Record parts are collected in a list and joined once, to avoid copying values.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from plait.wire.header import CODECS, COVERED, HEADER_BYTES, LENGTH_END, MAGIC, 
 from plait.wire.varint import SHORT, SHORT_VALUES, varint
 
 CACHED_LENGTHS_MAX = 4096
-"""Lengths of values whose prefixes are remembered between batches."""
+"""Maximum value lengths whose encoded prefixes are cached."""
 _NONE = varint(-1)
 
 Headers = Sequence[tuple[str, Buffer | None]]
-"""Name and value of each."""
+"""Record headers as (name, value) pairs."""
 
 
 class BatchBuilder:
-    """Collects records and builds one batch of them. The producer's fields may be set until then."""
+    """Collects records into one batch. The producer fields may be set at any time before `build`."""
 
     __slots__ = (
         "_parts",
@@ -50,7 +50,7 @@ class BatchBuilder:
         base_sequence: int = -1,
         leader_epoch: int = -1,
     ) -> None:
-        """`base_timestamp_ms`: what the records' timestamps count from; None takes the first record's."""
+        """Timestamps are stored relative to `base_timestamp_ms`, which defaults to the first record's."""
         if compression not in CODECS:
             raise ValueError(f"compression is one of {', '.join(CODECS)}, not {compression!r}")
         self.base_timestamp_ms = base_timestamp_ms
@@ -62,7 +62,7 @@ class BatchBuilder:
         self.max_timestamp_ms = -1
         self.count = 0
         self.size_bytes = HEADER_BYTES
-        """What the batch will have, before compression."""
+        """The batch size so far, before compression."""
         self._parts: list[bytes] = []
         self._stamp_ms: int | None = None
         self._stamp = b"\0\0"
@@ -74,10 +74,10 @@ class BatchBuilder:
         headers: Headers | bytes = (),
         timestamp_ms: int | None = None,
     ) -> None:
-        """Add a record. `timestamp_ms` is since 1970, -1 for none; left out: as the record before, or the base.
-        `headers`: also as `packed_headers` gives them.
+        """Add a record. Raises ValueError for an invalid or missing timestamp.
 
-        Raises ValueError.
+        `timestamp_ms` is Unix time, or -1 for none. It defaults to the previous record's timestamp or the base
+        timestamp. `headers` may already be encoded by `packed_headers`.
         """
         if timestamp_ms != self._stamp_ms or timestamp_ms is None:
             self._set_stamp(timestamp_ms)
@@ -121,9 +121,9 @@ class BatchBuilder:
         self.max_timestamp_ms = max(self.max_timestamp_ms, timestamp_ms)
 
     def build(self, base_offset: int = 0) -> bytes:
-        """The batch; the builder can go on. Raises ValueError when it is empty or has too many records."""
+        """Encode the batch, leaving the builder usable. Raises ValueError for no records or too many."""
         _check_count(self.count)
-        assert self.base_timestamp_ms is not None, "the first record set it"
+        assert self.base_timestamp_ms is not None, "the first record sets the base timestamp"
         place = (base_offset, self.leader_epoch)
         timestamps_ms = (self.base_timestamp_ms, self.max_timestamp_ms)
         producer = (self.producer_id, self.producer_epoch, self.base_sequence)
@@ -131,13 +131,13 @@ class BatchBuilder:
 
 
 def check_timestamp(timestamp_ms: int) -> None:
-    """Raises ValueError for what no record can have."""
+    """Raise ValueError if a record timestamp is out of range."""
     if not -1 <= timestamp_ms <= TIMESTAMP_MS_MAX:
         raise ValueError(f"a timestamp is from -1 to {TIMESTAMP_MS_MAX}, not {timestamp_ms}")
 
 
 def packed_headers(headers: Headers) -> bytes:
-    """Headers as a record has them, count first."""
+    """Encode headers in the record format, starting with their count."""
     parts = [varint(len(headers))]
     for name, content in headers:
         parts += _sized(name.encode())
@@ -169,9 +169,9 @@ def encode_batch(
     leader_epoch: int = -1,
     base_offset: int = 0,
 ) -> bytes:
-    """A batch of values without keys or headers that share a timestamp: three times as fast as a builder.
+    """Encode values that share a timestamp and have no keys or headers. Three times as fast as BatchBuilder.
 
-    Raises ValueError when there are none or too many.
+    Raises ValueError for no values or too many.
     """
     _check_count(len(values))
     place = (base_offset, leader_epoch)
@@ -181,11 +181,13 @@ def encode_batch(
 
 
 def _value_parts(values: Sequence[bytes]) -> list[bytes]:
-    """What joins to the records of the values. Works on columns: all heads, all offset deltas, all prefixes, all
-    values, which C code puts in place; a record then costs no bytecode of its own.
+    """Return the byte strings that concatenate to one record per value.
 
-        0 | length, attributes, timestamp delta | offset delta | no key, value length | value
-        └ end of the record before: it has no headers
+    Each of the four columns is filled by slice assignment, so no bytecode runs per record:
+
+        0, length, attributes, timestamp delta | offset delta | null key, value length | value
+
+    The leading 0 is the previous record's header count.
     """
     parts: list[bytes] = []
     for first, last, heads in _STRETCHES:
@@ -205,7 +207,7 @@ def _value_parts(values: Sequence[bytes]) -> list[bytes]:
 
 
 class _Heads(dict[int, bytes]):
-    """By the value's length: the record's first bytes, for offset deltas of one size."""
+    """Cache of a record's leading bytes by value length, for one width of offset delta."""
 
     def __init__(self, delta_bytes: int) -> None:
         self._delta_bytes = delta_bytes
@@ -219,7 +221,7 @@ class _Heads(dict[int, bytes]):
 
 
 class _Prefixes(dict[int, bytes]):
-    """By the value's length: what stands right before the value."""
+    """Cache of the encoded null key and value length, by value length."""
 
     def __missing__(self, length: int) -> bytes:
         if len(self) >= CACHED_LENGTHS_MAX:
@@ -233,7 +235,7 @@ _STRETCHES = (
     (64, SHORT_VALUES, _Heads(2)),
     (SHORT_VALUES, BATCH_RECORDS_MAX, _Heads(3)),
 )
-"""First and last + 1 of the offset deltas that take one, two and three bytes."""
+"""Half-open ranges of the offset deltas that encode to one, two and three bytes."""
 _PREFIXES = _Prefixes()
 
 
@@ -245,7 +247,7 @@ def _seal(
     producer: tuple[int, int, int],
     count: int,
 ) -> bytes:
-    """The batch around encoded records."""
+    """Compress encoded records and prepend the batch header."""
     body = compress(compression, records)
     covered = COVERED.pack(CODECS.index(compression), count - 1, *timestamps_ms, *producer, count)
     crc = crc32.iscsi(body, crc32.iscsi(covered))

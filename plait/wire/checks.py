@@ -1,4 +1,4 @@
-"""Is a batch what it says it is? Without opening it (`validate`), and record by record (`check_records`)."""
+"""Validation of published batches: header and checksum (`validate`), then each record (`check_records`)."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from plait.wire.varint import read_varint
 RECORD_BYTES_MIN = 7
 """The shortest record: its length and six fields of one byte each."""
 BATCH_RECORDS_MAX = 1 << 20
-"""Records that one batch may hold."""
+"""Maximum records per batch."""
 RECORD_HEADERS_MAX = 1_024
-"""Headers of one published record."""
+"""Maximum headers per published record."""
 BATCH_HEADERS_MAX = 1 << 20
-"""Headers of all records of one published batch."""
+"""Maximum headers per published batch."""
 HEADER_OVERHEAD_BYTES = 4
 """What each header adds to the size of its record, in addition to its name and value."""
 
 MAX_BATCH_BYTES = 8 << 20
-"""Default of the largest batch that is taken."""
+"""Default batch size limit."""
 MAX_RECORD_BYTES = 1 << 20
-"""Default of the largest record that is taken: its key, value and headers together."""
+"""Default record size limit, covering key, value and headers."""
 
 TIMESTAMP_MS_MAX = (1 << 63) - 2
-"""The latest time that a batch can express beside a record that has none (-1): the difference has 64 bits."""
+"""The highest timestamp whose delta from -1 (no timestamp) fits in a signed 64-bit integer."""
 
 _NOT_STORED = "the batch was not stored"
 
@@ -38,11 +38,11 @@ class Limits(Protocol):
 
     @property
     def max_record_bytes(self) -> int:
-        """Key, value and headers of one record together."""
+        """Maximum combined size of a record's key, value and headers."""
 
     @property
     def max_batch_bytes(self) -> int:
-        """A whole batch, as sent."""
+        """Maximum size of a batch as sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,9 +54,9 @@ class BatchLimits:
 
 
 def validate(buffer: Buffer, limits: Limits) -> BatchHeader:
-    """Check that the buffer is exactly one undamaged batch, without opening it; its header.
+    """Check that the buffer is exactly one intact batch, without decompressing it, and return its header.
 
-    The records are left to `check_records`, which can take much longer. Raises BatchInvalid or RecordTooLarge.
+    The much slower `check_records` validates the records. Raises BatchInvalid or RecordTooLarge.
     """
     header = read_header(buffer)
     if header.size_bytes != len(buffer):
@@ -87,7 +87,7 @@ def _check_counts(header: BatchHeader) -> None:
 
 
 def too_large(what: str, size_bytes: int, limit_bytes: int) -> RecordTooLarge:
-    """The error for a record or batch over its limit."""
+    """Build the error for a record or batch that exceeds its size limit."""
     return RecordTooLarge(
         f"the {what} has {size_bytes} bytes, the limit is {limit_bytes}; it was not stored: "
         f"send smaller ones or raise the limit",
@@ -97,7 +97,7 @@ def too_large(what: str, size_bytes: int, limit_bytes: int) -> RecordTooLarge:
 
 
 def check_header_count(count: int) -> None:
-    """Raises BatchInvalid if a record may not be published with that many headers."""
+    """Raise BatchInvalid if a record has too many headers to be published."""
     if count > RECORD_HEADERS_MAX:
         raise BatchInvalid(
             f"the record has {count} headers, the limit is {RECORD_HEADERS_MAX}; it was not stored: "
@@ -136,7 +136,7 @@ def check_records(
 
 
 def _measure_headers(packed: bytes) -> tuple[int, int]:
-    """(count, size in bytes). The count is checked first, because decoding takes time for each header."""
+    """Return the headers' (count, size in bytes). The count is checked first to bound the decoding time."""
     count, _ = read_varint(packed, 0)
     check_header_count(count)
     size_bytes = sum(len(name.encode()) + len(value or b"") for name, value in read_headers(packed))

@@ -1,7 +1,7 @@
-"""The codecs of record batches: gzip, snappy, lz4, zstd; each library is imported when first met.
+"""Batch compression codecs: gzip, snappy, lz4 and zstd. Each library is imported on first use.
 
-Decompression is bounded: what would become larger than `max_bytes` is refused before it takes that memory.
-Libraries chosen by measurement (isal is 12 times zlib; cramjam for snappy only).
+Decompression stops at `max_bytes`, before allocating more memory. The libraries were chosen by measurement: isal
+is 12 times as fast as zlib, and cramjam is used only for snappy.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ from plait.wire import Buffer
 from plait.wire.errors import BatchInvalid
 
 ZSTD_WINDOW_BYTES_MAX = 8 << 20
-"""Largest zstd window that is taken; every decoder should support that much (RFC 8878, 3.1.1.1.2)."""
+"""Maximum zstd window, the size that RFC 8878 (3.1.1.1.2) recommends all decoders support."""
 SNAPPY_BLOCK_BYTES = 32 << 10
-"""Input that one block of a snappy stream holds, as Kafka's Java client cuts it."""
+"""Uncompressed size of a snappy block, as in Kafka's Java client."""
 
 FRAMES_MAX = 16
-"""Gzip members or lz4 frames in one batch (producers write one): each costs a copy of what follows it."""
+"""Maximum gzip members or lz4 frames per batch. Producers write one, and each copies the remaining input."""
 SNAPPY_BLOCK_BYTES_MIN = 1 << 10
-"""What a snappy block must hold on average, so that a flood of tiny blocks is refused."""
+"""Assumed minimum average size of a snappy block, which bounds the number of blocks."""
 ZSTD_READ_BYTES = 256 << 10
-"""Output taken at once from a zstd stream of unknown size."""
+"""Read size for zstd streams of unknown length."""
 
 _XERIAL = b"\x82SNAPPY\0"
 _XERIAL_HEAD = _XERIAL + struct.pack(">ii", 1, 1)
@@ -30,12 +30,12 @@ _SIZE = struct.Struct(">i")
 
 
 def compress(codec: str, data: bytes) -> bytes:
-    """The data, compressed. `codec` is one of header.CODECS."""
+    """Compress data with one of `header.CODECS`."""
     return _COMPRESS[codec](data)
 
 
 def decompress(codec: str, data: Buffer, max_bytes: int) -> bytes:
-    """The data, decompressed. Raises BatchInvalid when it is damaged or would have over `max_bytes`."""
+    """Decompress data. Raises BatchInvalid if it is corrupt or expands beyond `max_bytes`."""
     return _DECOMPRESS[codec](bytes(data), max_bytes)
 
 
@@ -74,7 +74,7 @@ def _gunzip(data: bytes, max_bytes: int) -> bytes:
         stream = isal_zlib.decompressobj(31)  # 31: gzip framing
         try:
             out.append(stream.decompress(data, room))
-        except isal_zlib.error as error:  # type: ignore[misc]  # its stubs call it no exception
+        except isal_zlib.error as error:  # type: ignore[misc]  # not an exception in isal's stubs
             raise _damaged("gzip", error) from None
         room -= len(out[-1])
         if room <= 0:
@@ -177,7 +177,7 @@ def _unzstd(data: bytes, max_bytes: int) -> bytes:
             raise _too_much(max_bytes)
         if size >= 0:
             return opener.decompress(data, allow_extra_data=False)
-        # A stream that was cut short just ends here; the records in it then do not add up.
+        # A truncated stream ends silently here. Decoding the records detects the truncation.
         with opener.stream_reader(data) as stream:
             while piece := stream.read(min(room, ZSTD_READ_BYTES)):
                 out.append(piece)

@@ -1,9 +1,7 @@
-"""Why a message is a dead letter, and how it came to be one: headers that the broker writes, and what they say.
+"""The `plait.dead-letter.*` headers, which record why and where a message was dead-lettered.
 
-    plait.dead-letter.reason, .queue, .offset, ...    the last time that it died
-    plait.dead-letter.earlier                         the times before, a line each, the newest first
-
-A message that is taken back to its queue keeps them; if it dies again, they become a line.
+The headers `reason`, `queue`, `offset` and so on describe the latest event. `earlier` lists previous events, one
+per line, newest first. A redriven message keeps these headers.
 """
 
 from __future__ import annotations
@@ -20,36 +18,36 @@ TIME = PREFIX + "time"
 FIRST_DELIVERY = PREFIX + "first-delivery"
 EARLIER = PREFIX + "earlier"
 SUBSCRIPTION = PREFIX + "subscription"
-"""Of a message of a topic: which shared subscription gave it up the last time."""
+"""Header naming the shared subscription that last dead-lettered a topic's message."""
 UNSEEN = PREFIX + "unseen"
-"""How often it has died since a consumer had it, or since it was published; left out where that is not twice."""
+"""Header counting dead-letter events since the last delivery or the publish. Omitted if fewer than two."""
 
 _NAMES = (REASON, QUEUE, OFFSET, DELIVERIES, TIME, FIRST_DELIVERY)
-"""In the order of Death's fields, and of the words of a line."""
+"""Header names in the order of Death's fields, which is also the field order in an `earlier` line."""
 EARLIER_DEATHS_MAX = 10
-"""Earlier deaths that a dead letter tells of; the oldest ones are forgotten."""
+"""Maximum earlier events kept per message. The oldest are dropped."""
 WORD_BYTES_MAX = 200
-"""Bytes of one word about an earlier death: as many as the longest name of a queue has."""
+"""Maximum size of a field in an earlier event, equal to the longest queue name."""
 
 Headers = Sequence[tuple[str, bytes | None]]
 
 
 class Death(NamedTuple):
-    """One time that a message was given up."""
+    """One event in a message's dead-letter history."""
 
     reason: str
-    """"max-deliveries", "rejected", "expired" or "overflow"."""
+    """One of "max-deliveries", "rejected", "expired" and "overflow"."""
     queue: str
-    """Where that was."""
+    """The queue or topic that dead-lettered the message."""
     offset: int
     deliveries: int
     time_ms: int
-    """When; ms since 1970 UTC."""
+    """When the message was dead-lettered, in Unix milliseconds."""
     first_delivery_ms: int = 0
-    """When it was first delivered there; 0: never."""
+    """When that queue first delivered the message, or 0 if it never did."""
 
     def headers(self) -> list[tuple[str, bytes]]:
-        """As a dead letter carries it."""
+        """Encode the event as message headers."""
         return [
             (name, str(value).encode())
             for name, value in zip(_NAMES, self, strict=True)
@@ -58,9 +56,9 @@ class Death(NamedTuple):
 
 
 def died(headers: Headers, death: Death, unseen_before: int = 0) -> list[tuple[str, bytes | None]]:
-    """The headers of a message that has died once more. What they say of earlier deaths may be anybody's.
+    """Return a message's headers with a new dead-letter event added. Existing history is untrusted input.
 
-    `unseen_before`: how many of them, the last ones, and this one have come without a consumer having had it.
+    `unseen_before` counts the immediately preceding events after which the message was never delivered.
     """
     kept = [header for header in headers if not header[0].startswith(PREFIX)]
     lines = _lines(headers)[:EARLIER_DEATHS_MAX]
@@ -70,9 +68,9 @@ def died(headers: Headers, death: Death, unseen_before: int = 0) -> list[tuple[s
 
 
 def read_deaths(headers: Headers, namespace: str = "") -> list[Death]:
-    """Each time that a message has died, the last one first; none for one that is no dead letter.
+    """Return a message's dead-letter history, newest first, or an empty list if it has none.
 
-    The headers have whole names of queues; with a `namespace` they are as its clients know them.
+    If given, `namespace` is stripped from the queue names.
     """
     prefix = f"{namespace}." if namespace else ""
     return [
@@ -82,7 +80,7 @@ def read_deaths(headers: Headers, namespace: str = "") -> list[Death]:
 
 
 def unseen_deaths(headers: Headers) -> list[Death]:
-    """Those deaths of a dead letter since which no consumer has had it, the last one first."""
+    """Return the dead-letter events since the message was last delivered, newest first."""
     deaths = read_deaths(headers)
     if not deaths or deaths[0].deliveries:
         return []
@@ -90,7 +88,7 @@ def unseen_deaths(headers: Headers) -> list[Death]:
 
 
 def _lines(headers: Headers) -> list[list[bytes]]:
-    """Six words for each death, the last one first."""
+    """Return the six raw fields of each dead-letter event, newest first."""
     said = {name: value or b"" for name, value in headers if name.startswith(PREFIX)}
     if REASON not in said:
         return []

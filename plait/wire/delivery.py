@@ -1,8 +1,8 @@
-"""What a message asks of its queue, and the headers that say it: later, not too late, sooner, in order, once.
+"""Delivery options and their message headers: delay, TTL, priority, message group and deduplication.
 
     Delivery(delay_ms=60_000, priority=9) <──> [("plait.delay", b"60000"), ("plait.priority", b"9")]
 
-Numbers are decimal digits, names UTF-8. Any producer can set them, whatever it speaks.
+Numbers are decimal and names are UTF-8, so producers using any protocol can set them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from plait.wire import Buffer
 from plait.wire.errors import BadRequest
 
 PREFIX = b"plait."
-"""How the names of all headers begin that mean something to the broker."""
+"""Prefix of all header names that the broker interprets."""
 DELIVER_AT = "plait.deliver-at"
 DELAY = "plait.delay"
 EXPIRES_AT = "plait.expires-at"
@@ -23,40 +23,40 @@ PRIORITY = "plait.priority"
 GROUP = "plait.group"
 DEDUP = "plait.dedup"
 CORRELATION_ID = "plait.correlation-id"
-"""For programs that answer: which request this is, or is the answer to."""
+"""Request-reply header that matches a reply to its request."""
 REPLY_TO = "plait.reply-to"
-"""For programs that answer: the queue to which the answer goes."""
+"""Request-reply header naming the reply queue."""
 ONCE = frozenset((DELIVER_AT, DELAY, EXPIRES_AT, TTL, DEDUP))
-"""What a message asks of the queue that it was published to, and of no other that it is moved to."""
+"""Headers that apply only in the queue a message was published to, and not after it is moved."""
 
 PRIORITY_MAX = 9
-"""Highest priority of a message; 0 is the lowest, and that of one which names none."""
+"""The highest message priority. The lowest and default priority is 0."""
 NAME_BYTES_MAX = 128
-"""Bytes of the name of a group, and of a deduplication id."""
+"""Maximum size of a message group name or deduplication id."""
 TIME_MS_MAX = 1 << 53
-"""Latest time and longest span that a message can name, in milliseconds (285,000 years)."""
+"""Maximum timestamp or duration in a delivery option (285,000 years)."""
 
 
 class Delivery(NamedTuple):
-    """What a message asks of its queue. Times are milliseconds since 1970 UTC, spans milliseconds."""
+    """A message's delivery options. Timestamps are Unix milliseconds, and durations are milliseconds."""
 
     deliver_at_ms: int = 0
-    """Not before then; 0: at once."""
+    """The earliest delivery time, or 0 for none."""
     delay_ms: int | None = None
-    """The same as a span from when it is stored; None: as the queue is set."""
+    """Delivery delay, counted from when the message is stored. None uses the queue's setting."""
     expires_at_ms: int = 0
-    """Not from then on; 0: it does not expire."""
+    """The expiry time, or 0 for none."""
     ttl_ms: int | None = None
-    """The same as a span from when it can be delivered; None: as the queue is set."""
+    """Message TTL, counted from when the message becomes available. None uses the queue's setting."""
     priority: int = 0
-    """0 to PRIORITY_MAX; the highest first."""
+    """From 0 to PRIORITY_MAX. Higher priorities are delivered first."""
     group: str = ""
-    """One of a group's messages is out at a time, in the order of publishing; "": it is in none."""
+    """The message group, or empty for none. A group's messages are leased one at a time, in publish order."""
     dedup: str = ""
-    """One that names the same as an earlier one within the queue's window is stored and never delivered."""
+    """The deduplication id. A duplicate within the queue's window is stored but never delivered."""
 
     def headers(self) -> list[tuple[str, bytes]]:
-        """As a message carries it. Raises BadRequest for what no message can ask."""
+        """Encode the options as message headers. Raises BadRequest for an invalid value."""
         pairs = zip(self, _NOTHING, strict=True)
         found = [(name, str(value).encode()) for value, (name, nothing) in pairs if value != nothing]
         read_delivery(found)
@@ -64,7 +64,10 @@ class Delivery(NamedTuple):
 
 
 def read_delivery(headers: Iterable[tuple[str, Buffer | None]]) -> Delivery | None:
-    """What the headers ask; None: nothing. Of a header that comes twice the first counts. Raises BadRequest."""
+    """Parse delivery options from headers, or return None if there are none.
+
+    The first occurrence of a repeated header wins. Raises BadRequest for an invalid value.
+    """
     said: dict[str, Any] = {}
     for name, value in headers:
         read = _READ.get(name)
@@ -103,6 +106,6 @@ _READ: dict[str, Callable[[str, bytes], Any]] = {
     GROUP: _name,
     DEDUP: _name,
 }
-"""By header, in the order of the fields of Delivery."""
+"""The parser for each header, in the order of Delivery's fields."""
 _NOTHING: list[tuple[str, Any]] = list(zip(_READ, Delivery(), strict=True))
-"""The headers, and the value of each field when there is no such header."""
+"""Each header's name and the default value of its field."""

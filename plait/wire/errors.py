@@ -1,7 +1,6 @@
-"""Every error that Plait answers with: one class per cause, one stable code each.
+"""Plait's errors: one class and one stable code per cause.
 
-The broker raises them, gateways translate them, the SDK raises them again: the same classes on both sides.
-A message says what happened, what was not done, and what to do.
+The broker and the SDK raise the same classes, and gateways translate them for the wire.
 """
 
 from __future__ import annotations
@@ -10,10 +9,10 @@ from typing import Any, ClassVar
 
 
 class PlaitError(Exception):
-    """Base of all of them.
+    """Base class of all Plait errors.
 
-    `code` is stable and meant for programs. `retriable`: the same request may succeed later. `unknown`: the
-    request may have been carried out (only an idempotent one may simply be sent again).
+    `code` is a stable identifier for programs. If `retriable` is true, the same request may succeed later. If
+    `unknown` is true, the request may have taken effect, so only idempotent requests are safe to retry.
     """
 
     code: ClassVar[str] = "internal"
@@ -30,52 +29,52 @@ class PlaitError(Exception):
 
     @property
     def retry_after_s(self) -> float:
-        """Seconds after which trying again makes sense, as the broker said (Overloaded, StorageFull); else 0."""
+        """The retry delay in seconds that the broker suggests for Overloaded and StorageFull, or 0."""
         return float(self.details.get("retry_after_ms", 0)) / 1000
 
 
 class InternalError(PlaitError):
-    """A defect of the broker; its log has the details."""
+    """The broker hit a bug. Its log has the details."""
 
 
 class BadRequest(PlaitError):
-    """The request cannot be understood or breaks the protocol's rules. Nothing was done."""
+    """The request is malformed or violates the protocol, and had no effect."""
 
     code = "bad_request"
 
 
 class UnsupportedVersion(PlaitError):
-    """Client and broker share no protocol version. The connection ends."""
+    """The client and the broker have no protocol version in common. The connection is closed."""
 
     code = "unsupported_version"
 
 
 class NameInvalid(PlaitError):
-    """A name has characters or a length that names may not have."""
+    """A name is reserved, has an invalid length, or contains invalid characters."""
 
     code = "name_invalid"
 
 
 class NotFound(PlaitError):
-    """There is no topic, queue, partition, subscription or node of that name."""
+    """The topic, queue, partition, subscription or node does not exist."""
 
     code = "not_found"
 
 
 class AlreadyExists(PlaitError):
-    """The name is taken by something with other settings. Nothing was changed."""
+    """A resource with this name exists with different settings. Nothing was changed."""
 
     code = "already_exists"
 
 
 class InUse(PlaitError):
-    """Something else still needs it, and it was to go only if nothing does. Nothing was changed."""
+    """The operation requires a resource to be unused, but it is in use. Nothing was changed."""
 
     code = "in_use"
 
 
 class WrongKind(PlaitError):
-    """A queue's operation was asked of a topic, or the other way round."""
+    """A queue operation was used on a topic, or a topic operation on a queue."""
 
     code = "wrong_kind"
 
@@ -99,13 +98,13 @@ class BatchInvalid(PlaitError):
 
 
 class OffsetOutOfRange(PlaitError):
-    """The offset is before the first kept record or behind the end; `details` has start and end."""
+    """The offset is before the first retained record or after the end. `details` has start and end."""
 
     code = "offset_out_of_range"
 
 
 class SequenceOutOfOrder(PlaitError):
-    """An idempotent producer's sequence has a gap. The batch was not stored; make a new producer."""
+    """An idempotent producer's sequence has a gap. The batch was not stored; create a new producer."""
 
     code = "sequence_out_of_order"
 
@@ -117,43 +116,45 @@ class ProducerFenced(PlaitError):
 
 
 class TransactionAborted(PlaitError):
-    """The transaction was given up before it could be committed: nothing of it was done. `details`: why."""
+    """The transaction was aborted and had no effect. `details["why"]`, if present, gives the reason."""
 
     code = "transaction_aborted"
 
 
 class LeaseLost(PlaitError):
-    """The lease ended (deadline, return or another consumer) before this was asked; others may have the record."""
+    """The lease expired, or the message was requeued or claimed. Another consumer may have the message."""
 
     code = "lease_lost"
 
 
 class StaleGeneration(PlaitError):
-    """A member of a consumer group does not hold the partitions (any more) that it speaks of, or is no member.
+    """The reader is not a member of the consumer group, or no longer owns the partitions.
 
-    Nothing was done: others may have the partitions. `details`, where there is more to say: partitions.
+    The request had no effect. `details["partitions"]`, if present, lists the lost partitions.
     """
 
     code = "stale_generation"
 
 
 class Overloaded(PlaitError):
-    """An admission limit is reached; nothing was stored. `details`: reason, retry_after_ms."""
+    """An admission limit was reached and nothing was stored. `details` has reason and retry_after_ms."""
 
     code = "overloaded"
     retriable = True
 
 
 class LimitReached(PlaitError):
-    """A bound of the broker is reached (connections, consumers, topics, pending requests)."""
+    """A broker limit was reached, such as the number of connections, consumers, topics or pending requests."""
 
     code = "limit_reached"
     retriable = True
 
 
 class StorageFull(PlaitError):
-    """Disks are nearly full: nothing was stored; consuming and acknowledging go on. `details`: reason,
-    retry_after_ms."""
+    """Disks are nearly full and nothing was stored. Consuming and acknowledging still work.
+
+    `details` has reason and retry_after_ms.
+    """
 
     code = "storage_full"
     retriable = True
@@ -166,9 +167,9 @@ class StorageDamaged(PlaitError):
 
 
 class NotLeader(PlaitError):
-    """This node does not lead what was asked for (any more). Nothing was done; ask the one who does.
+    """This node is not the leader. The request had no effect and should be sent to the leader.
 
-    `details`, as far as it is known: leader, a node's id (0: nobody leads now), and address, its "host:port".
+    If known, `details` has the node id as leader (0 if there is no leader) and its "host:port" as address.
     """
 
     code = "not_leader"
@@ -176,14 +177,14 @@ class NotLeader(PlaitError):
 
 
 class Unavailable(PlaitError):
-    """No connection, or nobody can serve this now. Nothing was done."""
+    """There is no connection, or no node can serve the request now. The request had no effect."""
 
     code = "unavailable"
     retriable = True
 
 
 class OutcomeUnknown(PlaitError):
-    """The request was under way when the connection or the leadership was lost: it may or may not be done."""
+    """The connection or leadership was lost while the request was in flight. The request may have taken effect."""
 
     code = "outcome_unknown"
     retriable = True
@@ -191,7 +192,7 @@ class OutcomeUnknown(PlaitError):
 
 
 class TimedOut(PlaitError):
-    """The time allowed ran out before the request was taken up. Nothing was done."""
+    """The request timed out before processing began, and had no effect."""
 
     code = "timed_out"
     retriable = True
@@ -214,7 +215,7 @@ BY_CODE: dict[str, type[PlaitError]] = _all_classes(PlaitError) | {"internal": I
 
 
 def from_wire(code: str, message: str, details: dict[str, Any]) -> PlaitError:
-    """The error that a peer sent. A code that this version does not know becomes an InternalError."""
+    """Rebuild an error received over the network. An unknown code becomes an InternalError."""
     keys = {key: value for key, value in details.items() if isinstance(key, str)}
     kind = BY_CODE.get(code)
     if kind is None:

@@ -1,4 +1,4 @@
-"""What a field of a head may be: functions that give the value back, or raise ValueError saying what it must."""
+"""Validators for the fields of native protocol messages. Each returns the value or raises ValueError."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ U32_MAX = (1 << 32) - 1
 I63_MAX = (1 << 63) - 1
 
 TEXT_CHARACTERS_MAX = 1000
-"""Longest text in a request's head (what names may be is decided later, and is less)."""
+"""Maximum length of a string field. Names have stricter limits, which are checked later."""
 SETTINGS_MAX = 100
-"""Entries of a map in a request's head."""
+"""Maximum entries in a map field of a request."""
 
 
 def integer(low: int, high: int) -> Check:
-    """A whole number from low to high; a boolean is none."""
+    """Build a validator for an integer in an inclusive range. Booleans are rejected."""
 
     def check(value: Any) -> Any:
         if type(value) is not int or not low <= value <= high:
@@ -35,7 +35,7 @@ def integer(low: int, high: int) -> Check:
 
 
 def text(max_characters: int = TEXT_CHARACTERS_MAX) -> Check:
-    """Text, possibly empty."""
+    """Build a validator for a string, which may be empty."""
 
     def check(value: Any) -> Any:
         if type(value) is not str or len(value) > max_characters:
@@ -46,14 +46,13 @@ def text(max_characters: int = TEXT_CHARACTERS_MAX) -> Check:
 
 
 def boolean(value: Any) -> Any:
-    """True or false."""
     if type(value) is not bool:
         raise ValueError("must be true or false")
     return value
 
 
 def choice(*words: str) -> Check:
-    """One of some words."""
+    """Build a validator that accepts only the given strings."""
 
     def check(value: Any) -> Any:
         if type(value) is not str or value not in words:
@@ -64,14 +63,14 @@ def choice(*words: str) -> Check:
 
 
 def place(value: Any) -> Any:
-    """Where LOCATE looks: "start", "end" or a time in milliseconds."""
+    """Validate the target of LOCATE: "start", "end" or a Unix time in milliseconds."""
     if value in ("start", "end") or (type(value) is int and 0 <= value <= I63_MAX):
         return value
     raise ValueError("must be 'start', 'end' or a time in milliseconds since 1970")
 
 
 def mapping(max_entries: int = SETTINGS_MAX) -> Check:
-    """A map with text keys; what is in it is for others to judge."""
+    """Build a validator for a map with string keys. The values are not checked."""
 
     def check(value: Any) -> Any:
         if type(value) is not dict or len(value) > max_entries or not all(type(key) is str for key in value):
@@ -82,7 +81,7 @@ def mapping(max_entries: int = SETTINGS_MAX) -> Check:
 
 
 def maps(value: Any) -> Any:
-    """A list of maps with text keys."""
+    """Validate a list of maps with string keys."""
     if type(value) is not list:
         raise ValueError("must be a list of maps")
     check = mapping(I31_MAX)
@@ -90,31 +89,31 @@ def maps(value: Any) -> Any:
 
 
 def texts(max_items: int) -> Check:
-    """A list of texts."""
+    """Build a validator for a list of strings."""
     check_text = text()
 
     def check(value: Any) -> Any:
         if type(value) is not list or len(value) > max_items:
-            raise ValueError(f"must be a list of at most {max_items} texts")
+            raise ValueError(f"must be a list of at most {max_items} strings")
         return [check_text(item) for item in value]
 
     return check
 
 
 def shares(value: Any) -> Any:
-    """Partitions by topic: a map of texts to lists of whole numbers, none of them twice."""
+    """Validate a map from topic names to lists of distinct partition numbers."""
     if type(value) is not dict or not all(type(name) is str for name in value):
         raise ValueError("must be a map with text keys")
     for numbers in value.values():
         if type(numbers) is not list or not all(type(n) is int and 0 <= n <= I31_MAX for n in numbers):
-            raise ValueError(f"has a value that is no list of whole numbers from 0 to {I31_MAX}")
-        if len(set(numbers)) < len(numbers):  # each would be asked as often
+            raise ValueError(f"has a value that is not a list of whole numbers from 0 to {I31_MAX}")
+        if len(set(numbers)) < len(numbers):  # each duplicate would cause another request
             raise ValueError("has a partition twice")
     return value
 
 
 def tuples(names: str, max_items: int, low: int = 0) -> Check:
-    """A list of lists of numbers from `low` to 2**63-1, each with the named numbers; becomes a list of tuples."""
+    """Build a validator that converts rows of integers (`low` to 2**63-1) to tuples. `names` lists the columns."""
     width = len(names.split())
 
     def check(value: Any) -> Any:
@@ -128,7 +127,7 @@ def tuples(names: str, max_items: int, low: int = 0) -> Check:
 
 
 def _are_numbers(items: list[Any], width: int, low: int) -> bool:
-    """In bulk: thousands of items come in one head."""
+    """Check rows of integers in bulk, because one request can contain thousands."""
     if not items:
         return True
     if set(map(type, items)) != {list} or set(map(len, items)) != {width}:
@@ -138,14 +137,14 @@ def _are_numbers(items: list[Any], width: int, low: int) -> bool:
 
 
 def ranges(names: str, max_items: int) -> Check:
-    """As `tuples`, where the last two numbers are a range: first and last, both included."""
+    """Build a validator like `tuples`, in which the last two columns are an inclusive range."""
     check_tuples = tuples(names, max_items)
 
     def check(value: Any) -> Any:
         items = check_tuples(value)
         for item in items:
             if item[-2] > item[-1]:
-                raise ValueError(f"has an item [{names}] whose first is behind its last")
+                raise ValueError(f"has an item [{names}] whose first is greater than its last")
         return items
 
     return check
@@ -153,17 +152,17 @@ def ranges(names: str, max_items: int) -> Check:
 
 @dataclass(frozen=True, slots=True)
 class Layout(Generic[T]):
-    """A list of fields that becomes an object of a dataclass."""
+    """The schema that converts a message's field list to a dataclass."""
 
     word: str
-    """How people call it."""
+    """The message's name in errors."""
     kind: type[T]
     checks: tuple[tuple[str, Check], ...]
     optional: int = 0
-    """So many fields at the end may be missing: later versions of the code have added them, with defaults."""
+    """Number of trailing fields that may be omitted, because later versions added them with defaults."""
 
     def read(self, values: Sequence[Any]) -> T:
-        """The object. Raises BadRequest naming the field."""
+        """Validate the values and build the dataclass. Raises BadRequest naming the invalid field."""
         if not len(self.checks) - self.optional <= len(values) <= len(self.checks):
             names = ", ".join(name for name, _ in self.checks)
             raise BadRequest(
@@ -179,7 +178,7 @@ class Layout(Generic[T]):
 
 
 def layout(word: str, kind: type[T], *checks: Check, optional: int = 0) -> Layout[T]:
-    """A layout whose fields have the names of the dataclass's fields, in order."""
+    """Build a Layout by pairing a dataclass's fields with validators, in order."""
     names = [field.name for field in fields(kind)]  # type: ignore[arg-type]  # kind is a dataclass
     return Layout(word, kind, tuple(zip(names, checks, strict=True)), optional)
 
@@ -187,6 +186,6 @@ def layout(word: str, kind: type[T], *checks: Check, optional: int = 0) -> Layou
 NAME = text()
 CORRELATION = integer(1, U32_MAX)
 U31 = integer(0, I31_MAX)
-"""A partition, an epoch, a time in milliseconds."""
+"""Validator for partitions, epochs and durations."""
 U63 = integer(0, I63_MAX)
-"""An offset, an id, a generation."""
+"""Validator for offsets, ids and generations."""

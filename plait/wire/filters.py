@@ -1,12 +1,7 @@
-"""Which messages somebody wants of a topic: by headers, and by a pattern over words that dots separate.
+"""Broker-side message filters, by header values and by wildcard pattern.
 
-    Filter(headers={"region": "eu"}, pattern="orders.*.eu") ──compiled once──> Matcher ──> yes or no, each record
-
-    orders.*.eu    "*" stands for one word
-    orders.#       "#" for any number of words, none too (AMQP 0-9-1, 3.1.3.3, the topic exchange)
-
-The broker decides. What that costs is bounded by the sizes below and not by how a pattern is made: a word takes
-a few operations on whole numbers, whatever came before it.
+Patterns are dot-separated words, as in an AMQP topic exchange (AMQP 0-9-1, 3.1.3.3): "*" matches one word and "#"
+matches zero or more. Matching never backtracks, so the size limits below bound its cost.
 """
 
 from __future__ import annotations
@@ -19,40 +14,43 @@ from plait.wire.records import Record
 from plait.wire.varint import varint
 
 HEADERS_MAX = 8
-"""Headers that one filter may name."""
+"""Maximum headers per filter."""
 HEADER_BYTES_MAX = 256
-"""Bytes of the name, and of the value, of a header that a filter names."""
+"""Maximum size of a header name or value in a filter."""
 PATTERN_BYTES_MAX = 256
-"""Bytes of a pattern; of what it is held against, too: something longer does not match."""
+"""Maximum size of a pattern. Longer keys and header values never match."""
 SEARCH_BYTES = 1 << 20
-"""Bytes of a batch that are searched in one go."""
+"""Chunk size for searching a batch."""
 _ONE, _MANY = b"*", b"#"
 
 
 class Filter:
-    """What is wanted: all the headers with exactly these values, and a key (or a header) like the pattern."""
+    """Selects messages that have all the given header values and whose key, or named header, matches a pattern."""
 
     __slots__ = ("header", "headers", "pattern")
 
     def __init__(
         self, headers: Mapping[str, str | bytes] | None = None, *, pattern: str = "", header: str = ""
     ) -> None:
-        """`pattern`: words and wildcards; "": any key will do. `header`: the name of the header that the pattern
-        is about; "": it is about the key. Raises SettingInvalid."""
+        """Create a filter. Raises SettingInvalid.
+
+        `pattern` is matched against the key, or against the value of `header` if one is given. An empty pattern
+        matches every message.
+        """
         self.headers = _checked_headers(headers or {})
         self.pattern = pattern
         self.header = header
         if not isinstance(pattern, str) or len(pattern.encode("utf-8", "replace")) > PATTERN_BYTES_MAX:
-            raise SettingInvalid(f"the pattern of a filter is text of at most {PATTERN_BYTES_MAX} bytes")
+            raise SettingInvalid(f"a filter's pattern must be a string of at most {PATTERN_BYTES_MAX} bytes")
         if not isinstance(header, str) or len(header.encode("utf-8", "replace")) > HEADER_BYTES_MAX:
-            raise SettingInvalid(f"a filter's header is text of at most {HEADER_BYTES_MAX} bytes")
+            raise SettingInvalid(f"a filter's header must be a string of at most {HEADER_BYTES_MAX} bytes")
         if not self.headers and not pattern:
-            raise SettingInvalid("a filter names headers, or a pattern, or both: leave it out to get everything")
+            raise SettingInvalid("a filter needs headers or a pattern; omit the filter to receive all messages")
         if header and not pattern:
-            raise SettingInvalid("a filter's header says what its pattern is about: name a pattern, too")
+            raise SettingInvalid("a filter's header selects the value to match, so it also needs a pattern")
 
     def plain(self) -> dict[str, Any]:
-        """As plain values; equal filters give equal ones."""
+        """Return the filter as a canonical dict of plain values."""
         found: dict[str, Any] = {}
         if self.headers:
             found["headers"] = [[name, value] for name, value in self.headers]
@@ -76,16 +74,16 @@ class Filter:
 
 
 def filter_from(plain: Any) -> Filter:
-    """The filter that `Filter.plain` gave. Raises SettingInvalid."""
+    """Rebuild a filter from the result of `Filter.plain`. Raises SettingInvalid."""
     if isinstance(plain, Filter):
         return plain
     if not isinstance(plain, dict) or not plain.keys() <= {"headers", "pattern", "header"}:
-        raise SettingInvalid("a filter is a map with headers, pattern and header, or some of them")
+        raise SettingInvalid("a filter must be a map with no keys other than headers, pattern and header")
     headers = plain.get("headers", [])
     if not isinstance(headers, list) or not all(isinstance(each, list) and len(each) == 2 for each in headers):
-        raise SettingInvalid("the headers of a filter are a list of names with their values")
+        raise SettingInvalid("a filter's headers must be a list of [name, value] pairs")
     if not all(isinstance(name, str) for name, _ in headers):
-        raise SettingInvalid("the name of a header is text")
+        raise SettingInvalid("a filter's header names must be strings")
     return Filter(dict(headers), pattern=plain.get("pattern", ""), header=plain.get("header", ""))
 
 
@@ -104,7 +102,7 @@ def _checked_headers(headers: Mapping[str, str | bytes]) -> tuple[tuple[str, byt
 
 
 class Matcher:
-    """A filter, ready for many records."""
+    """A compiled Filter."""
 
     __slots__ = ("_header", "_headers", "_pattern", "_traces")
 
@@ -115,13 +113,13 @@ class Matcher:
         self._traces = [_encoded(name) + _encoded(value) for name, value in wanted.headers]
 
     def may_match(self, body: bytes) -> bool:
-        """Whether any record of an opened batch may match; says no as fast as bytes are searched."""
+        """Return False if a fast byte search shows that no record in a decompressed batch can match."""
         return all(_has(body, trace) for trace in self._traces)
 
     def matches(self, record: Record) -> bool:
-        """Whether the record is wanted. One whose headers are damaged is not."""
+        """Return whether a record passes the filter. Corrupt headers never match."""
         if not self._headers and not self._header:
-            assert self._pattern is not None, "a filter wants something"
+            assert self._pattern is not None, "a filter without headers has a pattern"
             return self._pattern.matches(record.key or b"")
         try:
             pairs = record.headers
@@ -137,9 +135,9 @@ class Matcher:
 
 
 class Pattern:
-    """Words, "*" and "#" as an automaton whose states are the bits of a number: bit n, the first n parts are used.
+    """A wildcard pattern compiled to a bit-parallel automaton. Bit n means that the first n parts have matched.
 
-    Consecutive "#" are one; so after a word at most one step leads on without a word.
+    Consecutive "#" parts are merged, so each word needs at most one empty transition.
     """
 
     __slots__ = ("_end", "_exact", "_many", "_one", "_words")
@@ -162,7 +160,7 @@ class Pattern:
         self._end = 1 << len(parts)
 
     def matches(self, text: bytes) -> bool:
-        """Whether the text is like the pattern; never if it is longer than PATTERN_BYTES_MAX."""
+        """Return whether the text matches. Text longer than PATTERN_BYTES_MAX never does."""
         if self._exact is not None:
             return text == self._exact
         if len(text) > PATTERN_BYTES_MAX:
@@ -178,13 +176,13 @@ class Pattern:
 
 
 def _has(body: bytes, trace: bytes) -> bool:
-    """In pieces: threads that search a large one let others go on in between."""
+    """Search a batch in chunks, so that other threads can run in between."""
     return any(
         body.find(trace, at, at + SEARCH_BYTES + len(trace)) >= 0 for at in range(0, len(body), SEARCH_BYTES)
     )
 
 
 def _encoded(text: str | bytes) -> bytes:
-    """As it stands in a record."""
+    """Encode a header name or value as it appears in a record."""
     content = text.encode("utf-8", "replace") if isinstance(text, str) else text
     return varint(len(content)) + content

@@ -1,9 +1,9 @@
-"""The native protocol's frames: cutting a stream of bytes into messages, and back.
+"""Framing of the native protocol.
 
-    | total length u32 | head length u16 | head: a CBOR array | payload, raw |
-                       |<──────────────── total length ─────────────────────>|
+    | total length u32 | head length u16 | head: a CBOR array | raw payload |
 
-Big-endian. Heads are small and typed by `messages`; payloads (record batches) never pass through CBOR.
+Lengths are big-endian, and the total excludes its own four bytes. The head holds the message's fields (see
+`messages`). Payloads, such as record batches, bypass CBOR.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from plait.wire import Buffer
 from plait.wire.errors import BadRequest
 
 HEAD_BYTES_MAX = 0xFFFF
-"""Largest head, as encoded."""
+"""Maximum encoded size of a frame head."""
 HEAD_DEPTH_MAX = 8
-"""How deep lists and maps of a head may be nested."""
+"""Maximum nesting depth of lists and maps in a frame head."""
 FRAME_BYTES_MAX = 16 << 20
-"""Default of the largest frame that is taken (its total length field)."""
+"""Default limit on a frame's total length field."""
 
 _LENGTHS = Struct(">IH")
 _LENGTH = Struct(">I")
@@ -34,28 +34,32 @@ _END = b"\x48 the end"
 
 
 def encode_frame(head: Sequence[Any], payload_parts: Sequence[Buffer] = ()) -> list[Buffer]:
-    """A frame as buffers to be sent one behind the other; payload parts are not copied.
+    """Encode a frame as a list of buffers, without copying the payload.
 
-    Raises TypeError for anything in the head that is not plain data, ValueError when the head is too large.
+    Raises TypeError if the head is not plain data, and ValueError if it is too large.
     """
     encoded = encode_plain(list(head))
     if len(encoded) > HEAD_BYTES_MAX:
-        raise ValueError(f"a frame's head has at most {HEAD_BYTES_MAX} bytes, this one {len(encoded)}")
+        raise ValueError(
+            f"the frame head has {len(encoded)} bytes, but at most {HEAD_BYTES_MAX} bytes are allowed"
+        )
     length = 2 + len(encoded) + sum(map(len, payload_parts))
     return [_LENGTHS.pack(length, len(encoded)) + encoded, *payload_parts]
 
 
 def encode_plain(value: Any) -> bytes:
-    """CBOR of plain data. Raises TypeError for anything else: a memoryview would become a list of numbers."""
+    """Encode plain data as CBOR. Other types raise TypeError; cbor2 would turn a memoryview into a list."""
     if not is_plain(value):
-        raise TypeError("a head holds numbers, text, bytes, lists and maps with text keys only")
+        raise TypeError(
+            "cannot encode an argument: use only numbers, strings, bytes, lists and dicts with string keys"
+        )
     return cbor2.dumps(value)
 
 
 def decode_plain(data: bytes) -> Any:
-    """Plain data from exactly one CBOR item. Raises BadRequest."""
+    """Decode exactly one CBOR item of plain data. Raises BadRequest."""
     try:
-        # The mark behind the item shows whether the item ends where the bytes do.
+        # A sentinel after the item detects trailing bytes.
         value, end = cbor2.loads(
             b"\x82" + data + _END,
             max_depth=HEAD_DEPTH_MAX + 1,
@@ -65,7 +69,7 @@ def decode_plain(data: bytes) -> Any:
             semantic_decoders=_NO_TAGS,
         )
     except (cbor2.CBORError, ValueError) as error:
-        raise _malformed(f"its head is not CBOR that is accepted ({error})") from None
+        raise _malformed(f"its head is invalid or unsupported CBOR ({error})") from None
     if end != _END[1:]:
         raise _malformed("bytes follow its head's last item")
     if not is_plain(value):
@@ -74,11 +78,11 @@ def decode_plain(data: bytes) -> Any:
 
 
 def is_plain(value: Any) -> bool:
-    """Whether the value has only what heads may have (a tuple is sent as a list)."""
+    """Return whether a value consists only of scalars, lists, tuples and dicts with string keys."""
     kind = type(value)
     if kind is list or kind is tuple:
         kinds = set(map(type, value))
-        if kinds and kinds <= _LISTS:  # thousands of short lists: judged together
+        if kinds and kinds <= _LISTS:  # check many short lists in one pass
             return is_plain(list(chain.from_iterable(value)))
         return kinds <= _SCALARS or all(map(is_plain, value))
     if kind is dict:
@@ -87,7 +91,7 @@ def is_plain(value: Any) -> bool:
 
 
 class _NoTags(dict[int, Callable[..., Any]]):
-    """Refuses every CBOR tag: dates, bignums, shared references, patterns, ... are traps in a head."""
+    """Rejects all CBOR tags, because dates, bignums, shared references and regexes are unsafe in untrusted input."""
 
     def __missing__(self, tag: int) -> Callable[..., Any]:
         return _refuse
@@ -105,10 +109,9 @@ def _malformed(what: str) -> BadRequest:
 
 
 class FrameReader:
-    """Cuts what arrives into frames. Cost is linear in the bytes, however they are cut.
+    """Splits a byte stream into frames in linear time, however the stream is chunked.
 
-    A payload is a view of the chunk that it came in (of the joined chunks, if in several): whoever keeps it
-    for long keeps the chunk, and copies it if that is a loss.
+    A payload is a view that keeps its whole receive buffer alive. Copy payloads that are kept for long.
     """
 
     __slots__ = ("_at", "_chunks", "_data", "_have", "_max_bytes", "_need")
@@ -118,22 +121,22 @@ class FrameReader:
         self._data = b""
         self._at = 0
         self._chunks: deque[bytes] = deque()
-        self._have = 0  # bytes not yet given out, in _data from _at and in _chunks
-        self._need = _LENGTH.size  # bytes without which nothing can be done
+        self._have = 0  # unconsumed bytes in _data and _chunks
+        self._need = _LENGTH.size  # bytes required to make progress
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes that arrived and are not yet part of a whole frame."""
+        """Number of received bytes not yet returned in a frame."""
         return self._have
 
     def feed(self, data: Buffer) -> None:
-        """Take what arrived."""
+        """Buffer received bytes."""
         if data:
             self._chunks.append(data if type(data) is bytes else bytes(data))
             self._have += len(data)
 
     def frames(self) -> Iterator[tuple[list[Any], memoryview]]:
-        """The frames that are whole by now: head and payload. Raises BadRequest, then and ever after."""
+        """Yield (head, payload) for each complete frame. After a malformed frame, every call raises BadRequest."""
         while self._have >= self._need:
             if len(self._data) - self._at < self._need:
                 self._refill()
@@ -142,7 +145,7 @@ class FrameReader:
                 continue
             yield self._take()
         if not self._have:
-            self._data = b""  # a view may live on; the reader does not hold the chunk
+            self._data = b""  # release the buffer; payload views keep their own reference
             self._at = 0
 
     def _take(self) -> tuple[list[Any], memoryview]:
@@ -151,7 +154,7 @@ class FrameReader:
         end = self._at + self._need
         middle = start + int.from_bytes(data[start - 2 : start], "big")
         if middle > end:
-            raise _malformed("its head is longer than itself")
+            raise _malformed("its head is longer than the frame")
         head = decode_plain(data[start:middle])
         if type(head) is not list:
             raise _malformed("its head is not a list")
@@ -174,5 +177,5 @@ class FrameReader:
         if length > self._max_bytes:
             raise _malformed(f"it has {length} bytes, the limit is {self._max_bytes} (max_frame_bytes)")
         if length < 3:
-            raise _malformed(f"it has {length} bytes, the least is 3")
+            raise _malformed(f"it has {length} bytes, the minimum is 3")
         return int(length)

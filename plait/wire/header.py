@@ -1,12 +1,10 @@
-"""The first 61 bytes of a record batch: reading, checking and addressing it without opening the rest.
+"""The 61-byte record batch header (Kafka protocol guide, "Record Batch", magic 2, KIP-98).
 
-    0            8        12             16      17    21           23
-    | base offset| length | leader epoch | magic | CRC | attributes | last offset delta, timestamps, producer,
-                                                       | sequence, count (to 61), records ...
-                                                       |<──────────── what the CRC-32C covers ──────────────>|
+    0             8        12             16      17    21
+    | base offset | length | leader epoch | magic | CRC | attributes, other fields, records ...
 
-The CRC leaves out offset and leader epoch, so a leader gives a batch its place by writing 12 bytes. Kafka
-protocol guide, "Record Batch" (magic 2, KIP-98).
+The CRC-32C covers everything from byte 21, so a leader can set the base offset and leader epoch without
+recomputing it.
 """
 
 from __future__ import annotations
@@ -22,25 +20,25 @@ from plait.wire.errors import BatchInvalid
 HEADER_BYTES = 61
 """Size of the header; the records follow."""
 LENGTH_END = 12
-"""Position from which the length field counts."""
+"""Position of the first byte counted by the length field."""
 CRC_START = 21
-"""Position from which the CRC counts."""
+"""Position of the first byte covered by the CRC."""
 MAGIC = 2
-"""The only batch format that is taken."""
+"""The only supported batch format."""
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
-"""Compression by its number in the attributes."""
+"""Codec names, indexed by their number in the attributes field."""
 
 HEADER = Struct(">qiibIhiqqqhii")
 START = Struct(">qiibI")
 """The fields that the CRC does not cover."""
 COVERED = Struct(">hiqqqhii")
-"""The fields that it covers."""
+"""The header fields that the CRC covers."""
 _PLACE = Struct(">q")
 _EPOCH = Struct(">i")
 _MOVED = Struct(">qii")
 
 TIMESTAMP_APPEND = 0x08
-"""Attribute: the maximal timestamp is the broker's, and that of every record."""
+"""Attribute flag: the broker set `max_timestamp_ms`, which applies to every record (LogAppendTime)."""
 TRANSACTIONAL = 0x10
 """Attribute: the batch belongs to a transaction."""
 CONTROL = 0x20
@@ -51,11 +49,11 @@ _NOT_STORED = "the batch was not stored"
 
 @dataclass(slots=True)
 class BatchHeader:
-    """The header's fields, in their order."""
+    """The fields of a batch header, in wire order."""
 
     base_offset: int
     length: int
-    """Bytes behind this field."""
+    """Number of bytes after this field."""
     leader_epoch: int
     magic: int
     crc: int
@@ -70,7 +68,7 @@ class BatchHeader:
 
     @property
     def size_bytes(self) -> int:
-        """The whole batch, header included."""
+        """Size of the batch including its header."""
         return LENGTH_END + self.length
 
     @property
@@ -80,7 +78,7 @@ class BatchHeader:
 
     @property
     def compression(self) -> str:
-        """Name of the codec. Raises BatchInvalid for a number that stands for none."""
+        """The codec name. Raises BatchInvalid for an unknown codec."""
         number = self.attributes & 0x07
         if number >= len(CODECS):
             raise BatchInvalid(f"compression {number} is unknown; {_NOT_STORED}: use one of {', '.join(CODECS)}")
@@ -88,22 +86,21 @@ class BatchHeader:
 
     @property
     def is_transactional(self) -> bool:
-        """The batch belongs to a transaction."""
         return bool(self.attributes & TRANSACTIONAL)
 
     @property
     def is_control(self) -> bool:
-        """The batch is a transaction marker."""
+        """Whether the batch is a transaction marker."""
         return bool(self.attributes & CONTROL)
 
     @property
     def timestamp_type(self) -> str:
-        """Whose clock the records' timestamps are: "create" (the producer's) or "append" (the broker's)."""
+        """The source of the timestamps: "create" for the producer, "append" for the broker."""
         return "append" if self.attributes & TIMESTAMP_APPEND else "create"
 
 
 def read_header(buffer: Buffer, at: int = 0) -> BatchHeader:
-    """The header at a position, unchecked but for its magic number. Raises BatchInvalid."""
+    """Parse a batch header, validating only its magic number. Raises BatchInvalid."""
     if len(buffer) - at < HEADER_BYTES:
         raise BatchInvalid(f"a batch has at least {HEADER_BYTES} bytes, this one {len(buffer) - at}")
     header = BatchHeader(*HEADER.unpack_from(buffer, at))
@@ -115,12 +112,12 @@ def read_header(buffer: Buffer, at: int = 0) -> BatchHeader:
 
 
 def checksum(buffer: Buffer) -> int:
-    """CRC-32C of the part of a batch that its CRC covers."""
+    """Compute a batch's CRC-32C."""
     return int(crc32.iscsi(memoryview(buffer)[CRC_START:]))
 
 
 def split(buffer: Buffer) -> list[memoryview]:
-    """Consecutive whole batches, one view each, by their lengths alone. Raises BatchInvalid."""
+    """Split concatenated batches into views, using their length fields. Raises BatchInvalid."""
     view = memoryview(buffer)
     batches = []
     at = 0
@@ -128,7 +125,7 @@ def split(buffer: Buffer) -> list[memoryview]:
         end = at + read_header(view, at).size_bytes
         if not at + HEADER_BYTES <= end <= len(view):
             raise BatchInvalid(
-                f"the batch at byte {at} says {end - at} bytes, of which {len(view) - at} are there"
+                f"the batch at byte {at} declares {end - at} bytes, but {len(view) - at} are available"
             )
         batches.append(view[at:end])
         at = end
@@ -136,20 +133,20 @@ def split(buffer: Buffer) -> list[memoryview]:
 
 
 def assign(buffer: bytearray | memoryview, base_offset: int, leader_epoch: int) -> None:
-    """Give the batch its place, in the buffer itself. The CRC stays right."""
+    """Set a batch's base offset and leader epoch in place. The CRC stays valid."""
     _PLACE.pack_into(buffer, 0, base_offset)
     _EPOCH.pack_into(buffer, LENGTH_END, leader_epoch)
 
 
 def assigned(buffer: Buffer, base_offset: int, leader_epoch: int) -> list[Buffer]:
-    """The batch in its place, as buffers to be written one behind the other; the body is not copied."""
+    """Return a batch with a new base offset and leader epoch as a list of buffers, without copying the body."""
     view = memoryview(buffer)
     (length,) = _EPOCH.unpack_from(view, 8)
     return [_MOVED.pack(base_offset, length, leader_epoch), view[_MOVED.size :]]
 
 
 def transactional(batch: Buffer) -> bytearray:
-    """The batch, marked as part of its producer's transaction; its checksum is made anew."""
+    """Return a copy of a batch with the transactional flag set and the CRC recomputed."""
     marked = bytearray(batch)
     marked[CRC_START + 1] |= TRANSACTIONAL
     START.pack_into(marked, 0, *START.unpack_from(marked)[:4], checksum(marked))

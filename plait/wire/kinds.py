@@ -1,4 +1,4 @@
-"""The numbers and bounds of the native protocol's requests. Numbers are never used again."""
+"""Request numbers, feature flags and limits of the native protocol. Numbers are never reused."""
 
 HELLO = 1
 PING = 5
@@ -42,36 +42,36 @@ REDRIVES = 58
 CHANGE = 60
 
 VERSION_MIN = 1
-"""Oldest protocol version that this code speaks."""
+"""Oldest supported protocol version."""
 VERSION_MAX = 1
-"""Newest protocol version that this code speaks."""
+"""Newest supported protocol version."""
 
 OPTION_LEADERS = "leaders"
-"""Option of HELLO: true, if answers to PUBLISH may say who leads."""
+"""HELLO option: the client accepts leader hints in PUBLISH responses."""
 OPTION_HEARTBEAT = "heartbeat"
-"""Option of HELLO: true, if the client keeps to a `heartbeat_timeout_ms` in WELCOME's limits."""
+"""HELLO option: the client honours `heartbeat_timeout_ms` in WELCOME's limits."""
 FEATURE_FLOW = "flow"
-"""In a WELCOME's `features`: the broker knows FLOW."""
+"""WELCOME feature: the broker supports FLOW."""
 FEATURE_NEAREST = "nearest"
-"""In a WELCOME's `features`: the broker knows FETCH's `nearest`."""
+"""WELCOME feature: the broker supports FETCH's `nearest`."""
 FEATURE_WAIT = "wait"
-"""In a WELCOME's `features`: the broker knows PUBLISH's `wait_ms`."""
+"""WELCOME feature: the broker supports PUBLISH's `wait_ms`."""
 FEATURE_SEEN = "seen"
-"""In a WELCOME's `features`: the broker knows CANCEL's `seen` and CONSUME's option `probe`."""
+"""WELCOME feature: the broker supports CANCEL's `seen` and CONSUME's option `probe`."""
 FEATURE_SEEK = "seek"
-"""In a WELCOME's `features`: the broker knows POSITION, and the last field of COMMIT and MEMBER_COMMIT."""
+"""WELCOME feature: the broker supports POSITION, and the seek epoch in COMMIT and MEMBER_COMMIT."""
 FEATURE_ID = "id"
-"""In a WELCOME's `features`: the broker knows DESCRIBE's `known`, and the `topic_id` of DELETE and PURGE."""
+"""WELCOME feature: the broker supports DESCRIBE's `known`, and `topic_id` in DELETE and PURGE."""
 
 SETTLE_RANGES_MAX = 2000
-"""Ranges in one SETTLE: they fit into a head whatever their numbers are."""
+"""Maximum ranges per SETTLE, chosen so that they always fit in a frame head."""
 TAKE_RANGES_MAX = 200
-"""Ranges in one TAKE_IN_TRANSACTION: all of them count or none, so nobody else is served until they do."""
+"""Maximum ranges per TAKE_IN_TRANSACTION. They are applied atomically, which blocks other requests."""
 CLAIM_RANGES_MAX = 200
-"""Ranges in one CLAIM: as many as are taken over at once."""
+"""Maximum ranges per CLAIM, all of which are claimed in one step."""
 POSITIONS_MAX = 3000
-"""Positions in one COMMIT: they fit into a head whatever their numbers are."""
+"""Maximum offsets per COMMIT, chosen so that they always fit in a frame head."""
 PRIORITY_MAX = (1 << 31) - 1
-"""Highest priority of a consumer; the lowest is as far below 0."""
+"""The highest consumer priority. The lowest is its negative."""
 JOIN_TOPICS_MAX = 100
-"""Topics in one JOIN."""
+"""Maximum topics per JOIN."""

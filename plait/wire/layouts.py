@@ -1,4 +1,4 @@
-"""Requests read by what each of their fields may be: one table of all of them."""
+"""The registry and parser of all native protocol requests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ REQUESTS: dict[int, Layout[Any]] = {
     for room in (requests, subscribing, browse, transactions, queue_admin)
     for each in room.LAYOUTS
 }
-"""Every request by its kind: its class, and what each of its fields may be."""
+"""The schema of each request, by request number."""
 
 READING: frozenset[type[Request]] = frozenset(
     (
@@ -26,11 +26,11 @@ READING: frozenset[type[Request]] = frozenset(
         *(transactions.Transactions, transactions.DescribeTransaction),
     )
 )
-"""Those that change nothing: when no answer came, nothing was done."""
+"""Requests without side effects, for which a lost response does not leave the outcome unknown."""
 
 
 def parse_request(head: Sequence[Any]) -> Request:
-    """The request that a head is. Raises BadRequest naming the field; `correlation_of` says whom to answer."""
+    """Parse a frame head as a request. Raises BadRequest naming the invalid field."""
     kind = head[0] if head else None
     each = REQUESTS.get(kind) if type(kind) is int else None
     if each is None:
@@ -40,7 +40,7 @@ def parse_request(head: Sequence[Any]) -> Request:
 
 
 def correlation_of(head: Sequence[Any]) -> int:
-    """The correlation of a head that may be malformed otherwise; 0 when there is none to be found."""
+    """Return the correlation id of a possibly malformed request, or 0 if it has none."""
     if len(head) > 1 and type(head[1]) is int and 0 < head[1] <= U32_MAX:
         return head[1]
     return 0

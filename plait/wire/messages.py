@@ -1,15 +1,13 @@
-"""The native protocol, version 1: what is said, by whom.
+"""Messages of the native protocol, version 1, re-exported for the gateway and the SDK.
 
     client                                broker
       HELLO            ──────────────>
                        <──────────────    WELCOME
-      PUBLISH, FETCH.. ──────────────>              many at once; answers come as they are ready
-                       <──────────────    OK | LONG_OK | ERROR, with the request's correlation
-                       <──────────────    DELIVER, CONSUMER_GONE, unasked (correlation 0)
+      PUBLISH, FETCH.. ──────────────>    pipelined; responses may arrive out of order
+                       <──────────────    OK | LONG_OK | ERROR, with the request's correlation id
+                       <──────────────    DELIVER, CONSUMER_GONE, pushed with correlation id 0
 
-A head is [kind, correlation, ...fields], the fields in the order of the classes. This is the front door; the rooms
-behind it: `kinds` (numbers), `requests` and `answers` (the classes), `layouts` and `fields` (what a field may be).
-Both sides use them: the gateway parses requests and makes answers, the client does the opposite.
+A frame head is [kind, correlation, *fields], with the fields in dataclass order.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Which partition a key belongs to: Kafka's default rule, so that clients of every protocol agree."""
+"""Kafka's default key partitioner, used so that clients of all protocols agree on a key's partition."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _MASK = 0xFFFFFFFF
 
 
 def murmur2(data: Buffer) -> int:
-    """MurmurHash2, 32 bits, unsigned, as `org.apache.kafka.common.utils.Utils.murmur2` (there signed)."""
+    """Compute the 32-bit MurmurHash2 as `org.apache.kafka.common.utils.Utils.murmur2` does, but unsigned."""
     data = bytes(data)
     whole = len(data) & ~3
     h = SEED ^ len(data)
@@ -26,5 +26,5 @@ def murmur2(data: Buffer) -> int:
 
 
 def partition_for_key(key: Buffer, partitions: int) -> int:
-    """The partition, from 0, of a key in a topic of so many partitions."""
+    """Return the zero-based partition for a key."""
     return (murmur2(key) & 0x7FFFFFFF) % partitions

@@ -12,12 +12,12 @@ from typing import NamedTuple
 from plait.wire.errors import NotFound
 
 FEATURE_PINNED = "pinned"
-"""In a WELCOME's `features`: the broker accepts pinned names, and adds the partition count to their FETCHes."""
+"""WELCOME feature: the broker accepts pinned names, and adds the partition count to their FETCH responses."""
 _PINNED = re.compile(r"([^@]+)@([^:]+):([0-9]{1,19})")
 
 
 class PinnedName(NamedTuple):
-    """One topic of one cluster."""
+    """A topic name tied to a specific cluster and topic id."""
 
     name: str
     cluster_id: str

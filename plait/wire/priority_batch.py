@@ -1,10 +1,7 @@
-"""Batches for a queue in which messages of one priority are neighbours.
+"""Builds queue batches that are stably sorted by priority, lowest first.
 
-    added     a0 b9 c0 d4 e9 f0     (a name, and its priority)
-    in batch  a0 c0 f0 d4 b9 e9     the lowest first, and those of one priority in the order in which they came
-
-A queue hands them out in the same order as it would otherwise. But it leases, acknowledges and forgets neighbours
-together, and others one by one.
+Sorting does not change the delivery order. It gives messages of equal priority adjacent offsets, so the queue can
+lease, acknowledge and remove them as ranges.
 """
 
 from __future__ import annotations
@@ -19,14 +16,14 @@ _RANKS = {str(priority).encode(): priority for priority in range(PRIORITY_MAX + 
 
 
 class Asked(tuple[tuple[str, bytes], ...]):
-    """Headers that many messages have, and what follows from them, made once."""
+    """Headers shared by many messages, with their encoding and priority precomputed."""
 
     packed: bytes
-    """As a record has them."""
+    """The headers in the record format."""
     rank: int | None
-    """See `rank_of`."""
+    """The result of `sort_priority`."""
     size_bytes: int
-    """Of their names and contents."""
+    """Total length of the header names and values."""
 
     def __new__(cls, headers: Iterable[tuple[str, bytes]]) -> Asked:
         asked = super().__new__(cls, headers)
@@ -37,20 +34,21 @@ class Asked(tuple[tuple[str, bytes], ...]):
 
 
 def rank_of(headers: Iterable[tuple[str, Buffer | None]]) -> int | None:
-    """The priority that the headers name. None: the message must stay behind all that came before it, since a
-    group has its order, and of a deduplication id the first one counts."""
+    """Return a message's priority, or None if a message group or deduplication id forbids reordering it."""
     rank = -1
     for name, content in headers:
         if name in (GROUP, DEDUP):
             return None
-        if name == PRIORITY and rank < 0:  # if there are two the first counts, for the broker too
+        if name == PRIORITY and rank < 0:  # the first occurrence wins, as on the broker
             rank = _RANKS.get(bytes(content or b""), 0)
     return max(0, rank)
 
 
 def home_of(headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
-    """What takes the place of a key where a message of a queue has none: its group, else its deduplication id, as
-    both hold within a partition. None: it may go anywhere."""
+    """Return the partitioning key of a keyless queue message: its group, else its deduplication id, else None.
+
+    Message groups and deduplication both work only within a partition.
+    """
     dedup = None
     for name, content in headers:
         if name == GROUP:
@@ -61,7 +59,7 @@ def home_of(headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
 
 
 class ArrangedBuilder:
-    """As a BatchBuilder, which it fills when it is built."""
+    """Buffers records and passes them to a BatchBuilder in priority order."""
 
     __slots__ = ("_builder", "_ranks", "_records", "places")
 
@@ -70,11 +68,11 @@ class ArrangedBuilder:
         self._ranks: list[int | None] = []
         self._records: list[tuple[Buffer | None, Buffer | None, bytes, int]] = []
         self.places: list[int] | None = None
-        """Once it is built: where the first that was added is in the batch, the second, ...; None: the same."""
+        """After `build`, each record's index in the batch, in append order. None if the records were not sorted.
+        """
 
     @property
     def count(self) -> int:
-        """Records so far."""
         return len(self._records)
 
     def append(
@@ -84,7 +82,7 @@ class ArrangedBuilder:
         headers: Iterable[tuple[str, Buffer | None]],
         timestamp_ms: int,
     ) -> None:
-        """Add a record. Raises ValueError for a timestamp that no record can have."""
+        """Add a record. Raises ValueError for an invalid timestamp."""
         check_timestamp(timestamp_ms)
         if type(headers) is Asked:
             packed, rank = headers.packed, headers.rank
@@ -95,7 +93,7 @@ class ArrangedBuilder:
         self._records.append((value, key, packed, timestamp_ms))
 
     def build(self) -> bytes:
-        """The batch. Once only."""
+        """Encode the batch. May be called only once."""
         order = self._order()
         append, records = self._builder.append, self._records
         for place in order:

@@ -1,4 +1,4 @@
-"""What clients and operators do with the messages of a queue beside consuming them: requests (docs/acting.md)."""
+"""Queue administration requests: claim, purge and redrive."""
 
 from __future__ import annotations
 
@@ -13,63 +13,63 @@ from plait.wire.requests import POSITIONS, TAG, Request, request
 
 @dataclass(slots=True)
 class Claim(Request):
-    """Has a consumer take over messages that others have held for long, in one partition.
+    """Transfer idle leases in one partition to a consumer.
 
-    They come with DELIVER. Answered with a map: `ranges`, which they are.
+    The messages arrive in DELIVER frames. The response is a map with the claimed `ranges`.
     """
 
     KIND = CLAIM
     tag: int
     partition: int
     ranges: Sequence[tuple[int, int]]
-    """(first offset, last offset), both included; none: whatever is idle, the longest held first."""
+    """Inclusive offset ranges. If empty, any idle messages are claimed, oldest lease first."""
     idle_ms: int
-    """How long they have been held at the least."""
+    """Minimum time since a message was leased."""
     limit: int
-    """At most so many messages."""
+    """Maximum messages to claim."""
     counts: bool
-    """It is another delivery of them."""
+    """Whether the claim increments the delivery count."""
 
 
 @dataclass(slots=True)
 class Purge(Request):
-    """Removes the messages of a queue that nobody holds. Answered with a map: `records`, how many they were."""
+    """Remove messages from a queue. The response is a map with the number of removed `records`."""
 
     KIND = PURGE
     UNSAID = 0
     name: str
     before: Sequence[tuple[int, int]]
-    """(partition, offset): the first that stays. A request that is sent again removes none that came meanwhile."""
+    """(partition, first offset to keep) pairs, so that a retry does not remove newer messages."""
     leased: bool
-    """Those that somebody holds, too."""
+    """Whether to remove leased messages too."""
     topic_id: int = 0
-    """See DELETE."""
+    """The expected queue id, as in DELETE."""
 
 
 @dataclass(slots=True)
 class Redrive(Request):
-    """Has dead letters go back where they came from. Answered with a list of maps: how far each partition is."""
+    """Move dead letters back to their source queues. The response lists each partition's progress."""
 
     KIND = REDRIVE
     name: str
     token: str
-    """Drawn by the client: the request that is sent again begins nothing new."""
+    """An idempotency token chosen by the client, so that a retry does not start another redrive."""
     target: str
-    """Where all of them go to; "": each to the queue that it came from."""
+    """The destination queue. If empty, each message returns to its source."""
     origin: str
-    """Only those that died there last; "": all."""
+    """Unless empty, move only the messages last dead-lettered by this queue."""
     limit: int
-    """At most so many; 0: all."""
+    """Maximum messages to move, or 0 for all."""
 
 
 @dataclass(slots=True)
 class Redrives(Request):
-    """Asks how far a queue's redrive is. Answered as REDRIVE."""
+    """Get the progress of a queue's redrive, in the same form as REDRIVE's response."""
 
     KIND = REDRIVES
     name: str
     stop: bool
-    """It is to take no more."""
+    """Whether to stop the redrive."""
 
 
 _RANGES = ranges("first last", CLAIM_RANGES_MAX)

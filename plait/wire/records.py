@@ -1,11 +1,11 @@
-"""The records inside a batch: walking, slicing into runs, and checking them.
+"""Decoding and slicing the records in a batch.
 
-A record is: length, attributes, timestamp delta, offset delta, key, value, headers; numbers are varints, absent
-keys and values have length -1 (Kafka protocol guide, "Record"). A *run* is consecutive records of one batch as the
-slice of its uncompressed body that holds them: a queue delivers them without looking inside.
+A record consists of length, attributes, timestamp delta, offset delta, key, value and headers. Numbers are
+varints, and a null key or value has length -1 (Kafka protocol guide, "Record"). A *run* is a slice of consecutive
+encoded records, which a queue delivers without decoding.
 
-Keys and values are given out as `bytes`. Measured: a slice of 100 bytes takes 58 ns, a memoryview of them 79, and
-it is slower to use; a copied MiB takes 23 us, little beside its trip through a socket.
+Keys and values are copied to `bytes`. Copying 100 bytes takes 58 ns, against 79 ns for a memoryview, which is also
+slower to use. Copying 1 MiB takes 23 us, which is small compared with the socket transfer.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from plait.wire.header import HEADER_BYTES, BatchHeader, checksum, read_header, 
 from plait.wire.varint import read_unsigned, read_varint
 
 OPEN_BYTES_MAX = 65 << 20
-"""Decompressed size up to which a stored batch is read; above what a broker accepts with any settings."""
+"""Decompressed size limit for reading stored batches. Exceeds what a broker accepts with any settings."""
 
 
 class Record:
@@ -36,16 +36,16 @@ class Record:
         self.timestamp_ms = timestamp_ms
         self.key = key
         self.value = value
-        self._headers = headers  # as on the wire, count first
+        self._headers = headers  # encoded, starting with the count
 
     @property
     def headers(self) -> Sequence[tuple[str, bytes | None]]:
-        """Name and value of each header, decoded when asked for. Raises BatchInvalid."""
+        """The (name, value) header pairs, decoded on access. Raises BatchInvalid."""
         return () if self._headers == b"\0" else read_headers(self._headers)
 
     @property
     def packed_headers(self) -> bytes:
-        """The headers as on the wire, count first: what a Record is made with."""
+        """The encoded headers, in the form that the constructor accepts."""
         return self._headers
 
     def __repr__(self) -> str:
@@ -56,7 +56,7 @@ class Record:
             return NotImplemented
         return all(getattr(self, name) == getattr(other, name) for name in self.__slots__)
 
-    __hash__ = None  # type: ignore[assignment]  # how Python says "not hashable"
+    __hash__ = None  # type: ignore[assignment]  # unhashable
 
 
 @dataclass(slots=True)
@@ -66,11 +66,11 @@ class RecordRun:
     base_offset: int
     """Offset of the batch's first record (of delta 0), which need not be in the run."""
     base_timestamp_ms: int
-    """What the records' deltas count from; with `append_time` the timestamp of every record."""
+    """The base of the timestamp deltas. With `append_time`, the timestamp of every record."""
     append_time: bool
-    """The broker's clock gave the timestamp."""
+    """Whether the broker assigned the timestamp."""
     first_delta: int
-    """Offset of the run's first record, less `base_offset`."""
+    """Offset of the run's first record, relative to `base_offset`."""
     count: int
     body: Buffer
 
@@ -86,9 +86,9 @@ class RecordRun:
 
 
 def iterate(buffer: Buffer, max_bytes: int = OPEN_BYTES_MAX, *, verify: bool = True) -> Iterator[Record]:
-    """The records of consecutive batches, control batches left out.
+    """Yield the records of concatenated batches, skipping control batches.
 
-    `max_bytes` bounds each batch's decompression; `verify` checks the CRCs. Raises BatchInvalid.
+    `max_bytes` limits each batch's decompressed size, and `verify` checks the CRCs. Raises BatchInvalid.
     """
     for batch in split(buffer):
         header = read_header(batch)
@@ -99,16 +99,17 @@ def iterate(buffer: Buffer, max_bytes: int = OPEN_BYTES_MAX, *, verify: bool = T
 
 
 def records_of(body: Buffer, header: BatchHeader) -> Iterator[Record]:
-    """The records of an opened batch. Raises BatchInvalid."""
+    """Iterate over the records of a decompressed batch. Raises BatchInvalid."""
     append_time = header.timestamp_type == "append"
     base_ms = header.max_timestamp_ms if append_time else header.base_timestamp_ms
     return _walk(whole(body), header.base_offset, base_ms, append_time, repeat(None, header.count))
 
 
 def placed_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
-    """As `records_of`, for callers that rely on offsets: older brokers stored compressed batches unchecked.
+    """Yield the records of a decompressed batch, checking their offsets.
 
-    Raises BatchInvalid for an offset that is out of order or outside the batch.
+    Older brokers stored compressed batches unchecked. Raises BatchInvalid for an offset that is out of order or
+    outside the batch.
     """
     before = header.base_offset - 1
     for record in records_of(body, header):
@@ -119,9 +120,9 @@ def placed_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
 
 
 def iterate_run(run: RecordRun) -> Iterator[Record]:
-    """The records of a run. Raises BatchInvalid.
+    """Iterate over the records of a run. Raises BatchInvalid.
 
-    Their offsets follow from their places: what they say themselves may be anything, as in `placed_records`.
+    Offsets are derived from position, because older brokers stored offset deltas unchecked.
     """
     places = range(run.first_delta, run.first_delta + run.count)
     return _walk(bytes(run.body), run.base_offset, run.base_timestamp_ms, run.append_time, places)
@@ -130,8 +131,10 @@ def iterate_run(run: RecordRun) -> Iterator[Record]:
 def _walk(
     data: bytes, base_offset: int, base_ms: int, append_time: bool, places: Iterable[int | None]
 ) -> Iterator[Record]:
-    """Numbers of one or two bytes are read in place: a function call for each would triple the cost. `places`: the
-    offset delta of each record, or None for the one that it says."""
+    """Decode one record per item of `deltas`, which overrides the record's offset delta unless it is None.
+
+    Short varints are decoded inline, because a function call for each would triple the cost.
+    """
     at = 0
     size = len(data)
     try:
@@ -146,7 +149,7 @@ def _walk(
             else:
                 length, at = read_varint(data, at)
                 end = at + length
-            low = data[at + 1]  # behind the attributes, which have no meaning yet
+            low = data[at + 1]  # skip the unused attributes byte
             if low < 0x80:
                 at += 2
                 stamp_ms = (low >> 1) ^ -(low & 1)
@@ -190,10 +193,10 @@ def _walk(
 
 
 def header_runs(body: Buffer, count: int) -> list[tuple[int, bytes]]:
-    """The headers of an opened batch's records: for each stretch of neighbours with the same ones the place of the
-    first, and the headers as on the wire. `count`: how many records the batch says that it has.
+    """Return (first index, encoded headers) for each run of records that have identical headers.
 
-    It makes no records, and takes half the time of `records_of`. Raises BatchInvalid.
+    `body` is decompressed, and `count` is the batch's declared record count. Twice as fast as `records_of`,
+    because no Record is created. Raises BatchInvalid.
     """
     data = whole(body)
     size = len(data)
@@ -212,13 +215,13 @@ def header_runs(body: Buffer, count: int) -> list[tuple[int, bytes]]:
             else:
                 length, at = read_varint(data, at)
                 end = at + length
-            at += 1  # the attributes
-            while data[at] > 0x7F:  # the time
+            at += 1  # attributes
+            while data[at] > 0x7F:  # timestamp delta
                 at += 1
             at += 1
             if data[at] & 1:
                 raise _broken(at, "a record's offset is before its batch")
-            while data[at] > 0x7F:  # the offset
+            while data[at] > 0x7F:  # offset delta
                 at += 1
             at += 1
             if data[at] == 1:  # no key
@@ -251,7 +254,7 @@ def _broken(at: int, why: str) -> BatchInvalid:
 
 
 def read_headers(data: bytes) -> tuple[tuple[str, bytes | None], ...]:
-    """The headers of a record, given as on the wire. Raises BatchInvalid."""
+    """Decode a record's headers. Raises BatchInvalid."""
     count, at = read_varint(data, 0)
     if not 0 <= count <= len(data):
         raise _broken(0, f"{count} headers")
@@ -275,12 +278,12 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
     if length == -1:
         return None, at
     if length < 0 or at + length > len(data):
-        raise _broken(at, "a length leads out of its record")
+        raise _broken(at, "a field length is out of bounds")
     return data[at : at + length], at + length
 
 
 def open_body(buffer: Buffer, header: BatchHeader, max_bytes: int = OPEN_BYTES_MAX) -> memoryview:
-    """The records of a batch, decompressed but encoded; at most `max_bytes`. Raises BatchInvalid."""
+    """Return a batch's encoded records, decompressing up to `max_bytes` if needed. Raises BatchInvalid."""
     body = memoryview(buffer)[HEADER_BYTES : header.size_bytes]
     if header.compression == "none":
         return body
@@ -288,15 +291,16 @@ def open_body(buffer: Buffer, header: BatchHeader, max_bytes: int = OPEN_BYTES_M
 
 
 def whole(body: Buffer) -> bytes:
-    """An opened batch as bytes, which are not copied where it was decompressed."""
+    """Convert a buffer to bytes, without copying if it is a view of an entire bytes object."""
     if isinstance(body, memoryview) and isinstance(body.obj, bytes) and len(body.obj) == body.nbytes:
         return body.obj
     return bytes(body)
 
 
 def positions(body: Buffer) -> list[int]:
-    """Where each record of an opened batch starts, and behind the last one its end: records i to j (both
-    included) are `body[found[i] : found[j + 1]]`. Looks at lengths only. Raises BatchInvalid.
+    """Return the start position of each record in a decompressed batch, followed by the end position.
+
+    Reads only the length fields. Raises BatchInvalid.
     """
     data = whole(body)
     size = len(data)
@@ -328,7 +332,7 @@ def positions(body: Buffer) -> list[int]:
 
 
 def run_of(header: BatchHeader, body: Buffer, found: Sequence[int], first: int, last: int) -> RecordRun:
-    """Records `first` to `last` (both included, counted from 0) of an opened batch; `found`: `positions(body)`."""
+    """Slice the records at indexes `first` to `last`, inclusive. `starts` is the result of `positions(body)`."""
     append_time = header.timestamp_type == "append"
     base_ms = header.max_timestamp_ms if append_time else header.base_timestamp_ms
     piece = memoryview(body)[found[first] : found[last + 1]]

@@ -1,4 +1,4 @@
-"""What a client says to the broker (native protocol, version 1): one class a request."""
+"""Core requests of the native protocol, version 1."""
 
 from __future__ import annotations
 
@@ -71,15 +71,15 @@ _ALL_IS_SAID = object()
 
 @dataclass(slots=True)
 class Request:
-    """Base of all of them. `correlation` (1 to 2**32-1) comes back in the answer."""
+    """Base class of requests. The response echoes `correlation`, which ranges from 1 to 2**32-1."""
 
     KIND: ClassVar[int] = 0
     UNSAID: ClassVar[Any] = _ALL_IS_SAID
-    """What the last field is when it is left out, so that brokers that do not know it understand the rest."""
+    """The last field is omitted when it has this value, so that older brokers can parse the request."""
     correlation: int
 
     def head(self) -> list[Any]:
-        """The head to send."""
+        """Return the request as a frame head."""
         values = _values(type(self))(self)  # type: ignore[arg-type]  # a class can be hashed
         head = [self.KIND, *values] if type(values) is tuple else [self.KIND, values]
         return head if head[-1] != self.UNSAID else head[:-1]
@@ -87,64 +87,64 @@ class Request:
 
 @dataclass(slots=True)
 class Hello(Request):
-    """Opens a connection: the protocol versions that the client speaks, and the namespace that it lives in."""
+    """Open a connection, giving the client's protocol versions and namespace."""
 
     KIND = HELLO
     min_version: int = VERSION_MIN
     max_version: int = VERSION_MAX
     client: str = ""
-    """The client's name, for people."""
+    """The client's display name."""
     namespace: str = ""
-    """"" for none."""
+    """Empty for no namespace."""
     options: dict[str, Any] = field(default_factory=dict)
-    """OPTION_LEADERS. What a broker does not know, it leaves aside."""
+    """Client capabilities, such as OPTION_LEADERS. The broker ignores unknown options."""
 
 
 @dataclass(slots=True)
 class Ping(Request):
-    """Asks for an OK."""
+    """Check that the broker responds."""
 
     KIND = PING
 
 
 @dataclass(slots=True)
 class Create(Request):
-    """Makes a topic or queue. The same settings again are fine; others are `already_exists`."""
+    """Create a topic or queue. Fails with `already_exists` only if the existing one differs."""
 
     KIND = CREATE
     kind: str
-    """"topic" or "queue"."""
+    """Either "topic" or "queue"."""
     name: str
     settings: dict[str, Any]
 
 
 @dataclass(slots=True)
 class Describe(Request):
-    """Asks for the description of a topic or queue."""
+    """Get the description of a topic or queue."""
 
     KIND = DESCRIBE
     UNSAID = False
     name: str
     known: bool = False
-    """With the figures that the broker itself knows, as in LIST: it asks nobody else, who may not answer. Only for
-    brokers that name FEATURE_ID; left out when false, so that others understand the rest."""
+    """Use only locally known statistics, as LIST does, without waiting for other nodes. Requires FEATURE_ID."""
 
 
 @dataclass(slots=True)
 class Delete(Request):
-    """Deletes a topic or queue."""
+    """Delete a topic or queue."""
 
     KIND = DELETE
     UNSAID = 0
     name: str
     topic_id: int = 0
-    """Only the one with this id (see DESCRIBE), not one that was made later under the same name; 0: whichever has
-    the name. Only for brokers that name FEATURE_ID; left out when 0, so that others understand the rest."""
+    """The expected id from DESCRIBE, which protects a topic recreated under the same name. Use 0 to skip the
+    check. Other values require FEATURE_ID.
+    """
 
 
 @dataclass(slots=True)
 class ListNames(Request):
-    """Asks for the descriptions of all topics, all queues, or (kind "") both."""
+    """Describe all topics or all queues, or both if `kind` is empty."""
 
     KIND = LIST
     kind: str
@@ -152,26 +152,26 @@ class ListNames(Request):
 
 @dataclass(slots=True)
 class ClusterStatus(Request):
-    """Asks how the cluster's nodes are: each as this one's catalogue knows it, and as it says of itself."""
+    """Get each node's catalogue entry and self-reported status."""
 
     KIND = STATUS
 
 
 @dataclass(slots=True)
 class Resize(Request):
-    """Gives a topic or queue more partitions, or another number of replicas."""
+    """Increase the partition count or change the replication factor of a topic or queue."""
 
     KIND = RESIZE
     name: str
     partitions: int
-    """0: as many as it has."""
+    """The new partition count, or 0 to leave it unchanged."""
     replicas: int
-    """0: as it has."""
+    """The new replication factor, or 0 to leave it unchanged."""
 
 
 @dataclass(slots=True)
 class Change(Request):
-    """Gives settings of a topic or queue other values while it serves: all of them, or nothing."""
+    """Atomically change the settings of a topic or queue."""
 
     KIND = CHANGE
     name: str
@@ -180,7 +180,7 @@ class Change(Request):
 
 @dataclass(slots=True)
 class ChangeNode(Request):
-    """Has a node serve ("active"), hand over what it has ("draining"), or do that and go for good ("leaving")."""
+    """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove)."""
 
     KIND = NODE
     node_id: int
@@ -189,45 +189,44 @@ class ChangeNode(Request):
 
 @dataclass(slots=True)
 class ClusterSettings(Request):
-    """Asks for the settings of the whole cluster."""
+    """Get the cluster settings."""
 
     KIND = SETTINGS
 
 
 @dataclass(slots=True)
 class ChangeClusterSettings(Request):
-    """Gives settings of the whole cluster other values, or their defaults again: all of it, or nothing."""
+    """Atomically set or reset cluster settings."""
 
     KIND = CHANGE_SETTINGS
     values: dict[str, Any]
     reset: list[str]
-    """Those that are to have their defaults again."""
+    """The settings to reset to their defaults."""
 
 
 @dataclass(slots=True)
 class NewProducer(Request):
-    """Asks for a producer id and epoch, with which publishes are idempotent."""
+    """Allocate a producer id and epoch for idempotent publishing."""
 
     KIND = PRODUCER
 
 
 @dataclass(slots=True)
 class Publish(Request):
-    """Stores one record batch, which is the frame's payload."""
+    """Store the record batch in the frame's payload."""
 
     KIND = PUBLISH
     UNSAID = -1
     name: str
     partition: int
-    """-1: the broker chooses."""
+    """The partition, or -1 to let the broker choose."""
     wait_ms: int = -1
-    """How long it may wait for room before it is refused; -1: as long as the broker lets it. Only for brokers that
-    name FEATURE_WAIT; left out when -1, so that others understand the rest."""
+    """Maximum wait for admission, or -1 for the broker's limit. Other values require FEATURE_WAIT."""
 
 
 @dataclass(slots=True)
 class Fetch(Request):
-    """Reads batches from an offset on; waits up to `wait_ms` for a first record."""
+    """Read batches starting at an offset, waiting up to `wait_ms` for the first record."""
 
     KIND = FETCH
     UNSAID = False
@@ -237,13 +236,12 @@ class Fetch(Request):
     max_bytes: int
     wait_ms: int
     nearest: bool = False
-    """Whatever replica the broker itself has may answer. Only for brokers that name FEATURE_NEAREST; left out
-    when false, so that others understand the rest."""
+    """Allow the broker to read from its own replica even if that is a follower. Requires FEATURE_NEAREST."""
 
 
 @dataclass(slots=True)
 class Locate(Request):
-    """Asks for the offset at "start", at "end", or of the first record at or behind a time (ms since 1970)."""
+    """Look up the offset of "start", "end", or the first record at or after a Unix time in milliseconds."""
 
     KIND = LOCATE
     name: str
@@ -253,7 +251,7 @@ class Locate(Request):
 
 @dataclass(slots=True)
 class Commit(Request):
-    """Stores positions of a stream subscription: (partition, offset of the next record to read)."""
+    """Commit a stream subscription's offsets, as (partition, next offset to read) pairs."""
 
     KIND = COMMIT
     UNSAID = -1
@@ -261,13 +259,14 @@ class Commit(Request):
     name: str
     positions: Sequence[tuple[int, int]]
     sought: int = -1
-    """The last seek that the reader has heard of (POSITION): refused if there was another one. Only for brokers
-    that name FEATURE_SEEK; left out when -1, so that others understand the rest."""
+    """The reader's seek epoch from POSITION. The commit is rejected after a newer seek. Use -1 to skip the check.
+    Other values require FEATURE_SEEK.
+    """
 
 
 @dataclass(slots=True)
 class Committed(Request):
-    """Asks for a stream subscription's positions."""
+    """Get a stream subscription's committed offsets."""
 
     KIND = COMMITTED
     subscription: str
@@ -276,39 +275,39 @@ class Committed(Request):
 
 @dataclass(slots=True)
 class Consume(Request):
-    """Starts deliveries under a tag of the client's choice, unique on its connection."""
+    """Start a consumer. The client chooses a tag that is unique on its connection."""
 
     KIND = CONSUME
     UNSAID: ClassVar[Any] = {}
     tag: int
     name: str
     subscription: str
-    """"" for a queue."""
+    """Empty for a queue."""
     prefetch: int
-    """Records that may be out unsettled; 0: nothing comes but what it claims."""
+    """Maximum unsettled records. With 0, the consumer receives only the records it claims."""
     lease_ms: int
-    """0: the queue's default."""
+    """The lease duration, or 0 for the queue's default."""
     options: dict[str, Any] = field(default_factory=dict)
-    """`priority`, `exclusive`; left out when there are none, so that older brokers understand the rest."""
+    """Consumer options, such as `priority` and `exclusive`."""
 
 
 @dataclass(slots=True)
 class Settle(Request):
-    """Settles leases, or extends them; a range is (lease id, first offset, last offset), both included."""
+    """Settle or extend leases. Each range is (lease id, first offset, last offset), inclusive."""
 
     KIND = SETTLE
     tag: int
     partition: int
     action: str
-    """"ack", "return", "release", "reject" or "extend"."""
+    """One of "ack", "return", "release", "reject" and "extend"."""
     span_ms: int
-    """Of a return its delay, of an extension how long the lease is from now."""
+    """The redelivery delay for "return", or the lease duration from now for "extend"."""
     ranges: Sequence[tuple[int, int, int]]
 
 
 @dataclass(slots=True)
 class Flow(Request):
-    """Stops or resumes new leases to a consumer. Only for brokers that name FEATURE_FLOW."""
+    """Pause or resume new leases to a consumer. Requires FEATURE_FLOW."""
 
     KIND = FLOW
     tag: int
@@ -317,19 +316,20 @@ class Flow(Request):
 
 @dataclass(slots=True)
 class Cancel(Request):
-    """Ends the deliveries of a tag; its leases are returned."""
+    """Stop a consumer and requeue its leased messages."""
 
     KIND = CANCEL
     UNSAID = None
     tag: int
     seen: Sequence[tuple[int, int, int]] | None = None
-    """(partition, lease id, offset) of the last record that the program saw in each partition; later deliveries
-    are not counted. None: unknown."""
+    """(partition, lease id, offset) of the last record the application saw in each partition, or None if unknown.
+    Later deliveries are not counted.
+    """
 
 
 @dataclass(slots=True)
 class Subscriptions(Request):
-    """Asks for a topic's or queue's subscriptions, with their lag or backlog."""
+    """List the subscriptions of a topic or queue, with their lag or backlog."""
 
     KIND = SUBSCRIPTIONS
     name: str
@@ -337,36 +337,36 @@ class Subscriptions(Request):
 
 @dataclass(slots=True)
 class Join(Request):
-    """Comes into the consumer group of a subscription, or comes again."""
+    """Join or rejoin a subscription's consumer group."""
 
     KIND = JOIN
     subscription: str
     member: str
-    """An id that the client has drawn."""
+    """A member id generated by the client."""
     client: str
-    """The client's name, for people."""
+    """The client's display name."""
     topics: Sequence[str]
     session_ms: int
-    """How long the member may be silent."""
+    """The session timeout."""
 
 
 @dataclass(slots=True)
 class Heartbeat(Request):
-    """Keeps a member's session, and asks what it may read; waits up to `wait_ms` for something new."""
+    """Renew a group member's session and get its assignment, waiting up to `wait_ms` for a change."""
 
     KIND = HEARTBEAT
     subscription: str
     member: str
     acknowledged: int
-    """The last generation to whose partitions the member has confined itself."""
+    """The latest generation whose revoked partitions the member has released."""
     known: int
-    """The last generation that it was told."""
+    """The latest generation the member has received."""
     wait_ms: int
 
 
 @dataclass(slots=True)
 class Leave(Request):
-    """Goes from a consumer group."""
+    """Leave a consumer group."""
 
     KIND = LEAVE
     subscription: str
@@ -375,7 +375,7 @@ class Leave(Request):
 
 @dataclass(slots=True)
 class MemberCommit(Request):
-    """Stores positions of a member, which count if it holds those partitions since that generation."""
+    """Commit offsets, provided that the member has owned the partitions since `generation`."""
 
     KIND = MEMBER_COMMIT
     UNSAID = -1
@@ -385,19 +385,19 @@ class MemberCommit(Request):
     name: str
     positions: Sequence[tuple[int, int]]
     sought: int = -1
-    """As in COMMIT."""
+    """The reader's seek epoch, as in COMMIT."""
 
 
 @dataclass(slots=True)
 class Groups(Request):
-    """Asks for the consumer groups that have members."""
+    """List the consumer groups that have members."""
 
     KIND = GROUPS
 
 
 @dataclass(slots=True)
 class DescribeGroup(Request):
-    """Asks for the description of a consumer group."""
+    """Get the description of a consumer group."""
 
     KIND = DESCRIBE_GROUP
     subscription: str
@@ -405,12 +405,12 @@ class DescribeGroup(Request):
 
 @cache
 def _values(kind: type[Request]) -> Callable[[Request], Any]:
-    """Takes the fields out of a request of that class: a tuple, or the value if there is but one."""
+    """Build a getter for a request's fields. It returns a tuple, or the bare value if there is only one field."""
     return attrgetter(*(each.name for each in fields(kind)))
 
 
 def request(word: str, kind: type[Request], *checks: Check) -> Layout[Any]:
-    """What the fields of a request may be, behind the correlation that each has."""
+    """Build a request's schema. `checks` validate the fields after the correlation id."""
     return layout(word, kind, CORRELATION, *checks, optional=int(kind.UNSAID is not _ALL_IS_SAID))
 
 
@@ -449,4 +449,4 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("GROUPS", Groups),
     request("DESCRIBE_GROUP", DescribeGroup, NAME),
 )
-"""What each field of these may be."""
+"""The schemas of this module's requests."""

@@ -1,7 +1,7 @@
-"""What the broker says to a client (native protocol, version 1): answers, and deliveries that nobody asked for.
+"""Responses and pushed deliveries of the native protocol, version 1.
 
-`welcome`, `ok`, `failed`, `deliver` and `consumer_gone` make frames for the gateway; `parse_answer` and
-`read_result` take them apart for the client. An answer too long for a head goes as LONG_OK: the same fields,
+The gateway encodes frames with `welcome`, `ok`, `failed`, `deliver` and `consumer_gone`. The client decodes them
+with `parse_response` and `read_result`. A response too large for a frame head is sent as LONG_OK, with its fields
 as CBOR in the payload.
 """
 
@@ -43,9 +43,9 @@ DELIVER = 31
 CONSUMER_GONE = 34
 
 DELIVER_RUNS_MAX = 800
-"""Runs in one DELIVER: they fit into a head whatever their numbers are."""
+"""Maximum runs per DELIVER, chosen so that they always fit in a frame head."""
 MESSAGE_CHARACTERS_MAX = 4000
-"""Longest text of an ERROR; a longer one is cut."""
+"""Length at which error messages are truncated."""
 _APPEND_TIME = 1
 _DELIVERED = "lease_id base_offset base_timestamp_ms first_delta count deliveries flags body_length"
 
@@ -60,17 +60,17 @@ class Welcome:
     node_id: int
     incarnation: int
     limits: dict[str, Any]
-    """max_frame_bytes, max_record_bytes, max_batch_bytes; and `features`: what else the broker understands."""
+    """Includes max_frame_bytes, max_record_bytes, max_batch_bytes and the list of supported `features`."""
 
     def has(self, feature: str) -> bool:
-        """Whether the broker names a feature."""
+        """Return whether the broker advertises a feature."""
         features = self.limits.get("features")
         return isinstance(features, list) and feature in features
 
 
 @dataclass(slots=True)
 class Ok:
-    """A request was carried out; `read_result` makes something typed of its fields."""
+    """A success response. `read_result` converts its fields to a typed result."""
 
     correlation: int
     fields: Sequence[Any]
@@ -79,7 +79,7 @@ class Ok:
 
 @dataclass(slots=True)
 class Failed:
-    """A request was not carried out, or (correlation 0) the connection ends."""
+    """An error response. With correlation id 0, the error closes the connection."""
 
     correlation: int
     code: str
@@ -87,17 +87,17 @@ class Failed:
     details: dict[str, Any]
 
     def error(self) -> PlaitError:
-        """The exception to raise."""
+        """Build the exception for this response."""
         return from_wire(self.code, self.message, self.details)
 
 
 @dataclass(slots=True)
 class Delivered:
-    """A run of records on loan."""
+    """A run of leased records."""
 
     lease_id: int
     deliveries: int
-    """How often these records were delivered, this time included."""
+    """The delivery count, including this delivery."""
     run: RecordRun
 
 
@@ -112,14 +112,14 @@ class Deliver:
 
 @dataclass(slots=True)
 class ConsumerGone:
-    """Nothing more will come for this tag, and why."""
+    """Notice that the broker has ended a consumer, with the reason."""
 
     tag: int
     code: str
     message: str
 
     def error(self) -> PlaitError:
-        """The exception to raise."""
+        """Build the exception for this notice."""
         return from_wire(self.code, self.message, {})
 
 
@@ -127,7 +127,7 @@ Answer = Welcome | Ok | Failed | Deliver | ConsumerGone
 
 
 class Leased(Protocol):
-    """What `deliver` sends: a `Delivered`, or the broker's own class with these fields."""
+    """A leased run as accepted by `deliver`, such as a `Delivered`."""
 
     @property
     def lease_id(self) -> int: ...
@@ -137,18 +137,18 @@ class Leased(Protocol):
     def run(self) -> RecordRun: ...
 
 
-# Making answers
+# Encoding
 
 
 def welcome(
     correlation: int, version: int, cluster_id: str, node_id: int, incarnation: int, limits: dict[str, Any]
 ) -> list[Buffer]:
-    """A WELCOME frame."""
+    """Encode a WELCOME frame."""
     return encode_frame([WELCOME, correlation, version, cluster_id, node_id, incarnation, limits])
 
 
 def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[Buffer]:
-    """An OK frame; LONG_OK when there is no payload and the fields are too long for a head."""
+    """Encode an OK frame, or LONG_OK if there is no payload and the fields do not fit in a frame head."""
     if payload:
         return encode_frame([OK, correlation, *fields], payload)
     try:
@@ -158,22 +158,22 @@ def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[B
 
 
 def failed(correlation: int, error: PlaitError) -> list[Buffer]:
-    """An ERROR frame; details that cannot be sent are left out, a message that is too long is cut."""
+    """Encode an ERROR frame, omitting unencodable details and truncating a long message."""
     details = {key: value for key, value in error.details.items() if is_plain(value)}
     head = [ERROR, correlation, error.code, _sendable(error.message), details]
     try:
         return encode_frame(head)
-    except ValueError:  # too long, or text that UTF-8 cannot hold
+    except ValueError:  # the details are too large or not valid UTF-8
         return encode_frame([*head[:-1], {}])
 
 
 def consumer_gone(tag: int, error: PlaitError) -> list[Buffer]:
-    """A CONSUMER_GONE frame."""
+    """Encode a CONSUMER_GONE frame."""
     return encode_frame([CONSUMER_GONE, 0, tag, error.code, _sendable(error.message)])
 
 
 def deliver(tag: int, partition: int, runs: Sequence[Leased]) -> list[Buffer]:
-    """A DELIVER frame of at most DELIVER_RUNS_MAX runs; the bodies are not copied."""
+    """Encode a DELIVER frame of at most DELIVER_RUNS_MAX runs, without copying the records."""
     rows = []
     bodies = []
     for leased in runs:
@@ -198,7 +198,7 @@ def _sendable(message: str) -> str:
     return message[:MESSAGE_CHARACTERS_MAX].encode("utf-8", "replace").decode()
 
 
-# Taking answers apart
+# Decoding
 
 _ID = integer(0, U32_MAX)
 
@@ -210,7 +210,7 @@ _GONE = layout("CONSUMER_GONE", ConsumerGone, integer(0, U32_MAX), NAME, text(ME
 
 
 def parse_answer(head: Sequence[Any], payload: memoryview) -> Answer:
-    """What a frame from the broker is. Raises BadRequest."""
+    """Parse a frame from the broker. Raises BadRequest."""
     kind = head[0] if head else None
     if kind == DELIVER:
         return _read_deliver(head, payload)
@@ -222,17 +222,17 @@ def parse_answer(head: Sequence[Any], payload: memoryview) -> Answer:
         return _WELCOME.read(head[1:])
     if kind == CONSUMER_GONE:
         return _GONE.read(head[2:])
-    raise BadRequest(f"there is no answer of kind {kind!r:.40}")
+    raise BadRequest(f"unknown response kind {kind!r:.40}")
 
 
 def _read_ok(head: Sequence[Any], payload: memoryview) -> Ok:
     if len(head) < 2 or type(head[1]) is not int:
-        raise BadRequest("an answer has no correlation")
+        raise BadRequest("the response has no correlation id")
     if head[0] == OK:
         return Ok(head[1], head[2:], payload)
     values = decode_plain(bytes(payload))
     if type(values) is not list:
-        raise BadRequest("a long answer is not a list")
+        raise BadRequest("the LONG_OK payload is not a list")
     return Ok(head[1], values, memoryview(b""))
 
 
@@ -258,31 +258,31 @@ def _read_deliver(head: Sequence[Any], payload: memoryview) -> Deliver:
     return deliver
 
 
-# What the fields of an OK are
+# Typed results of OK responses
 
 
 @dataclass(slots=True)
 class Nothing:
-    """Answer to PING, DELETE, COMMIT, CONSUME, CANCEL, LEAVE, MEMBER_COMMIT."""
+    """Response to PING, DELETE, COMMIT, CONSUME, CANCEL, LEAVE and MEMBER_COMMIT."""
 
 
 @dataclass(slots=True)
 class Described:
-    """Answer to CREATE, DESCRIBE, STATUS and DESCRIBE_GROUP."""
+    """Response to CREATE, DESCRIBE, STATUS and DESCRIBE_GROUP."""
 
     description: dict[str, Any]
 
 
 @dataclass(slots=True)
 class Listed:
-    """Answer to LIST, SUBSCRIPTIONS and GROUPS."""
+    """Response to LIST, SUBSCRIPTIONS and GROUPS."""
 
     items: list[dict[str, Any]]
 
 
 @dataclass(slots=True)
 class ProducerMade:
-    """Answer to PRODUCER."""
+    """Response to PRODUCER."""
 
     producer_id: int
     epoch: int
@@ -290,24 +290,24 @@ class ProducerMade:
 
 @dataclass(slots=True)
 class Published:
-    """Answer to PUBLISH."""
+    """Response to PUBLISH."""
 
     partition: int
     base_offset: int
     timestamp_ms: int
     throttle_ms: int
-    """How long the client should wait with its next publish."""
+    """How long the client should pause before its next publish."""
     duplicate: bool
-    """The batch had been stored before; the offset is that of then."""
+    """Whether the batch was already stored. If so, `base_offset` is the original offset."""
     leader: int = 0
-    """The node that leads the partition, if it is another one than was asked, and the client wants to know."""
+    """The partition leader's node id, if the publish was forwarded and the client accepts leader hints."""
     address: str = ""
-    """Where clients reach it."""
+    """The leader's client address."""
 
 
 @dataclass(slots=True)
 class Fetched:
-    """Answer to FETCH; the batches are the payload, and the first may begin before the offset asked for."""
+    """Response to FETCH. The payload holds the batches, and the first may start before the requested offset."""
 
     start_offset: int
     end_offset: int
@@ -318,7 +318,7 @@ class Fetched:
 
 @dataclass(slots=True)
 class Located:
-    """Answer to LOCATE."""
+    """Response to LOCATE."""
 
     offset: int
     start: int
@@ -327,48 +327,48 @@ class Located:
 
 @dataclass(slots=True)
 class Positions:
-    """Answer to COMMITTED: (partition, offset)."""
+    """Response to COMMITTED, with (partition, offset) pairs."""
 
     positions: list[tuple[int, int]]
 
 
 @dataclass(slots=True)
 class Positioned:
-    """Answer to POSITION."""
+    """Response to POSITION."""
 
     sought: int
-    """The subscription's last seek, as a number; 0: it was never set to another place."""
+    """The subscription's seek epoch, or 0 if there has been no seek."""
     positions: list[tuple[int, int]]
-    """(partition, offset)."""
+    """The committed (partition, offset) pairs."""
 
 
 @dataclass(slots=True)
 class Settled:
-    """Answer to SETTLE."""
+    """Response to SETTLE."""
 
     count: int
     lost: list[tuple[int, int]]
-    """Offsets (first, last), both included, whose lease had ended before."""
+    """Inclusive offset ranges whose leases had already ended."""
 
 
 @dataclass(slots=True)
 class Assigned:
-    """Answer to JOIN and HEARTBEAT."""
+    """Response to JOIN and HEARTBEAT."""
 
     generation: int
     partitions: dict[str, list[int]]
-    """What the member may read, by topic."""
+    """The member's assigned partitions, by topic."""
 
 
 _RESULTS: dict[type[Any], Layout[Any]] = {
     each.kind: each
     for each in (
-        layout("the answer", Nothing),
+        layout("the response", Nothing),
         layout("the description", Described, mapping(I31_MAX)),
         layout("the list", Listed, maps),
-        layout("the answer to PRODUCER", ProducerMade, U63, U31),
+        layout("the response to PRODUCER", ProducerMade, U63, U31),
         layout(
-            "the answer to PUBLISH",
+            "the response to PUBLISH",
             Published,
             U31,
             U63,
@@ -379,12 +379,12 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
             NAME,
             optional=2,
         ),
-        layout("the answer to FETCH", Fetched, U63, U63, U63, U31, optional=1),
-        layout("the answer to LOCATE", Located, U63, U63, U63),
-        layout("the answer to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
-        layout("the answer to POSITION", Positioned, U63, tuples("partition offset", I31_MAX)),
-        layout("the answer to a member", Assigned, U63, shares),
-        layout("the answer to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
+        layout("the response to FETCH", Fetched, U63, U63, U63, U31, optional=1),
+        layout("the response to LOCATE", Located, U63, U63, U63),
+        layout("the response to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
+        layout("the response to POSITION", Positioned, U63, tuples("partition offset", I31_MAX)),
+        layout("the response to JOIN or HEARTBEAT", Assigned, U63, shares),
+        layout("the response to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
     )
 }
 
@@ -405,6 +405,6 @@ R = TypeVar(
 
 
 def read_result(kind: type[R], answer: Ok) -> R:
-    """The fields of an OK as the class that belongs to its request. Raises BadRequest."""
+    """Convert the fields of an OK response to the result class `kind`. Raises BadRequest."""
     result: R = _RESULTS[kind].read(answer.fields)
     return result

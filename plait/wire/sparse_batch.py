@@ -1,10 +1,7 @@
-"""A record batch with fewer of its records: the others keep their offsets, timestamps and bytes.
+"""Removes records from a batch while preserving the offsets, timestamps and bytes of the others.
 
-    before   base 100, last delta 4, count 5 │ 100 101 102 103 104
-    after    base 100, last delta 4, count 2 │     101         104
-
-Which is how Kafka's log cleaner leaves a batch ("Record Batch" in its protocol guide: the last offset delta stays,
-so that the batch covers what it covered).
+As with Kafka's log cleaner, the base offset and last offset delta are kept, so the batch covers the same offset
+range with a lower record count.
 """
 
 from __future__ import annotations
@@ -23,13 +20,15 @@ from plait.wire.varint import read_varint
 
 
 def has_gaps(header: BatchHeader) -> bool:
-    """Records were taken out of the batch."""
+    """Return whether records were removed from the batch."""
     return header.count != header.last_offset_delta + 1
 
 
 def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> Sequence[int]:
-    """The offset delta of each record of an opened batch; `starts`: `positions(body)`. Raises BatchInvalid, also
-    where the header claims more or fewer records: older brokers stored compressed batches unchecked."""
+    """Return each record's offset delta in a decompressed batch. `starts` is the result of `positions(body)`.
+
+    Raises BatchInvalid, including for a wrong record count: older brokers stored compressed batches unchecked.
+    """
     if len(starts) - 1 != header.count:
         raise BatchInvalid(f"the batch says that it has {header.count} records, and has {len(starts) - 1}")
     if not has_gaps(header):
@@ -38,17 +37,17 @@ def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> S
     found = []
     for start in starts[:-1]:
         _, at = read_varint(data, start)
-        _, at = read_varint(data, at + 1)  # behind the attributes
+        _, at = read_varint(data, at + 1)  # skip the attributes byte
         delta, _ = read_varint(data, at)
         found.append(delta)
     return found
 
 
 def thinned(buffer: Buffer, kept: Sequence[tuple[int, int]], max_bytes: int = OPEN_BYTES_MAX) -> bytes | None:
-    """The batch with only those of its records whose offsets lie in `kept` (first, last; sorted, apart); None if
-    it has no others. It may be left without any.
+    """Rewrite a batch with only the records in `kept`, or return None if no record would be removed.
 
-    `max_bytes` bounds decompression. Raises BatchInvalid.
+    `kept` holds sorted, disjoint, inclusive offset ranges. The result may have no records. `max_bytes` limits
+    decompression. Raises BatchInvalid.
     """
     header = read_header(buffer)
     if header.is_control:

@@ -1,6 +1,6 @@
-"""Requests of the native protocol about shared subscriptions of topics: the classes, and what their fields may be.
+"""Native protocol requests for subscriptions, seeking and filtered fetches.
 
-Consuming one is CONSUME with its name; what is leased is settled as that of a queue.
+Shared subscriptions are consumed with CONSUME and SETTLE, like queues.
 """
 
 from __future__ import annotations
@@ -20,45 +20,45 @@ POSITION = 67
 
 @dataclass(slots=True)
 class Subscribe(Request):
-    """Has a topic have a shared subscription. The same settings again are fine; others are `already_exists`."""
+    """Create a shared subscription. Fails with `already_exists` only if the existing one differs."""
 
     KIND = SUBSCRIBE
     name: str
     subscription: str
     settings: dict[str, Any]
-    """Those of cluster/model/subscription_settings.py; what is left out is as it is, or as it is by itself."""
+    """Fields of `SubscriptionSettings`. Omitted settings keep their existing or default values."""
 
 
 @dataclass(slots=True)
 class Unsubscribe(Request):
-    """Deletes a subscription of a topic; its consumers are told."""
+    """Delete a subscription and notify its consumers."""
 
     KIND = UNSUBSCRIBE
     name: str
     subscription: str
     shared: bool
-    """A shared one; else a stream subscription, which is positions."""
+    """True for a shared subscription, False for a stream subscription's committed offsets."""
 
 
 @dataclass(slots=True)
 class Seek(Request):
-    """Has a subscription begin anew somewhere else."""
+    """Move a subscription to another offset or time."""
 
     KIND = SEEK
     name: str
     subscription: str
     shared: bool
     partition: int
-    """-1: in all of them."""
+    """The partition, or -1 for all partitions."""
     at: str | int
-    """"beginning", "end", or an offset."""
+    """The target: "beginning", "end" or an offset."""
     at_ms: int
-    """Instead: the first record with at least this timestamp; -1: no."""
+    """Unless -1, overrides `at` with the first record at or after this timestamp."""
 
 
 @dataclass(slots=True)
 class FetchMatching(Request):
-    """As FETCH, but only records that match a filter come; the next offset says how far the broker has looked."""
+    """Fetch only the records that match a filter. The response's next offset shows how far the broker scanned."""
 
     KIND = FETCH_MATCHING
     name: str
@@ -68,18 +68,18 @@ class FetchMatching(Request):
     wait_ms: int
     nearest: bool
     filter: dict[str, Any]
-    """As plait/wire/filters.py writes it."""
+    """The result of `Filter.plain`."""
 
 
 @dataclass(slots=True)
 class Position(Request):
-    """Asks where a stream subscription is; waits up to `wait_ms` for it to be set to another place."""
+    """Get a stream subscription's offsets and seek epoch, waiting up to `wait_ms` for a seek."""
 
     KIND = POSITION
     subscription: str
     name: str
     known: int
-    """The last seek that the reader has heard of; -1: none, answer now."""
+    """The reader's seek epoch, or -1 for an immediate response."""
     wait_ms: int
 
 

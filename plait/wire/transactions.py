@@ -1,11 +1,8 @@
-"""Requests of transactions: one class each, and what their fields may be.
+"""Native protocol requests for transactions.
 
-    BEGIN_TRANSACTION ──> JOIN_TRANSACTION ──> PUBLISH with transactional batches ──┐
-                                           ├─> TAKE_IN_TRANSACTION ─────────────────┼──> END_TRANSACTION
-                          COMMIT_IN_TRANSACTION ────────────────────────────────────┘
-
-A transaction is named by its id and by what BEGIN_TRANSACTION has answered: producer id and epoch, which its
-batches have, too.
+BEGIN_TRANSACTION returns a producer id and epoch, which the transaction's later requests and batches carry.
+JOIN_TRANSACTION must add a partition before PUBLISH or TAKE_IN_TRANSACTION uses it. COMMIT_IN_TRANSACTION needs no
+join. END_TRANSACTION commits or aborts.
 """
 
 from __future__ import annotations
@@ -30,29 +27,29 @@ from plait.wire.requests import POSITIONS, Request, request
 
 @dataclass(slots=True)
 class BeginTransaction(Request):
-    """Begins a transaction; one that is ongoing under the same id is given up, and who has it fenced."""
+    """Begin a transaction. An ongoing transaction with the same id is aborted, and its producer is fenced."""
 
     KIND = BEGIN_TRANSACTION
     transaction: str
     timeout_ms: int
-    """After that it is given up by itself."""
+    """Time after which the broker aborts the transaction."""
 
 
 @dataclass(slots=True)
 class JoinTransaction(Request):
-    """Brings a transaction to partitions, before it does anything there."""
+    """Add partitions to a transaction before using them."""
 
     KIND = JOIN_TRANSACTION
     transaction: str
     producer_id: int
     epoch: int
     partitions: Mapping[str, Sequence[int]]
-    """By topic or queue."""
+    """Partition numbers by topic or queue name."""
 
 
 @dataclass(slots=True)
 class TakeInTransaction(Request):
-    """Acknowledges leased records of a partition that it was brought to: all or none."""
+    """Atomically acknowledge leased records in a partition that the transaction has joined."""
 
     KIND = TAKE_IN_TRANSACTION
     transaction: str
@@ -62,12 +59,12 @@ class TakeInTransaction(Request):
     partition: int
     subscription: str
     ranges: Sequence[tuple[int, int, int]]
-    """(lease_id, first_offset, last_offset), both included."""
+    """Inclusive ranges, as (lease id, first offset, last offset)."""
 
 
 @dataclass(slots=True)
 class CommitInTransaction(Request):
-    """Stores positions of a stream subscription."""
+    """Commit a stream subscription's offsets as part of a transaction."""
 
     KIND = COMMIT_IN_TRANSACTION
     UNSAID = -1
@@ -76,17 +73,17 @@ class CommitInTransaction(Request):
     epoch: int
     subscription: str
     member: str
-    """Of its group; "": it has none."""
+    """The consumer group member, or empty for a standalone reader."""
     generation: int
     name: str
     positions: Sequence[tuple[int, int]]
     sought: int = -1
-    """As in COMMIT, but that it does not count then, and nothing is refused."""
+    """The reader's seek epoch. Unlike in COMMIT, stale offsets are ignored without an error."""
 
 
 @dataclass(slots=True)
 class EndTransaction(Request):
-    """Commits a transaction or gives it up. May be asked again until there is an answer, which stays the same."""
+    """Commit or abort a transaction. Retries return the same outcome."""
 
     KIND = END_TRANSACTION
     transaction: str
@@ -97,14 +94,14 @@ class EndTransaction(Request):
 
 @dataclass(slots=True)
 class Transactions(Request):
-    """Asks for the transactions that have not ended."""
+    """List the transactions that have not ended."""
 
     KIND = TRANSACTIONS
 
 
 @dataclass(slots=True)
 class DescribeTransaction(Request):
-    """Asks for the newest transaction of an id."""
+    """Describe the latest transaction of a transactional id."""
 
     KIND = DESCRIBE_TRANSACTION
     transaction: str

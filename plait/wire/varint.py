@@ -9,7 +9,7 @@ from __future__ import annotations
 from plait.wire.errors import BatchInvalid
 
 SHORT_VALUES = 8192
-"""How many non-negative numbers the table holds: all that take one or two bytes."""
+"""Size of the lookup table, which covers all non-negative numbers that encode to one or two bytes."""
 VARINT_BYTES_MAX = 10
 """The longest varint: 64 bits, seven at a time."""
 
@@ -17,11 +17,11 @@ SHORT: tuple[bytes, ...] = (
     *(bytes((n << 1,)) for n in range(64)),
     *(bytes((n << 1 & 0x7F | 0x80, n >> 6)) for n in range(64, SHORT_VALUES)),
 )
-"""SHORT[n] is the varint of n: a look-up instead of a loop on the hot paths."""
+"""Precomputed varints, which avoid a loop on hot paths."""
 
 
 def varint(value: int) -> bytes:
-    """The varint of a signed 64-bit number."""
+    """Encode a signed 64-bit integer."""
     if 0 <= value < SHORT_VALUES:
         return SHORT[value]
     rest = value << 1 if value >= 0 else ~(value << 1)
@@ -34,13 +34,13 @@ def varint(value: int) -> bytes:
 
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number at a position, and the position behind it. Raises BatchInvalid."""
+    """Decode a signed varint and return (value, next position). Raises BatchInvalid."""
     rest, behind = read_unsigned(data, at)
     return (rest >> 1) ^ -(rest & 1), behind
 
 
 def read_unsigned(data: bytes, at: int) -> tuple[int, int]:
-    """As `read_varint`, before the zigzag is undone. Raises BatchInvalid."""
+    """Decode a varint without zigzag decoding and return (value, next position). Raises BatchInvalid."""
     piece = data[at : at + VARINT_BYTES_MAX]
     value = 0
     for count, byte in enumerate(piece):
@@ -49,4 +49,4 @@ def read_unsigned(data: bytes, at: int) -> tuple[int, int]:
             if value >> 64:
                 break
             return value, at + count + 1
-    raise BatchInvalid(f"the batch is damaged at byte {at} of its records: a number has no end or over 64 bits")
+    raise BatchInvalid(f"the batch is damaged at byte {at} of its records: a varint is truncated or over 64 bits")
