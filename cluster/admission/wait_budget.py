@@ -39,7 +39,7 @@ class Share:
 
 
 class WaitingRoom:
-    """One node's budgets for waiting publishes. A publish larger than a budget may wait if that budget is unused."""
+    """One node's budgets for waiting publishes. A publish larger than a budget may wait alone."""
 
     __slots__ = ("bytes_max", "clients", "nodes", "size_bytes")
 

@@ -42,7 +42,7 @@ class User:
 
 @dataclass(frozen=True, slots=True)
 class Permissions:
-    """A user's permissions in a virtual host, as regular expressions over names. An empty pattern matches nothing."""
+    """A user's permissions in a virtual host, as regexes over names. An empty pattern matches nothing."""
 
     configure: str
     """Names the user may declare, delete and bind."""

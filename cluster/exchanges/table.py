@@ -60,7 +60,7 @@ PREDECLARED = {
 
 
 class Exchanges:
-    """All exchanges and bindings. Only the catalogue modifies them, after checking that the virtual host exists."""
+    """All exchanges and bindings. Only the catalogue modifies them, after checking the virtual host."""
 
     def __init__(self) -> None:
         self._declared: dict[tuple[str, str], Exchange] = {}

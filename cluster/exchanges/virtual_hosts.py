@@ -49,7 +49,7 @@ class VirtualHosts:
         return host
 
     def create(self, command: CreateVirtualHost) -> bool:
-        """Create a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
+        """Add a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
         check_short_text("virtual host name", command.name, 1)
         found = self._hosts.get(command.name)
         if found is not None:

@@ -115,7 +115,7 @@ class Nodes:
         )
 
     def registered(self, command: RegisterNode) -> Node | None:
-        """Validate a registration. Return the node if this incarnation is already registered. Raises PlaitError."""
+        """Validate a registration. Return the node if it already has this incarnation. Raises PlaitError."""
         _check_id(command.node_id)
         _check(command.name, command.peer, command.native, command.rack)
         if self.was_removed(command.node_id):

@@ -47,7 +47,7 @@ class Fences:
                 self._ended.move_to_end(producer_id)
 
     def refuse(self, stamp_ms: int, producer_id: int, epoch: int, until_ms: int) -> TransactionAborted | None:
-        """Return an error if the transaction is fenced or past `until_ms`. Only the latter error has `clock_ms`."""
+        """Return an error if the transaction is fenced or past `until_ms`. Only the latter has `clock_ms`."""
         whose = f"the transaction of producer {producer_id}, epoch {epoch}"
         if epoch <= self._ended.get(producer_id, (-1, 0))[0]:
             return TransactionAborted(f"{whose} has ended; nothing was done: begin a new one", epoch=epoch)

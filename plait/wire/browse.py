@@ -53,7 +53,7 @@ class Peek(Request):
 
 @dataclass(slots=True)
 class Pending(Request):
-    """List a page of leased messages. Returns `ranges` and a cursor `after` as in PEEK, with an unused priority."""
+    """List a page of leased messages. Returns `ranges` and a cursor `after` as in PEEK (priority unused)."""
 
     KIND = PENDING
     name: str

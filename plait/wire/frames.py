@@ -91,7 +91,7 @@ def is_plain(value: Any) -> bool:
 
 
 class _NoTags(dict[int, Callable[..., Any]]):
-    """Rejects all CBOR tags, because dates, bignums, shared references and regexes are unsafe in untrusted input."""
+    """Rejects all CBOR tags: dates, bignums, shared references and regexes are unsafe in untrusted input."""
 
     def __missing__(self, tag: int) -> Callable[..., Any]:
         return _refuse

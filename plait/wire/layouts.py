@@ -12,8 +12,8 @@ from plait.wire.requests import Request
 
 REQUESTS: dict[int, Layout[Any]] = {
     each.kind.KIND: each
-    for room in (requests, subscribing, browse, transactions, queue_admin)
-    for each in room.LAYOUTS
+    for module in (requests, subscribing, browse, transactions, queue_admin)
+    for each in module.LAYOUTS
 }
 """The schema of each request, by request number."""
 
