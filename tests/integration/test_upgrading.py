@@ -61,7 +61,7 @@ async def test_what_is_used_once_keeps_older_nodes_out_whatever_is_started_anew(
         await cluster.kill(3)
         monkeypatch.setattr("node.node.FEATURES", OLD)
         older = Member(cluster, 3)
-        with pytest.RaisesGroup(pytest.RaisesExc(BadRequest, match="the version that the others have")):
+        with pytest.RaisesGroup(pytest.RaisesExc(BadRequest, match="the version the other nodes run")):
             with trio.fail_after(WAIT_S):
                 await older.run()
         await older.kill()

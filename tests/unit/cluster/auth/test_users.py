@@ -106,7 +106,7 @@ def test_there_are_at_most_so_many(house, monkeypatch):
 
 def test_a_pattern_is_looked_at_before_it_is_sent():
     assert check_pattern("^(orders|audit)$") == "^(orders|audit)$"
-    with pytest.raises(errors.BadRequest, match="no regular expression"):
+    with pytest.raises(errors.BadRequest, match="not a valid regular expression"):
         check_pattern("(")
 
 

@@ -49,7 +49,7 @@ def test_the_same_values_again_change_nothing() -> None:
         ("orders", {"replicas": 1}, errors.SettingInvalid, "resize"),
         ("orders", {"lease_ms": 1}, errors.SettingInvalid, "between"),
         ("orders", {"paused": 1}, errors.SettingInvalid, "true or false"),
-        ("orders", {"retention_ms": 1}, errors.SettingInvalid, "of a topic, not of a queue"),
+        ("orders", {"retention_ms": 1}, errors.SettingInvalid, "to a topic, not to a queue"),
         ("orders", {"dead_letter": "orders"}, errors.SettingInvalid, "its own dead letters"),
         ("orders", {"overflow": "dead-letter"}, errors.SettingInvalid, "dead_letter must name"),
         ("nothing", {"lease_ms": 900}, errors.NotFound, "there is no topic or queue"),

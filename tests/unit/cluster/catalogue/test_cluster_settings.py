@@ -42,14 +42,14 @@ def test_values_are_changed_together_and_go_back_to_their_defaults():
     ("values", "reset", "says"),
     [
         ({"movs": 4}, [], "did you mean moves"),
-        ({}, ["zzz"], "known are"),
+        ({}, ["zzz"], "valid settings are"),
         ({"moves": 0}, [], "between 1 and"),
         ({"moves": None}, [], "whole number"),
         ({"moves": True}, [], "whole number"),
         ({"moves": "4"}, [], "whole number"),
         ({"moves": 4, "dead_after_s": 0}, [], "dead_after_s"),
-        ({"moves": 4}, ["moves"], "say one"),
-        ({5: 4}, [], "is a text"),
+        ({"moves": 4}, ["moves"], "both set and reset"),
+        ({5: 4}, [], "must be a string"),
     ],
 )
 def test_what_cannot_be_is_refused_and_nothing_of_it_is_done(values, reset, says):

@@ -52,10 +52,10 @@ def test_settings_survive_the_way_through_a_mapping(kind, mapping):
     [
         ("queue", "leese_ms", "did you mean lease_ms"),
         ("queue", "max_backlog_record", "did you mean max_backlog_records"),
-        ("queue", "retention_ms", "is one of a topic, not of a queue"),
-        ("topic", "overflow", "is one of a queue, not of a topic"),
-        ("topic", "zzz", "known are partitions"),
-        ("topic", 5, "must be a text"),
+        ("queue", "retention_ms", "applies to a topic, not to a queue"),
+        ("topic", "overflow", "applies to a queue, not to a topic"),
+        ("topic", "zzz", "valid settings are partitions"),
+        ("topic", 5, "must be a string"),
     ],
 )
 def test_an_unknown_setting_is_refused_with_a_hint(kind, key, said):
