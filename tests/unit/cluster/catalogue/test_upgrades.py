@@ -23,7 +23,7 @@ from cluster.model.features import DEFINITIONS_FEATURE, DEPTH_FEATURE, FEATURES,
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import House, modern
 
-FORMAT_2 = Path(__file__).with_name("snapshots") / "format-2.cbor"
+FORMAT_2 = Path(__file__).parents[1] / "snapshots" / "format-2.cbor"
 """A snapshot that the version before feature 3 has written, of a cluster with nodes, moves and deleted topics."""
 NEWS: list[Command] = [
     CreateVirtualHost("shop", "shop", 5),
