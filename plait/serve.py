@@ -1,10 +1,10 @@
-"""The broker's process: from settings to a node that serves, and back to a clean end.
+"""Startup and graceful shutdown of the broker process.
 
-    settings ──> process set-up (files, allocator, log) ──> HTTP ──> Node.open ──> gateway ──> ready file
-                          signal ──> leadership is handed over ──> gateway ends ──> node ends ──> HTTP ends
+Startup configures the process, starts HTTP, opens the node, starts the native gateway and writes the ready file.
+Shutdown transfers leaderships, then stops the gateway, the node and HTTP.
 
-The server's packages lie in plait/_server in an installed Plait and in the repository's root in a checkout;
-only this process has that folder on its path.
+The server packages are in plait/_server when installed and in the repository root in a checkout. Only the broker
+process adds that directory to `sys.path`.
 """
 
 from __future__ import annotations
@@ -39,57 +39,56 @@ if TYPE_CHECKING:
     from replication.runtime.environment import Environment
 
 PROFILE_VARIABLE = "PLAIT_PROFILE"
-"""Names a file that gets a cProfile of the broker at its end, for the benchmark."""
+"""Environment variable naming the file to which the broker writes cProfile data at exit."""
 MMAP_THRESHOLD_BYTES = 32 << 20
-"""Buffers up to this size come from the heap: mapping and unmapping each of them costs more than using it."""
+"""Buffers up to this size come from the heap, because mapping each one costs more than using it."""
 TRIM_THRESHOLD_BYTES = 64 << 20
-"""Free memory at the heap's top that is kept rather than given back to the machine."""
+"""Free memory that malloc keeps at the top of the heap instead of returning it to the OS."""
 GC_THRESHOLD_OBJECTS = 50_000
-"""Net new objects between two runs of Python's cycle collector; hardly anything here makes cycles."""
+"""Net allocations between garbage collections. The broker creates few reference cycles."""
 BATCH_MARGIN_BYTES = 4096
-"""What a batch with one record of the largest size has beside it."""
+"""Allowance for batch overhead around one record of the maximum size."""
 M_TRIM_THRESHOLD = -1
-"""glibc's number of that parameter of mallopt(3)."""
 M_MMAP_THRESHOLD = -3
-"""glibc's number of that parameter of mallopt(3)."""
+"""glibc's parameter numbers for mallopt(3)."""
 
 
 EVERYWHERE = ("0.0.0.0", "::")
-"""Hosts to listen on that nobody can be sent to."""
+"""Wildcard hosts, which can be bound but not advertised."""
 
 Address = tuple[str, int]
 HTTP = "http"
-"""How an error says that it is about the address of the pages."""
+"""Value of `OSError.filename` that attributes a bind error to the HTTP listener."""
 
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
-    """Where this node listens, where it is reached, and which other nodes it looks for."""
+    """This node's listen and advertised addresses, and the peers it bootstraps with or joins."""
 
     native: Address
     native_told: Address | None
-    """What clients and other nodes are told; None: nothing that would help them."""
+    """None if the node listens on a wildcard host and no advertised address is set."""
     peer: Address
     peer_told: Address | None
     http: Address | None
-    """Where health, readiness and metrics are served; None: nowhere."""
+    """None if the HTTP listener is disabled."""
     alone: bool
-    """It neither founds a cluster with others nor joins one: it may go without what it was not told."""
+    """True without --initial and --join. The default peer and HTTP listeners are then optional."""
     initial: Mapping[int, Address] | None
-    """By the ids that they get."""
+    """Peer addresses of the bootstrap nodes, by node ID."""
     node_id: int
     join: Sequence[Address]
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What the settings come to."""
+    """Validated startup values derived from the settings."""
 
     addresses: Addresses
     secret: bytes = field(repr=False)
-    """The cluster's; none: nodes prove nothing to each other."""
+    """The cluster secret. If empty, peers are not authenticated."""
     warnings: Sequence[str]
-    """What is open and not guarded."""
+    """One warning for each exposed, unauthenticated listener."""
     descriptors: DescriptorBudget
 
 
@@ -101,7 +100,7 @@ def serve(settings: Settings) -> int:
     except SettingsError as error:
         exit_codes.complain(str(error))
         return exit_codes.USAGE
-    gc.disable()  # imports make many objects and no garbage
+    gc.disable()  # imports create many objects but no garbage
     _use_server_packages()
     _set_up_allocator()
     profile = os.environ.get(PROFILE_VARIABLE, "")
@@ -109,7 +108,7 @@ def serve(settings: Settings) -> int:
 
 
 def planned(settings: Settings) -> Plan:
-    """All that can be found out before anything is started. Raises SettingsError."""
+    """Validate the settings before anything starts. Raises SettingsError."""
     addresses, secret = find_addresses(settings), cluster_secret(settings)
     doors = [native_door(addresses.native), peer_door(addresses.peer, bool(secret))]
     if addresses.http is not None:
@@ -118,7 +117,7 @@ def planned(settings: Settings) -> Plan:
 
 
 def find_addresses(settings: Settings) -> Addresses:
-    """What the settings say about addresses, put together. Raises SettingsError."""
+    """Parse the address settings and fill in defaults. Raises SettingsError."""
     native = _parsed("native", settings.native)
     native_told = _told("advertise_native", settings.advertise_native, native)
     peer = _parsed("peer", settings.peer) if settings.peer else _beside(native)
@@ -127,10 +126,10 @@ def find_addresses(settings: Settings) -> Addresses:
     join = _parsed_nodes("join", settings.join)
     if initial and join:
         raise SettingsError(
-            "settings initial and join: a node founds a cluster with others, or joins one; say one"
+            "settings initial and join are both set; use initial to bootstrap a cluster or join to enter one"
         )
     if (initial or join) and (peer_told is None or peer_told[1] == 0):
-        raise SettingsError("setting advertise_peer: say where the other nodes reach this one, as HOST:PORT")
+        raise SettingsError("setting advertise_peer: required; give the HOST:PORT that other nodes can connect to")
     if initial and peer_told not in initial:
         initial, join = [], initial
     return Addresses(
@@ -171,20 +170,20 @@ def _told(setting: str, text: str, listen: Address) -> Address | None:
     if text:
         host, port = _parsed(setting, text)
         if host in EVERYWHERE or port == 0:
-            raise SettingsError(f"setting {setting}: nobody can connect to {text}: say where this node is reached")
+            raise SettingsError(f"setting {setting}: cannot advertise {text}; give a reachable host and port")
         return host, port
     return None if listen[0] in EVERYWHERE else listen
 
 
 def _beside(native: Address) -> Address:
-    """The address for other nodes, when none is named."""
+    """Return the default peer address: the native host and the next port."""
     host, port = native
     return host, port + 1 if 0 < port < PORT_MAX else 0
 
 
 def _run(settings: Settings, plan: Plan) -> int:
-    # structlog takes rich along for coloured tracebacks when it is there: 45 ms of the start, never used here
-    sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how a module is barred
+    # structlog imports rich for coloured tracebacks, which are unused here and cost 45 ms at startup.
+    sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None blocks the import
     import structlog
     import trio
 
@@ -198,7 +197,7 @@ def _run(settings: Settings, plan: Plan) -> int:
         structlog.get_logger("plait.serve").warning("not guarded", why=warning)
     try:
         trio.run(_serve, settings, plan)
-    except KeyboardInterrupt:  # before the loop ran
+    except KeyboardInterrupt:  # interrupted before the event loop started
         return exit_codes.INTERRUPTED
     except (*expected, BaseExceptionGroup) as error:
         causes = list(_causes(error))
@@ -209,7 +208,7 @@ def _run(settings: Settings, plan: Plan) -> int:
         exit_codes.complain(_explained(causes[0], settings))
         return exit_codes.FAILED
     finally:
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # all is done: it must not turn a clean end into another
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a late SIGTERM must not change the exit code
     return exit_codes.DONE
 
 
@@ -259,9 +258,9 @@ async def _serve(settings: Settings, plan: Plan) -> None:
 
 
 async def _open_http(environment: Environment, settings: Settings, plan: Plan, metrics: Metrics) -> str:
-    """Serve the pages from now on; their address, "" for nowhere. Raises OSError.
+    """Start the HTTP gateway and return its address, or "" if it does not run. Raises OSError.
 
-    A broker that runs alone and was not told where goes without them where the place is taken.
+    A standalone broker that cannot bind the default address only logs a warning.
     """
     import structlog
 
@@ -292,7 +291,7 @@ async def _open_http(environment: Environment, settings: Settings, plan: Plan, m
 async def _open(
     environment: Environment, settings: NodeSettings, health: Health, signals: AsyncIterator[int]
 ) -> Node | None:
-    """The node, when it serves: one of a cluster may wait for the others. None: it was told to end before."""
+    """Open the node, which may wait for its peers. Return None if a shutdown signal arrives first."""
     from node.node import Node
 
     node: Node | None = None
@@ -306,7 +305,7 @@ async def _open(
 
 
 async def _unless_asked_to_end(signals: AsyncIterator[int], work: Callable[[], Awaitable[None]]) -> None:
-    """Do it; it is cancelled when somebody asks the node to end."""
+    """Run `work`, cancelling it if a shutdown signal arrives."""
     import trio
 
     async def end_when_asked() -> None:
@@ -326,7 +325,7 @@ async def _end_at_once_when_asked_again(signals: AsyncIterator[int]) -> None:
 
 
 def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
-    """What the node is told of it. What is not given by name is as the cluster is set."""
+    """Build the node's settings. Overrides that are not set fall back to the cluster-wide settings."""
     from node.metadata.controller import ControllerSettings
     from node.monitoring.resource_monitor import space_of
     from node.node import NodeSettings
@@ -361,7 +360,7 @@ def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
 
 
 def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
-    """Tell whoever waits for it that clients are welcome: the ready file, and a few lines for people."""
+    """Write the ready file and print the startup banner."""
     import msgspec
 
     from plait.version import __version__
@@ -380,7 +379,7 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
         draft = f"{settings.ready_file}.{os.getpid()}.tmp"
         with open(draft, "wb") as file:
             file.write(msgspec.json.encode(facts))
-        os.replace(draft, settings.ready_file)  # readers see all of it or nothing
+        os.replace(draft, settings.ready_file)  # atomic, so readers never see a partial file
     if settings.log.format == "console":
         print(
             f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
@@ -397,7 +396,7 @@ def _withdraw_ready_file(settings: Settings) -> None:
 
 
 def _settle_down() -> None:
-    """What was made until now stays until the end: the cycle collector need not look at it again."""
+    """Enable garbage collection, exempting the long-lived objects created during startup."""
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD_OBJECTS, 20, 100)
     gc.enable()
@@ -410,17 +409,17 @@ def _use_server_packages() -> None:
 
 
 def _set_up_allocator() -> None:
-    """Keep buffers of 128 KiB and more on the heap (glibc maps each anew: 34 times slower at 256 KiB)."""
+    """Keep large buffers on the heap. glibc maps each one from 128 KiB up, which is 34 times slower at 256 KiB."""
     import ctypes
 
-    with contextlib.suppress(OSError, AttributeError):  # another C library: it has its own ways
+    with contextlib.suppress(OSError, AttributeError):  # the C library may not be glibc
         library = ctypes.CDLL(None)
         library.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
         library.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
 
 
 def _connection_limit(settings: Settings, descriptors: DescriptorBudget) -> int:
-    """The configured limit, or with a warning the lower one that fits the descriptor limit."""
+    """Return the client connection limit, lowered with a warning if there are too few file descriptors."""
     import structlog
 
     if descriptors.clients < settings.connections_max:
@@ -444,7 +443,7 @@ def _run_profiled(settings: Settings, plan: Plan, file: str) -> int:
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """What really went wrong, out of the groups in which trio hands it up."""
+    """Yield the leaf exceptions of nested exception groups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from _causes(inner)
@@ -453,7 +452,7 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
 
 
 def _explained(error: BaseException, settings: Settings) -> str:
-    """One line: what happened, and what to do."""
+    """Format a fatal error as one line, with the fix if one is known."""
     if not isinstance(error, OSError):
         return f"{os.path.abspath(settings.data)}: {error}"
     where, flag = settings.native, "--native"
@@ -465,4 +464,4 @@ def _explained(error: BaseException, settings: Settings) -> str:
         return f"cannot listen on {where}: {error.strerror}; choose another address with {flag}"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST, errno.ENOENT):
         return f"cannot use {error.filename or settings.data}: {error.strerror}; choose a folder with --data"
-    return f"stopped by the machine: {error}"
+    return f"operating system error: {error}"

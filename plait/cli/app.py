@@ -1,7 +1,4 @@
-"""The tree of commands, and how each of them ends.
-
-Commands are named by module and imported when they are called, so that each starts as fast as it can.
-"""
+"""The command tree of `plait`. Commands are imported on first use to keep startup fast."""
 
 from __future__ import annotations
 
@@ -10,21 +7,21 @@ from typing import Annotated
 
 from cyclopts import App, CycloptsError, Parameter, UnusedCliTokensError
 
+from plait.cli.commands.serve import run_serve
 from plait.config import exit_codes
 from plait.version import __version__
 
 GLOBAL_FLAGS = {"--server": True, "--namespace": True, "--timeout": True, "--json": False}
-"""Flags that may also stand before the command, and whether a value follows."""
+"""Flags that may also precede the command, mapped to whether they take a value."""
 
 
 def build() -> App:
-    """The command line of `plait`."""
+    """Build the cyclopts application with all commands registered."""
     app = App(
         name="plait",
-        help="Plait, a distributed message broker: run one, and work with its topics and queues.",
+        help="Plait, a distributed message broker. Run a broker and manage its topics and queues.",
         help_epilogue=(
-            "Exit codes: 0 done, 1 the broker answered with an error, 2 wrong usage, "
-            "3 broker not reached, 4 timed out, 130 interrupted."
+            "Exit codes: 0 success, 1 error, 2 invalid usage, 3 broker unreachable, 4 timed out, 130 interrupted."
         ),
         help_format="plaintext",
         version=__version__,
@@ -34,28 +31,29 @@ def build() -> App:
         suppress_keyboard_interrupt=False,
     )
     app.command(_serve, name="serve")
-    app.command("plait.cli.commands.topic:app", name="topic", help="Create, list, describe and delete topics.")
-    app.command("plait.cli.commands.queue:app", name="queue", help="Create, list, describe and delete queues.")
-    app.command("plait.cli.commands.cluster:app", name="cluster", help="Show how the cluster is, and set it.")
-    app.command("plait.cli.commands.node:app", name="node", help="Drain nodes, take them back, remove them.")
-    about = "List, create, delete and seek the subscriptions of a topic."
-    app.command("plait.cli.commands.subscription:app", name="subscription", help=about)
+    app.command("plait.cli.commands.topic:app", name="topic", help="Manage topics.")
+    app.command("plait.cli.commands.queue:app", name="queue", help="Manage queues and their messages.")
+    app.command("plait.cli.commands.cluster:app", name="cluster", help="Show cluster status and settings.")
+    app.command("plait.cli.commands.node:app", name="node", help="Drain, reactivate and remove nodes.")
+    app.command(
+        "plait.cli.commands.subscription:app", name="subscription", help="Manage the subscriptions of a topic."
+    )
     app.command("plait.cli.commands.group:app", name="group", help="List and describe consumer groups.")
     app.command(
         "plait.cli.commands.transaction:app", name="transaction", help="List, describe and abort transactions."
     )
     app.command(
-        "plait.cli.commands.publish:publish", name="publish", help="Publish messages: one, or a file of them."
+        "plait.cli.commands.publish:publish", name="publish", help="Publish a message or a file of messages."
     )
     app.command(
         "plait.cli.commands.consume:consume", name="consume", help="Print the messages of a queue or topic."
     )
-    app.command("plait.bench.single.command:app", name="bench", help="Measure a broker on this machine.")
+    app.command("plait.bench.single.command:app", name="bench", help="Run benchmarks on this machine.")
     return app
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run the command that the arguments name. Returns the exit code; prints what people need to know."""
+    """Run a command and return its exit code. Usage errors are printed to stderr."""
     try:
         result = build()(hoisted(arguments))
     except CycloptsError as error:
@@ -63,24 +61,22 @@ def run(arguments: Sequence[str]) -> int:
         return exit_codes.USAGE
     except KeyboardInterrupt:
         return exit_codes.INTERRUPTED
-    except BrokenPipeError:  # whoever read our output has seen enough
+    except BrokenPipeError:  # the reader closed the pipe, as `head` does
         exit_codes.drop_output()
         return exit_codes.DONE
     return result if isinstance(result, int) else exit_codes.DONE
 
 
 def _explained(error: CycloptsError) -> str:
-    """What is wrong with the command line, and where to look."""
+    """Format a parsing error as one line."""
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
-        return (
-            f"there is no place for {error.unused_tokens[0]!r}; put what belongs together in quotes, or see --help"
-        )
+        return f"unexpected argument {error.unused_tokens[0]!r}; quote values that contain spaces, or see --help"
     told = str(error)
     return f"{told[:1].lower()}{told[1:].rstrip('.')}; see --help"
 
 
 def hoisted(arguments: Sequence[str]) -> list[str]:
-    """Global flags that stand before the command, moved to where the command takes them."""
+    """Move global flags from before the command to after it, where the parser expects them."""
     rest = list(arguments)
     front: list[str] = []
     while rest and rest[0].partition("=")[0] in GLOBAL_FLAGS:
@@ -94,6 +90,4 @@ def hoisted(arguments: Sequence[str]) -> list[str]:
 
 def _serve(*flags: Annotated[str, Parameter(show=False, allow_leading_hyphen=True)]) -> int:
     """Run a broker; `plait serve --help` shows its settings."""
-    from plait.cli.main import main
-
-    return main(["serve", *flags])
+    return run_serve(flags)

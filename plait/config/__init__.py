@@ -1,0 +1,1 @@
+"""Broker settings and process configuration."""

@@ -11,7 +11,7 @@ RESERVED_FILES = 112
 PEER_CONNECTIONS_MAX = 128
 """Descriptors kept for peer links, two per node; at most an eighth of the descriptor limit."""
 TRANSIENT_CONNECTIONS_MAX = 64
-"""HTTP connections, peer handshakes and clients being refused, each; at most 1/32 of the descriptor limit."""
+"""Separate limit for HTTP connections, peer handshakes and refused clients; at most 1/32 of all descriptors."""
 CONNECTIONS_MIN = 8
 """Connections that each listener accepts however low the descriptor limit is."""
 
@@ -35,7 +35,7 @@ class DescriptorBudget:
 
 
 def descriptors_needed(clients: int) -> int:
-    """A descriptor limit that fits this many clients and the full reserve."""
+    """Return the descriptor limit needed for this many clients plus the full reserve."""
     return clients + RESERVED_FILES + PEER_CONNECTIONS_MAX + 3 * TRANSIENT_CONNECTIONS_MAX
 
 
@@ -49,7 +49,7 @@ def raise_descriptor_limit() -> None:
 
 
 def descriptor_budget() -> DescriptorBudget:
-    """The budget under this process's current limit."""
+    """Return the budget for this process's current descriptor limit."""
     import resource
 
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -9,17 +9,17 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udf
 
 
 def escape(text: str) -> str:
-    """The text on one line, with control characters written as in a Python string literal."""
+    """Escape control characters, including newlines, as in a Python string literal."""
     return _CONTROL.sub(lambda match: ascii(match[0])[1:-1], text)
 
 
 def escape_bytes(data: bytes) -> str:
-    """As `escape`; bytes that are not UTF-8 are escaped too."""
+    """Decode bytes, escaping control characters and invalid UTF-8."""
     return escape(data.decode(errors="backslashreplace"))
 
 
 def escape_json(document: bytes) -> bytes:
-    """An equivalent one-line JSON document without raw control characters. Encoders escape only C0."""
+    """Escape the control characters left in a one-line JSON document. Encoders escape only C0."""
     if document.isascii() and b"\x7f" not in document:
         return document
     return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", document.decode()).encode()

@@ -1,10 +1,10 @@
-"""How a command ends: exit codes that scripts can rely on, and the one line that people read.
+"""Stable exit codes and error output of the `plait` command.
 
-0    done
-1    the broker answered with an error, or could not be started
-2    the command line or a setting is wrong
-3    the broker cannot be reached
-4    the time allowed ran out
+0    success
+1    the broker returned an error or could not start, or I/O failed
+2    invalid command line or setting
+3    broker unreachable
+4    timed out
 130  interrupted
 """
 
@@ -23,22 +23,22 @@ TIMED_OUT = 4
 INTERRUPTED = 130
 
 CODES_OF_ERRORS = {"unavailable": UNREACHABLE, "timed_out": TIMED_OUT}
-"""Exit codes of the errors (by stable code) that do not mean that the broker answered."""
+"""Client error codes that have a dedicated exit code."""
 
 
 def complain(message: str, *, multiline: bool = False) -> None:
-    """One line on standard error; `multiline` keeps line breaks, for quoting a log."""
+    """Print an escaped message to stderr as one line. `multiline` keeps line breaks, for quoting a log."""
     lines = message.split("\n") if multiline else [message]
     print("plait:", "\n".join(map(escape, lines)), file=sys.stderr)
 
 
 def of_error(code: str) -> int:
-    """The exit code for an error of the client."""
+    """Return the exit code for a client error code."""
     return CODES_OF_ERRORS.get(code, FAILED)
 
 
 def drop_output() -> None:
-    """Make what is still in the buffer of standard output vanish: its reader has gone."""
+    """Redirect stdout to the null device, so that the flush at exit cannot fail on a closed pipe."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)

@@ -1,10 +1,7 @@
-"""Doors: the addresses at which a broker listens, and which of them may be open to other machines.
+"""Startup check that no unauthenticated listener is exposed to other machines.
 
-    on loopback                        open
-    off loopback, guarded              open        whoever comes must prove something first
-    off loopback, not guarded          refused at the start, or open with a warning when told --insecure
-
-Pure, but for the look-up of names, which is handed in.
+A listener must be on loopback or require authentication. Otherwise the broker refuses to start, or with --insecure
+logs a warning.
 """
 
 from __future__ import annotations
@@ -17,42 +14,42 @@ from plait.config.settings import SettingsError
 
 Address = tuple[str, int]
 Resolve = Callable[[str], Iterable[str]]
-"""All IP addresses of a name; raises OSError where nobody knows it."""
+"""Resolves a host name to all its IP addresses. Raises OSError if resolution fails."""
 
 
 @dataclass(frozen=True, slots=True)
 class Door:
-    """One address to listen on."""
+    """A listen address, and the phrases that describe the risk of exposing it."""
 
     setting: str
     address: Address
     guarded: bool
     open_to: str
-    """Who comes in where it is not guarded."""
+    """Who can connect if the listener is unauthenticated."""
     guard: str = ""
-    """What would guard it, as something to do; empty: nothing does yet."""
+    """How to enable authentication. Empty if the listener supports none."""
     act: str = "do anything"
-    """What they can do there."""
+    """What an unauthenticated connection can do."""
 
 
 def native_door(address: Address) -> Door:
-    """The clients': nobody has to say who they are yet."""
-    return Door("native", address, False, "clients that say nothing about who they are")
+    """Describe the native client listener, which has no authentication."""
+    return Door("native", address, False, "unauthenticated clients")
 
 
 def http_door(address: Address) -> Door:
-    """Those who look after it: nothing can be changed there."""
-    return Door("http", address, False, "whoever wants to read its health and figures", act="read them")
+    """Describe the read-only health and metrics listener."""
+    return Door("http", address, False, "unauthenticated HTTP clients", act="read health and metrics")
 
 
 def peer_door(address: Address, has_secret: bool) -> Door:
-    """The other nodes'."""
+    """Describe the peer listener, which is authenticated if a cluster secret is set."""
     what_to_do = "give all nodes the same --cluster-secret-file"
-    return Door("peer", address, has_secret, "whoever claims to be a node of the cluster", what_to_do)
+    return Door("peer", address, has_secret, "unauthenticated peers", what_to_do)
 
 
 def judge(doors: Iterable[Door], insecure: bool, resolve: Resolve) -> list[str]:
-    """What to warn of at the start. Raises SettingsError for the first door that must not be open."""
+    """Raise SettingsError for the first exposed listener, or with `insecure` return a warning for each."""
     warnings = []
     for door in doors:
         if door.guarded or is_loopback(door.address[0], resolve):
@@ -60,9 +57,9 @@ def judge(doors: Iterable[Door], insecure: bool, resolve: Resolve) -> list[str]:
         host, port = door.address
         where = f"{f'[{host}]' if ':' in host else host}:{port}"
         if insecure:
-            warnings.append(f"{where} is open to {door.open_to}: everyone who reaches it may {door.act}")
+            warnings.append(f"{where} is open to {door.open_to}: anyone who can connect may {door.act}")
             continue
-        ways_out = [door.guard, "listen on loopback (127.0.0.1)", "or say --insecure if nobody else reaches it"]
+        ways_out = [door.guard, "listen on loopback (127.0.0.1)", "or pass --insecure on a trusted network"]
         raise SettingsError(
             f"setting {door.setting}: {where} can be reached from other machines, and would be open to "
             f"{door.open_to}; nothing was started: {', '.join(filter(None, ways_out))}"
@@ -71,21 +68,21 @@ def judge(doors: Iterable[Door], insecure: bool, resolve: Resolve) -> list[str]:
 
 
 def is_loopback(host: str, resolve: Resolve) -> bool:
-    """Whether only this machine reaches it: 127.0.0.0/8, ::1, localhost, and names that stand for such only."""
+    """Return whether a host is localhost or resolves only to loopback addresses (127.0.0.0/8, ::1)."""
     if host == "localhost":
         return True
     if (numeric := _numeric(host)) is not None:
         return _only_this_machine(numeric)
     try:
         found = [_numeric(address) for address in resolve(host)]
-    except OSError:  # it may mean anything by the time that it is listened on
+    except OSError:  # the name could resolve to a public address by the time it is bound
         return False
     return bool(found) and all(address is not None and _only_this_machine(address) for address in found)
 
 
 def addresses_of(name: str) -> Iterator[str]:
-    """What this machine makes of a name. Raises OSError."""
-    import socket  # only for those who listen on names
+    """Yield the IP addresses of a host name. Raises OSError."""
+    import socket  # imported lazily to keep startup fast
 
     for *_, address in socket.getaddrinfo(name, None, type=socket.SOCK_STREAM):
         yield str(address[0])

@@ -1,7 +1,4 @@
-"""How the broker's log looks: lines for people, or one JSON object a line; always on standard error.
-
-event ──level──> time, level, logger, node ──not too many of the same──> a line
-"""
+"""Broker logging: rate-limited console or JSON lines on stderr."""
 
 from __future__ import annotations
 
@@ -18,23 +15,23 @@ from plait.config.escaping import escape, escape_json
 
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 SAME_LINES_MAX = 100
-"""Lines with the same event in SAME_WINDOW_S; the next one that is written says how many were left out."""
+"""Maximum lines per event in each window. The next line written reports the suppressed count as `left_out`."""
 SAME_WINDOW_S = 10
-"""The time in which they are counted."""
+"""Length of the rate-limit window."""
 EVENTS_MAX = 1_000
-"""Different events that are counted; more would mean that events are not constant text."""
+"""Maximum distinct events tracked. Bounds memory in case an event text is not constant."""
 
 Event = MutableMapping[str, Any]
 
 
 class Floods:
-    """Leaves out lines of an event that comes too often; pure but for the time that it is told."""
+    """Suppresses log events that repeat too often."""
 
     def __init__(self) -> None:
-        self._counts: dict[str, list[float]] = {}  # event: [when the window began, lines in it, left out]
+        self._counts: dict[str, list[float]] = {}  # event -> [window start, lines written, lines suppressed]
 
     def admits(self, event: str, now_s: float) -> tuple[bool, int]:
-        """(whether to write it, how many like it were left out before)."""
+        """Return whether to write this event, and how many suppressed occurrences to report with it."""
         if event not in self._counts and len(self._counts) >= EVENTS_MAX:
             self._counts.clear()
         count = self._counts.setdefault(event, [now_s, 0, 0])
@@ -49,7 +46,7 @@ class Floods:
 
 
 class _Named:
-    """A logger that knows its name; what is written is a line already."""
+    """A named structlog sink that writes rendered lines to a stream."""
 
     def __init__(self, stream: TextIO, name: str) -> None:
         self.name = name
@@ -66,12 +63,12 @@ _node: dict[str, Any] = {}
 
 
 def set_node(node_id: int) -> None:
-    """Every line from now on says which node wrote it."""
+    """Add the node ID to all later JSON log lines."""
     _node["node_id"] = node_id
 
 
 def set_up(form: str, level: str) -> None:
-    """Have everything that is logged from now on written in `form` ("console" or "json")."""
+    """Configure structlog with a format ("console" or "json") and a minimum level."""
     floods = Floods()
 
     def leave_out_floods(_: Any, method: str, event: Event) -> Event:
@@ -118,7 +115,7 @@ def _escape_fields(_: Any, method: str, event: Event) -> Event:
 
 
 def _json_fields(logger: Any, method: str, event: Event) -> Event:
-    """What every line has, first and in this order; then what the event brings."""
+    """Put the common fields first, in a fixed order, followed by the event's own fields."""
     rest = dict(event)
     own = {"time": rest.pop("time"), "level": method, "logger": logger.name, "event": rest.pop("event"), **_node}
     return {**own, **rest}

@@ -1,20 +1,20 @@
-"""The cluster's secret: out of the settings, or out of the file that they name. It is never printed."""
+"""Load and validate the cluster secret. Errors never include its value."""
 
 from __future__ import annotations
 
 from plait.config.settings import Settings, SettingsError
 
 SECRET_CHARACTERS_MIN = 16
-"""Shortest cluster secret: shorter ones can be found by trying."""
+"""A shorter secret could be brute-forced."""
 SECRET_CHARACTERS_MAX = 1_024
-"""Longest cluster secret: a longer one is some other file."""
-_MAKE_ONE = "make one with: openssl rand -base64 32"
+"""A longer secret suggests that the wrong file was given."""
+_MAKE_ONE = "generate one with: openssl rand -base64 32"
 
 
 def cluster_secret(settings: Settings) -> bytes:
-    """The secret without white space around it; b"" where none is set. Raises SettingsError."""
+    """Return the secret without surrounding whitespace, or b"" if none is set. Raises SettingsError."""
     if settings.cluster_secret and settings.cluster_secret_file:
-        raise SettingsError("cluster_secret and cluster_secret_file are both set: name the secret in one place")
+        raise SettingsError("cluster_secret and cluster_secret_file are both set; remove one")
     if settings.cluster_secret_file:
         return _checked(_read(settings.cluster_secret_file), f"the file {settings.cluster_secret_file}")
     if settings.cluster_secret:
@@ -25,20 +25,20 @@ def cluster_secret(settings: Settings) -> bytes:
 def _read(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
-            return file.read(SECRET_CHARACTERS_MAX + 16)  # and a line's end
+            return file.read(SECRET_CHARACTERS_MAX + 16)  # allow for a trailing newline
     except OSError as error:
-        raise SettingsError(f"cannot read the cluster's secret from {path}: {error.strerror}") from None
-    except UnicodeDecodeError:  # its message would show a part of it
-        raise SettingsError(f"the cluster's secret in {path} is not text: {_MAKE_ONE}") from None
+        raise SettingsError(f"cannot read the cluster secret from {path}: {error.strerror}") from None
+    except UnicodeDecodeError:  # the exception's message would leak part of the secret
+        raise SettingsError(f"the cluster secret in {path} is not text; {_MAKE_ONE}") from None
 
 
 def _checked(text: str, source: str) -> bytes:
     secret = text.strip()
     if len(secret) < SECRET_CHARACTERS_MIN:
         raise SettingsError(
-            f"{source}: a cluster's secret has at least {SECRET_CHARACTERS_MIN} characters, "
-            f"this one has {len(secret)}; {_MAKE_ONE}"
+            f"{source}: the cluster secret must have at least {SECRET_CHARACTERS_MIN} characters, got "
+            f"{len(secret)}; {_MAKE_ONE}"
         )
     if len(secret) > SECRET_CHARACTERS_MAX:
-        raise SettingsError(f"{source}: a cluster's secret has at most {SECRET_CHARACTERS_MAX} characters")
+        raise SettingsError(f"{source}: the cluster secret must have at most {SECRET_CHARACTERS_MAX} characters")
     return secret.encode()

@@ -1,14 +1,15 @@
-"""The broker's settings: what there is, and where the values come from.
+"""Broker settings, loaded from flags, environment variables and a TOML file, in this order of precedence:
 
     flag --log-format json  >  variable PLAIT_LOG__FORMAT=json  >  file: [log] format = "json"  >  default
 
-Every setting has one name in three spellings. A name that no setting has is an error that names the nearest
-known one and the place where it stands, so that a typing mistake never becomes a silent default.
+An unknown name is an error that gives its source and the closest match, so a typo never silently selects a
+default.
 """
 
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
@@ -20,161 +21,162 @@ from plait.wire.addresses import PORT_MAX, split_address
 
 VARIABLE_PREFIX = "PLAIT_"
 VARIABLES_OF_OTHERS = frozenset({"CONFIG", "SERVER", "NAMESPACE", "PROFILE"})
-"""PLAIT_ variables that are no settings of the broker: the config file's place, and the command line's own."""
+"""PLAIT_* variables that are valid but are not broker settings."""
 SERVICE_LINK = re.compile(r"PLAIT(_.*)?_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP)(_.*)?)")
-"""Variables that Kubernetes and Docker set for a service that is called "plait": they are nobody's mistake."""
+"""Matches the variables that Kubernetes and Docker inject for a service named "plait". They are ignored."""
 
 OFF = "off"
-"""In place of an address: not at all."""
+"""Address value that disables the HTTP listener."""
 HTTP_ABOVE_NATIVE = 2
-"""Where pages are served unless they are told where: so many ports above native's."""
+"""Offset of the default HTTP port from the native port."""
 
 SIZE_UNITS = {"": 1, "B": 1, "KB": 10**3, "KIB": 2**10, "MB": 10**6, "MIB": 2**20, "GB": 10**9, "GIB": 2**30}
 SIZE = re.compile(r"\s*(\d+)\s*([A-Za-z]*)\s*")
 
 
 class SettingsError(Exception):
-    """A setting is unknown, malformed or out of range. The message names the place. Nothing was started."""
+    """A setting is unknown, malformed or out of range. The message names its source."""
 
 
 class Log(Struct, frozen=True, forbid_unknown_fields=True):
-    """What the broker says about itself, on standard error."""
+    """Logging settings. The broker logs to stderr."""
 
     format: Annotated[
-        Literal["console", "json"], Meta(description="Lines for people, or one JSON object a line")
+        Literal["console", "json"], Meta(description="Log format: readable text or one JSON object per line")
     ] = "console"
-    level: Annotated[
-        Literal["debug", "info", "warning", "error"], Meta(description="The least important line that is written")
-    ] = "info"
+    level: Annotated[Literal["debug", "info", "warning", "error"], Meta(description="Minimum log level")] = "info"
 
 
 class Storage(Struct, frozen=True, forbid_unknown_fields=True):
-    """How the data directory is used."""
+    """Write-ahead log and disk space settings."""
 
     wal_file_bytes: Annotated[
         int,
         Meta(
             ge=1 << 20,
             le=1 << 30,
-            description="Size of one file of the write-ahead log; about three times as much stays in memory",
+            description="Size of each write-ahead log file; about three times this amount is kept in memory",
             extra={"unit": "bytes", "shape": "SIZE"},
         ),
     ] = 32 << 20
     min_free_bytes: Annotated[
         Annotated[int, Meta(ge=0)] | None,
         Meta(
-            description="Free disk space below which this node takes no publishes, whatever the cluster's is",
+            description="Free disk space below which this node refuses publishes",
             extra={"unit": "bytes", "shape": "SIZE", "default": "the cluster's min_free_bytes (256MiB)"},
         ),
     ] = None
 
 
 class Settings(Struct, frozen=True, forbid_unknown_fields=True):
-    """Everything that `plait serve` can be told."""
+    """All settings of `plait serve`."""
 
     native: Annotated[
         str,
         Meta(
-            description="Where Plait's own protocol is served; port 0 picks a free one",
+            description="Listen address for native protocol clients; port 0 picks a free port",
             extra={"shape": "HOST:PORT"},
         ),
     ] = "127.0.0.1:4150"
-    data: Annotated[
-        str, Meta(description="Folder that keeps everything; it is made when missing", extra={"shape": "DIR"})
-    ] = "./plait-data"
+    data: Annotated[str, Meta(description="Data directory, created if missing", extra={"shape": "DIR"})] = (
+        "./plait-data"
+    )
     ready_file: Annotated[
         str,
         Meta(
-            description="File that is written, as JSON with the real addresses, when clients are welcome",
+            description="JSON file to write with the bound addresses once the broker accepts clients",
             extra={"shape": "FILE"},
         ),
     ] = ""
     advertise_native: Annotated[
         str,
         Meta(
-            description="Where clients reach this node, if not where --native listens",
+            description="Address advertised to clients, if different from --native",
             extra={"shape": "HOST:PORT"},
         ),
     ] = ""
     peer: Annotated[
         str,
         Meta(
-            description="Where this node listens for other nodes. Empty: native's host, the next port",
-            extra={"shape": "HOST:PORT"},
+            description="Listen address for other nodes",
+            extra={"shape": "HOST:PORT", "default": "the --native port + 1"},
         ),
     ] = ""
     advertise_peer: Annotated[
         str,
         Meta(
-            description="Where other nodes reach this one, if not where --peer listens",
+            description="Address advertised to other nodes, if different from --peer",
             extra={"shape": "HOST:PORT"},
         ),
     ] = ""
     join: Annotated[
         str,
         Meta(
-            description="Nodes of a cluster (their --advertise-peer) that a node with an empty data directory "
-            "joins; one that answers is enough",
+            description=(
+                "Peer addresses of a cluster to join when the data directory is empty; one reachable node "
+                "is enough"
+            ),
             extra={"shape": "HOST:PORT,..."},
         ),
     ] = ""
     initial: Annotated[
         str,
         Meta(
-            description="The nodes that found a cluster together (their --advertise-peer, this one's too), the "
-            "same on all of them. A node that is not among them joins them",
+            description=(
+                "Advertised peer addresses of all nodes that bootstrap a new cluster, identical on each. A "
+                "node that is not listed joins them"
+            ),
             extra={"shape": "HOST:PORT,..."},
         ),
     ] = ""
-    name: Annotated[
-        str, Meta(description="What this node is called. Empty: node- and its number", extra={"shape": "NAME"})
-    ] = ""
+    name: Annotated[str, Meta(description="Node name", extra={"shape": "NAME", "default": "node-ID"})] = ""
     rack: Annotated[
         str,
         Meta(
-            description="Where this node stands (rack, zone): the replicas of a partition are spread over them",
+            description="Rack or availability zone; a partition's replicas are spread across racks",
             extra={"shape": "NAME"},
         ),
     ] = ""
     dead_after_s: Annotated[
         Annotated[int, Meta(ge=1, le=7 * 86_400)] | None,
         Meta(
-            description="While this node leads the catalogue, a node that is silent for so long is dead, whatever "
-            "the cluster's is",
+            description=(
+                "Seconds without contact before a node is declared dead; overrides the cluster setting "
+                "while this node leads the catalogue"
+            ),
             extra={"unit": "seconds", "shape": "N", "default": "the cluster's dead_after_s (300)"},
         ),
     ] = None
     http: Annotated[
         str,
         Meta(
-            description="Where /healthz, /readyz and /metrics are served; empty: two ports above native's; "
-            '"off": nowhere',
-            extra={"shape": "HOST:PORT"},
+            description='Listen address for /healthz, /readyz and /metrics, or "off"',
+            extra={"shape": "HOST:PORT", "default": "the --native port + 2"},
         ),
     ] = ""
     cluster_secret: Annotated[
         str,
         Meta(
-            description="What the nodes of a cluster prove to each other that they know; at least 16 characters. "
-            "Better in a file, or in the variable: other users of the machine see flags",
+            description=(
+                "Shared secret that authenticates nodes, at least 16 characters. Prefer the file or the "
+                "variable, because other local users can see flags"
+            ),
             extra={"shape": "TEXT", "secret": True},
         ),
     ] = ""
     cluster_secret_file: Annotated[
-        str, Meta(description="File that has the cluster's secret and nothing else", extra={"shape": "FILE"})
+        str, Meta(description="File containing the cluster secret", extra={"shape": "FILE"})
     ] = ""
     insecure: Annotated[
         bool,
         Meta(
-            description="Listen on addresses that other machines reach, though nothing guards them",
+            description="Allow unauthenticated listeners on non-loopback addresses",
             extra={"shape": ""},
         ),
     ] = False
     max_record_bytes: Annotated[
         int,
-        Meta(
-            ge=1, le=64 << 20, description="Largest record that is taken", extra={"unit": "bytes", "shape": "SIZE"}
-        ),
+        Meta(ge=1, le=64 << 20, description="Maximum record size", extra={"unit": "bytes", "shape": "SIZE"}),
     ] = 1 << 20
     connections_max: Annotated[
         int, Meta(ge=1, description="Client connection limit; lowered to fit the file descriptor limit")
@@ -184,7 +186,10 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             ge=0,
             le=86_400,
-            description="Disconnect a client that negotiated heartbeats and is silent for this long; 0: never",
+            description=(
+                "Disconnect a client that negotiated heartbeats and is silent for this long; 0 disables the "
+                "timeout"
+            ),
             extra={"unit": "seconds", "shape": "N"},
         ),
     ] = 60
@@ -199,7 +204,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One setting, however deep in the struct it stands."""
+    """Metadata of one setting, which may be nested in a table."""
 
     path: tuple[str, ...]
     type: Any
@@ -207,40 +212,40 @@ class Field:
     description: str
     unit: str
     shape: str
-    """What `--help` shows behind the flag."""
+    """Value placeholder that `--help` shows after the flag."""
     secret: bool = False
-    """Its value is never printed."""
+    """Whether the value must never be printed."""
     otherwise: str = ""
-    """What counts where it is not given, in words; "": the default."""
+    """Description of a computed default, shown by `--help` in place of `default`."""
 
     @property
     def key(self) -> str:
-        """As in the file, with a dot for each table: log.format."""
+        """The dotted TOML key, such as log.format."""
         return ".".join(self.path)
 
     @property
     def flag(self) -> str:
-        """As on the command line: --log-format."""
+        """The command-line flag, such as --log-format."""
         return "--" + "-".join(self.path).replace("_", "-")
 
     @property
     def variable(self) -> str:
-        """As in the environment: PLAIT_LOG__FORMAT."""
+        """The environment variable, such as PLAIT_LOG__FORMAT."""
         return VARIABLE_PREFIX + "__".join(self.path).upper()
 
     @property
     def is_switch(self) -> bool:
-        """Whether its flag is enough to say yes."""
+        """Whether the setting is a boolean, whose flag needs no value."""
         return self.type is bool or bool in get_args(self.type)
 
     @property
     def choices(self) -> tuple[str, ...]:
-        """The allowed words, for a setting that takes one of a few."""
+        """The allowed values of an enumerated setting; empty for other settings."""
         return _choices(self.type)
 
 
 def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Iterator[Field]:
-    """All settings, in the order in which people should read them."""
+    """Yield all settings, including nested ones, in declaration order."""
     hints = get_type_hints(struct, include_extras=True)
     for info in msgspec.structs.fields(struct):
         hint = hints[info.name]
@@ -263,9 +268,9 @@ def _choices(hint: Any) -> tuple[str, ...]:
 
 
 def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
-    """Settings from flags, PLAIT_* variables and the file that --config or PLAIT_CONFIG names.
+    """Load settings from flags, PLAIT_* variables and the file named by --config or PLAIT_CONFIG.
 
-    Raises SettingsError; its message says where the mistake stands.
+    Raises SettingsError, naming the source of the invalid setting.
     """
     known = list(fields())
     flags, config = _from_flags(arguments, known)
@@ -282,7 +287,7 @@ def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
 
 
 Found = dict[Field, tuple[Any, str]]
-"""For each setting that was given: the raw value, and where it stands."""
+"""Maps each supplied setting to its raw value and source."""
 
 
 def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found, str]:
@@ -317,7 +322,7 @@ def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Fou
         if not name.startswith(VARIABLE_PREFIX) or name[len(VARIABLE_PREFIX) :] in VARIABLES_OF_OTHERS:
             continue
         field = by_variable.get(name)
-        if field is not None and value:  # an empty variable is how compose files and shells say "not set"
+        if field is not None and value:  # Compose files and shells use an empty value for "not set"
             found[field] = (value, f"variable {name}")
         elif field is None and not SERVICE_LINK.fullmatch(name):
             raise SettingsError(f"unknown variable {name}{_nearest(name, list(by_variable))}")
@@ -327,7 +332,7 @@ def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Fou
 def _from_file(path: str, known: Sequence[Field]) -> Found:
     if not path:
         return {}
-    import tomllib  # only for those who have a file: start-up time counts
+    import tomllib  # imported lazily to keep startup fast
 
     try:
         with open(path, "rb") as file:
@@ -371,7 +376,7 @@ def _converted(field: Field, value: Any, source: str) -> Any:
 
 
 def parse_size(text: str) -> int:
-    """Bytes from "65536", "64KiB", "1 MB". Raises ValueError."""
+    """Parse a size such as "65536", "64KiB" or "1 MB" into bytes. Raises ValueError."""
     match = SIZE.fullmatch(text)
     factor = SIZE_UNITS.get(match[2].upper()) if match else None
     if match is None or factor is None:
@@ -380,7 +385,7 @@ def parse_size(text: str) -> int:
 
 
 def format_size(size_bytes: int) -> str:
-    """The shortest exact spelling that `parse_size` takes: "32MiB"."""
+    """Format a size in the largest binary unit that is exact, such as "32MiB"."""
     for unit, factor in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
         if size_bytes and size_bytes % factor == 0:
             return f"{size_bytes // factor}{unit}"
@@ -388,7 +393,7 @@ def format_size(size_bytes: int) -> str:
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """(host, port) from HOST:PORT, [IPV6]:PORT or :PORT (loopback). Raises SettingsError."""
+    """Parse HOST:PORT, [IPV6]:PORT or :PORT (loopback). Raises SettingsError."""
     try:
         host, port = split_address(text)
     except ValueError as error:
@@ -397,9 +402,9 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def http_address(http: str, native: tuple[str, int]) -> tuple[str, int] | None:
-    """Where pages are served: as named, or two ports above native's (any free one where that is). None: nowhere.
+    """Return the HTTP listen address, or None if there is no HTTP listener. Raises SettingsError.
 
-    Raises SettingsError.
+    The default is the native port plus 2, or any free port if the native port is 0.
     """
     if http == OFF:
         return None
@@ -412,26 +417,26 @@ def http_address(http: str, native: tuple[str, int]) -> tuple[str, int] | None:
 
 
 def parse_nodes(text: str) -> list[tuple[str, int]]:
-    """(host, port) of each node in "HOST:PORT,HOST:PORT,...". Raises SettingsError."""
+    """Parse a comma-separated list of HOST:PORT peer addresses. Raises SettingsError."""
     found: list[tuple[str, int]] = []
     for part in text.split(","):
         address = parse_address(part.strip())
         if address[1] == 0:
-            raise SettingsError(f"{part.strip()!r} names no port: nobody could find that node")
+            raise SettingsError(f"{part.strip()!r} has port 0; use the node's peer port")
         if address in found:
-            raise SettingsError(f"{part.strip()} is named twice")
+            raise SettingsError(f"{part.strip()} is listed twice")
         found.append(address)
     return found
 
 
 def help_text() -> str:
-    """What `plait serve --help` prints: every setting with its default, its unit and its variable."""
+    """Build the output of `plait serve --help`."""
     lines = [
         "Usage: plait serve [FLAGS]",
         "",
-        "Run a broker. Without flags: one node, data in ./plait-data, clients on 127.0.0.1:4150.",
-        "Each flag is also a variable and a key of the TOML file; a flag beats a variable, a variable the file.",
-        "Stop it with SIGTERM or Ctrl-C: nothing that was acknowledged is lost, however it stops.",
+        "Run a broker. By default it is a single node on 127.0.0.1:4150 with its data in ./plait-data.",
+        "Flags override environment variables, which override keys in the TOML file.",
+        "Stop the broker with SIGTERM or Ctrl-C. Confirmed publishes survive even a crash.",
         "",
         "Settings:",
         "  --config FILE   (PLAIT_CONFIG)",
@@ -445,12 +450,13 @@ def help_text() -> str:
             default = "yes" if field.default else "no"
         unit = f" {field.unit}" if field.unit and default.isdigit() else ""
         lines.append(f"  {field.flag} {field.shape}".rstrip() + f"   ({field.variable}, {field.key})")
-        lines.append(f"      {field.description}. Default: {default + unit or 'none'}")
+        text = f"      {field.description}. Default: {default + unit or 'none'}"
+        lines += textwrap.wrap(text, 100, subsequent_indent=" " * 6, break_on_hyphens=False)
     return "\n".join(lines)
 
 
 def _nearest(name: str, known: Sequence[str]) -> str:
-    import difflib  # only for those who made a mistake
+    import difflib  # imported lazily to keep startup fast
 
     close = difflib.get_close_matches(name, known, 1, 0.5)
-    return f"; did you mean {close[0]}?" if close else f"; known are {', '.join(known)}"
+    return f"; did you mean {close[0]}?" if close else f"; expected one of {', '.join(known)}"

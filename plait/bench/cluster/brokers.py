@@ -1,8 +1,4 @@
-"""The brokers of the cluster benchmark: `plait serve` three times on loopback, and what their pages say.
-
-Brokers ──> plait serve --initial  × 3        add() ──> plait serve --join
-   └──────> /metrics of each: replicas, what is led, what sleeps
-"""
+"""The cluster benchmark's broker processes, run on loopback and observed through /metrics."""
 
 from __future__ import annotations
 
@@ -18,15 +14,14 @@ from plait import blocking
 from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, cpu_seconds, memory_bytes
 
 PAGE_S = 30.0
-"""Longest that a node's page may take."""
 CALM_S = 120.0
-"""A cluster in which something is not as it should be by then never will be."""
+"""Timeout for the cluster to reach an expected state."""
 LOOK_S = 0.1
-"""Time between two looks at the nodes' pages, or at who leads."""
+"""Interval between polls of metrics or partition leaders."""
 
 
 class Brokers:
-    """The nodes; each may be killed and started again on the same addresses and data."""
+    """A cluster of broker processes. Each can be killed and restarted with the same addresses and data."""
 
     def __init__(self, folder: Path, size: int, profiles: Path | None = None) -> None:
         self._folder = folder
@@ -38,61 +33,60 @@ class Brokers:
 
     @property
     def addresses(self) -> str:
-        """Of all nodes, for clients."""
+        """The native addresses of all nodes, separated by commas."""
         return ",".join(node.address for node in self.nodes)
 
     def start(self) -> None:
-        """Found the cluster. Raises BrokerFailed."""
+        """Bootstrap the cluster and wait until every node is ready. Raises BrokerFailed."""
         for node in self.nodes:
             node.launch()
         for node in self.nodes:
             node.wait_ready()
 
     def add(self) -> BrokerProcess:
-        """One more node, which joins when it is launched."""
+        """Create a node that joins the cluster when the caller starts it."""
         (port,) = _free_ports(1)
         return self._make(f"127.0.0.1:{port}", ["--join", ",".join(self._peers)])
 
     def kill(self) -> None:
-        """End all at once."""
+        """Kill all nodes with SIGKILL."""
         for node in self.nodes:
             node.kill()
 
     def stop(self) -> None:
-        """End all in an orderly way. Raises BrokerFailed."""
+        """Stop all nodes gracefully. Raises BrokerFailed."""
         for node in self.nodes:
             node.stop()
 
     def said(self) -> str:
-        """The ends of their logs."""
+        """Return the end of each node's log."""
         return "\n".join(f"node {node.node_id}: {node.said()}" for node in self.nodes)
 
     def with_id(self, node_id: int) -> BrokerProcess:
-        """The node that the cluster knows by this number."""
         return next(node for node in self.nodes if node.node_id == node_id)
 
     def create(self, name: str, partitions: int) -> None:
-        """A topic, whose partitions are led, and evenly."""
+        """Create a topic and wait until its partition leaders are spread across the nodes."""
         with blocking.connect(self.addresses) as client:
             client.topic(name, partitions=partitions)
         self.calm()
         self.spread(name)
 
     def create_queue(self, name: str) -> None:
-        """A queue, which is led."""
+        """Create a queue and wait until it has a leader."""
         with blocking.connect(self.addresses) as client:
             client.queue(name)
         self.calm()
         self.spread(name)
 
     def leaders(self, name: str) -> list[int]:
-        """The node that leads each partition of a topic or queue; 0: nobody is known to."""
+        """Return the leader's node ID for each partition, or 0 where the leader is unknown."""
         with blocking.connect(self.addresses) as client:
             detail = client.describe(name).details["partitions_detail"]
         return [int(partition["leader"]) for partition in detail]
 
     def spread(self, name: str) -> list[int]:
-        """The same, once everybody leads something. Raises BrokerFailed."""
+        """Wait until all partitions have leaders, spread across the nodes, and return them. Raises BrokerFailed."""
         found: list[int] = []
 
         def look() -> bool:
@@ -103,7 +97,7 @@ class Brokers:
         return found
 
     def calm(self) -> None:
-        """Return when every replica of every group is caught up. Raises BrokerFailed."""
+        """Wait until every node is ready and every replica has caught up. Raises BrokerFailed."""
         self._until(
             lambda: (
                 sum(self.figures("plait_raft_under_replicated_groups")) == 0
@@ -113,7 +107,7 @@ class Brokers:
         )
 
     def asleep(self) -> list[int]:
-        """How many replicas sleep on each node, when all do. Raises BrokerFailed."""
+        """Wait until all replicas are quiesced and return their count per node. Raises BrokerFailed."""
         found: list[tuple[int, int]] = []
 
         def look() -> bool:
@@ -121,23 +115,23 @@ class Brokers:
             found[:] = [(int(one), int(other)) for one, other in zip(asleep, all_, strict=True)]
             return all(one == other for one, other in found)
 
-        self._until(look, lambda: f"of the replicas sleep {found}")
+        self._until(look, lambda: f"the (quiesced, total) replica counts are {found}")
         return [one for one, _ in found]
 
     def figures(self, metric: str) -> list[float]:
-        """A metric on each node; NaN where a node does not answer, so that no comparison holds."""
+        """Return a metric's value on each node. An unreachable node gives NaN, which fails every comparison."""
         return [_figure(node.http, metric) for node in self.nodes]
 
     def cpu_s(self) -> list[float]:
-        """Processor time that each has used."""
+        """Return the CPU time used by each node."""
         return [cpu_seconds(node.pid) for node in self.nodes]
 
     def memory_bytes(self) -> list[int]:
-        """Resident memory of each."""
+        """Return the resident memory of each node."""
         return [memory_bytes(node.pid) for node in self.nodes]
 
     def busy(self, seconds: float) -> list[float]:
-        """Percent of a core that each uses over some time."""
+        """Measure each node's CPU use over `seconds`, as a percentage of one core."""
         before, begun = self.cpu_s(), time.perf_counter()
         time.sleep(seconds)
         passed = time.perf_counter() - begun
@@ -159,26 +153,26 @@ class Brokers:
         until = time.perf_counter() + CALM_S
         while not look():
             if time.perf_counter() > until:
-                raise BrokerFailed(f"after {CALM_S:g} s {what()}; the nodes said:\n{self.said()}")
+                raise BrokerFailed(f"after {CALM_S:g} s {what()}; node logs:\n{self.said()}")
             time.sleep(LOOK_S)
 
 
 @contextmanager
 def brokers(folder: Path, size: int, profiles: Path | None = None) -> Iterator[Brokers]:
-    """A cluster that runs inside the block, and of which nothing is left behind it. Raises BrokerFailed."""
+    """Run a cluster for the duration of the block. Raises BrokerFailed."""
     made = Brokers(folder, size, profiles)
     try:
         made.start()
         made.calm()
         yield made
-        if profiles is not None:  # which nodes write as they end
+        if profiles is not None:  # nodes write their profiles on a graceful exit
             made.stop()
     finally:
         made.kill()
 
 
 def _figure(http: str, metric: str) -> float:
-    """A metric on a node's page, all its labels together."""
+    """Scrape a metric from one node, summed over all labels."""
     try:
         with urllib.request.urlopen(f"http://{http}/metrics", timeout=PAGE_S) as answer:
             page = answer.read().decode()
@@ -189,7 +183,7 @@ def _figure(http: str, metric: str) -> float:
 
 
 def _free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on, of those that the kernel gives to no connection while a node is away."""
+    """Find free ports below the ephemeral range, so that no connection takes one while its node restarts."""
     found: list[int] = []
     while len(found) < count:
         port = randrange(10_000, 32_000)

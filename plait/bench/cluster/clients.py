@@ -1,4 +1,4 @@
-"""The client processes of the cluster benchmark: prepared, let go at the same moment, and asked how it went."""
+"""Start the cluster benchmark's client processes and collect their results."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from plait.bench.harness.broker_process import environment
 from plait.bench.single.suite import LoadFailed
 
 SAID_CHARACTERS = 4_000
-"""Of what a client wrote to its standard error, when it failed."""
+"""Length of the stderr tail that is reported when a client fails."""
 
 
 class ClientProcess:
-    """One client with its orders."""
+    """A client subprocess that runs one scenario."""
 
     def __init__(self, orders: Orders, profile: Path | None = None) -> None:
         command = [sys.executable, "-m", "plait.bench.cluster.load", msgspec.json.encode(orders).decode()]
         if profile is not None:
             command.append(str(profile))
         self.ticks: list[Tick] = []
-        """Where it was when; complete behind `span`."""
+        """Progress samples, complete once `wait_result` returns."""
         self._said = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `close`
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._said, env=environment({})
@@ -35,17 +35,16 @@ class ClientProcess:
 
     @property
     def pid(self) -> int:
-        """The process's id."""
         return self._process.pid
 
     def wait_ready(self) -> None:
-        """Wait until it is prepared. Raises LoadFailed."""
+        """Wait until the client has connected and warmed up. Raises LoadFailed."""
         if not self._line().startswith(b'{"ready"'):
             raise self._failure()
 
     def go(self) -> None:
-        """Let it begin. Raises LoadFailed."""
-        assert self._process.stdin is not None, "a pipe was asked for"
+        """Signal the client to start the measured work. Raises LoadFailed."""
+        assert self._process.stdin is not None, "the process was opened with pipes"
         try:
             self._process.stdin.write(b"go\n")
             self._process.stdin.flush()
@@ -53,12 +52,12 @@ class ClientProcess:
             raise self._failure()
 
     def enough(self) -> None:
-        """Let it come to an end."""
-        assert self._process.stdin is not None, "a pipe was asked for"
+        """Signal the client to finish by closing its stdin."""
+        assert self._process.stdin is not None, "the process was opened with pipes"
         self._process.stdin.close()
 
     def span(self, advance: Callable[[int], None] = lambda more: None) -> Span:
-        """Wait for the result; `advance` hears how much more is done. Raises LoadFailed."""
+        """Wait for the result, calling `advance` with each increment of progress. Raises LoadFailed."""
         done = 0
         while (line := self._line()).startswith(b'{"done"'):
             self.ticks.append(msgspec.json.decode(line, type=Tick))
@@ -69,16 +68,16 @@ class ClientProcess:
         return msgspec.json.decode(line, type=Span)
 
     def close(self) -> None:
-        """End it, if it has not ended."""
+        """Kill the process if it is still running, and close its pipes."""
         self._process.kill()
         self._process.wait()
         for pipe in (self._process.stdin, self._process.stdout):
-            assert pipe is not None, "a pipe was asked for"
+            assert pipe is not None, "the process was opened with pipes"
             pipe.close()
         self._said.close()
 
     def _line(self) -> bytes:
-        assert self._process.stdout is not None, "a pipe was asked for"
+        assert self._process.stdout is not None, "the process was opened with pipes"
         return self._process.stdout.readline()
 
     def _failure(self) -> LoadFailed:
@@ -90,7 +89,7 @@ class ClientProcess:
 
 @contextmanager
 def clients(orders: Sequence[Orders], profiles: Path | None = None) -> Iterator[list[ClientProcess]]:
-    """These clients, all of them prepared; none is left behind the block. Raises LoadFailed."""
+    """Start one client per job, yield them once all are ready, and kill them on exit. Raises LoadFailed."""
     with ExitStack() as stack:
         made = []
         for number, each in enumerate(orders):
@@ -103,14 +102,14 @@ def clients(orders: Sequence[Orders], profiles: Path | None = None) -> Iterator[
 
 
 def together(spans: Sequence[Span]) -> float:
-    """How many per second all have done, from the first beginning to the last end."""
+    """Return the clients' combined rate per second, from the earliest start to the latest end."""
     return sum(span.count for span in spans) / (
         max(span.ended_s for span in spans) - min(span.begun_s for span in spans)
     )
 
 
 def cost(spans: Sequence[Span], nodes_s: float) -> str:
-    """Processor time for a record, of all nodes and of all clients, in words."""
+    """Describe the CPU time per record used by the nodes and by the clients."""
     records = sum(span.count for span in spans)
     clients_s = sum(span.cpu_s for span in spans)
     nodes_us, clients_us = nodes_s / records * 1e6, clients_s / records * 1e6
@@ -118,12 +117,12 @@ def cost(spans: Sequence[Span], nodes_s: float) -> str:
 
 
 def rate_between(ticks: Sequence[Tick], begin_s: float, end_s: float) -> float:
-    """How many per second a client did in a stretch of time, from what it said on the way."""
+    """Return a client's rate per second within an interval, from its progress samples."""
     return (_done_at(ticks, end_s) - _done_at(ticks, begin_s)) / (end_s - begin_s)
 
 
 def _done_at(ticks: Sequence[Tick], at_s: float) -> float:
-    """How far it was, in between two words in proportion."""
+    """Interpolate a client's progress at a given time."""
     before = Tick(0, at_s)
     for tick in ticks:
         if tick.at_s >= at_s:

@@ -25,20 +25,20 @@ def cluster(
     profile: Path | None = None,
     json: Annotated[bool, Parameter(negative="", show_default=False)] = False,
 ) -> int:
-    """Measure a cluster: three brokers as processes on this machine, three replicas, and clients in others.
+    """Benchmark a local cluster of three brokers with three replicas.
 
-    The brokers keep their data in a temporary folder, synced to disk as always. It takes about twenty minutes.
+    Brokers and clients run as separate processes, and all writes are synced. A run takes about twenty minutes.
 
     Parameters
     ----------
     only
-        Measure these parts only: batched, through, failover, join, queues, delivery; with commas, or given again.
+        Parts to run, separated by commas: batched, through (forwarding), failover, join, queues, delivery.
     data
-        The folder in which the temporary folder is made: its disk is what is measured.
+        Directory for temporary data, on the disk to be measured.
     profile
-        A folder for cProfile outputs of brokers and clients; everything is slower then.
+        Directory for cProfile output of brokers and clients. Profiling slows the run.
     json
-        JSON for programs.
+        Print JSON.
     """
     parts = chosen(only, PARTS)
     if isinstance(parts, str):
@@ -58,7 +58,7 @@ def cluster(
 
 
 def _measure(folder: Path, sizes: Sizes, profile: Path | None, parts: list[str], figures: list[Figure]) -> int:
-    """Add the figures of these parts, as they come. Returns the exit code."""
+    """Run the selected parts, appending each result as it arrives. Return the exit code."""
     from plait.bench.cluster.suite import ClusterSuite
     from plait.bench.harness.broker_process import BrokerFailed
     from plait.bench.single.suite import LoadFailed

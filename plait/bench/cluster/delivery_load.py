@@ -1,12 +1,4 @@
-"""What the clients of the cluster benchmark do with queues; plait/bench/cluster/load.py runs them.
-
-flow      one producer and ten consumers of one queue, until everything is acknowledged
-fill      messages that stay
-due       messages with a time, and how late they come
-revive    kill who leads the queue; until it takes a message and delivers one
-hold      one consumer that has everything, until it is killed
-inherit   kill that one; until another consumer has everything
-"""
+"""Queue scenarios for the cluster benchmark's client process, `plait.bench.cluster.load`."""
 
 from __future__ import annotations
 
@@ -27,15 +19,15 @@ from plait.client.delivery import DeliveryOptions
 from plait.wire.errors import LeaseLost, OutcomeUnknown
 
 FLOW_LEASE_S = 10.0
-"""After so long a message comes again whose acknowledgement was lost with a leader."""
+"""Lease duration, which bounds the wait for redelivery if an ack is lost in a leader change."""
 HELD_LEASE_S = 3_600.0
-"""What is held comes back by a death, and not by itself."""
+"""Long enough that only the consumer's death, not lease expiry, requeues its messages."""
 DUE_EVERY_S = 0.01
-"""Time between two messages whose lateness is measured."""
+"""Interval between the delayed messages whose lateness is measured."""
 DUE_SPREAD = 0.618
-"""Seconds by which the delays of two of them differ, within a second: so they are due in another order."""
+"""Step between successive delays, modulo one second, so that messages fall due out of publish order."""
 EMPTY_EVERY_S = 0.01
-"""Time between two looks whether a queue is empty, when nearly all of it must be acknowledged."""
+"""Interval between checks that the queue is empty at the end of a round."""
 PRIORITIES = 10
 
 
@@ -52,7 +44,7 @@ def _delay(number: int) -> DeliveryOptions:
 
 
 def _next_hour(number: int) -> DeliveryOptions:
-    """An hour later at the earliest, each at a time of its own within an hour, in no order."""
+    """Return a scattered, distinct delay between one and two hours."""
     return {"delay_s": 3_600 + number * 7_919 % 3_600_000 / 1000}
 
 
@@ -65,7 +57,7 @@ ASKS: dict[str, Callable[[int], DeliveryOptions]] = {
 
 
 async def flow(client: Client, orders: Orders) -> Span:
-    """Everything that is published is delivered and acknowledged; the clients of all nodes take part."""
+    """Measure end-to-end queue throughput, with one producer and consumers spread across all nodes."""
     through = _Flow(await client.queue(orders.name, create=False), orders)
     servers = orders.servers.split(",")
     async with anyio.create_task_group() as group:
@@ -81,7 +73,7 @@ async def flow(client: Client, orders: Orders) -> Span:
 
 
 class _Flow:
-    """Ten consumers of one queue, and how many messages they have acknowledged."""
+    """The consumers of one queue and their acknowledgement count."""
 
     def __init__(self, queue: Queue, orders: Orders) -> None:
         self._queue = queue
@@ -92,7 +84,7 @@ class _Flow:
         self._reached = anyio.Event()
 
     async def consume(self, server: str) -> None:
-        """One of the consumers, on a connection of its own."""
+        """Run one consumer on its own connection."""
         async with connect(server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S) as client:
             queue = await client.queue(self._orders.name, create=False)
             prefetch = CLUSTER_WORKLOAD.prefetch
@@ -105,9 +97,9 @@ class _Flow:
                         self._reached.set()
 
     async def pass_on(self, count: int) -> None:
-        """Publish so many; return when the broker has none left.
+        """Publish `count` messages and wait until the queue is empty.
 
-        Where the machine is so busy that leaders change, some come twice.
+        Some messages may be delivered twice if load causes a leader change.
         """
         self._wanted, self._reached = self._acknowledged + count, anyio.Event()
         await _publish(self._queue, self._orders, count)
@@ -115,12 +107,12 @@ class _Flow:
         for consumer in self._consumers:
             with suppress(LeaseLost, OutcomeUnknown):
                 await consumer.flush()
-        while (await self._queue.backlog()).records:  # noqa: ASYNC110 - the broker is asked, it does not tell
+        while (await self._queue.backlog()).records:  # noqa: ASYNC110 - polls the broker
             await anyio.sleep(EMPTY_EVERY_S)
 
 
 async def fill(client: Client, orders: Orders) -> Span:
-    """Messages that wait."""
+    """Publish messages to build a backlog."""
     queue = await client.queue(orders.name, create=False)
     await told_to_go()
     begun_s, cpu_s = time.perf_counter(), time.process_time()
@@ -136,7 +128,7 @@ async def _publish(queue: Queue, orders: Orders, count: int) -> None:
 
 
 async def due(client: Client, orders: Orders) -> Span:
-    """Messages that are due between one and two seconds later; the median is that of how late they came."""
+    """Publish messages delayed by one to two seconds and measure their median lateness."""
     queue = await client.queue(orders.name, create=False)
     value = values(orders.record_bytes)[0]
     await told_to_go()
@@ -160,7 +152,7 @@ async def due(client: Client, orders: Orders) -> Span:
 
 
 async def revive(client: Client, orders: Orders) -> Span:
-    """Kill who leads the queue; until a message is published, and one delivered to a consumer that comes then."""
+    """Kill the queue's leader and measure the time until a publish and a delivery to a new consumer succeed."""
     queue = await client.queue(orders.name, create=False)
     await _take_one(queue, orders)
     await told_to_go()
@@ -171,7 +163,7 @@ async def revive(client: Client, orders: Orders) -> Span:
 
 
 async def _take_one(queue: Queue, orders: Orders) -> None:
-    """Publish a message and take one: as many wait as before."""
+    """Publish one message and consume one, leaving the backlog unchanged."""
 
     async def take() -> None:
         async with queue.consume(prefetch=1) as consumer:
@@ -185,7 +177,7 @@ async def _take_one(queue: Queue, orders: Orders) -> None:
 
 
 async def hold(client: Client, orders: Orders) -> Span:
-    """Have everything on lease, and do nothing with it. It is killed; it does not end."""
+    """Lease all messages and hold them until this process is killed."""
     queue = await client.queue(orders.name, create=False)
     async with queue.consume(prefetch=orders.records, lease_s=HELD_LEASE_S) as consumer:
         await _receive(consumer, orders.records)
@@ -194,7 +186,7 @@ async def hold(client: Client, orders: Orders) -> Span:
 
 
 async def inherit(client: Client, orders: Orders) -> Span:
-    """Kill who has everything; until it is all here."""
+    """Kill the consumer that holds all leases and measure the time until its messages are redelivered."""
     queue = await client.queue(orders.name, create=False)
     async with queue.consume(prefetch=orders.records, lease_s=HELD_LEASE_S) as consumer:
         await told_to_go()

@@ -1,4 +1,4 @@
-"""The measurements of a queue in a cluster: how fast messages pass, and what waiting, failing and dying cost."""
+"""Cluster benchmarks of queue throughput, delayed messages, leader failover and redelivery."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from plait.cli.common.output import Progress
 
 MB = 10**6
 SETTLE_S = 2.0
-"""After that the nodes have done what follows from a long publish."""
+"""Wait for background work to finish before measuring memory."""
 
 
 class Delivery:
-    """The part `delivery`, with brokers of its own for each measurement."""
+    """The `delivery` part of the cluster benchmark."""
 
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None) -> None:
         self._folder = folder
@@ -27,7 +27,7 @@ class Delivery:
         self._profiles = profiles
 
     def measure(self) -> Iterator[Figure]:
-        """All of them."""
+        """Run each measurement on a fresh cluster."""
         nodes = CLUSTER_WORKLOAD.nodes
         for name, figures in (
             ("flow", self._flow),
@@ -39,11 +39,11 @@ class Delivery:
                 yield from figures(three)
 
     def _flow(self, three: Brokers) -> Iterator[Figure]:
-        """Publish, deliver, acknowledge: ordinary messages, and such that ask for something, in turn."""
+        """Measure end-to-end throughput, alternating plain, prioritized and delayed messages."""
         rounds, consumers = self._sizes.rounds, CLUSTER_WORKLOAD.consumers
         rates: dict[str, list[float]] = {"": [], "priority": [], "delay": []}
         costs: dict[str, str] = {}
-        with Progress(f"through a queue with {consumers} consumers", rounds * len(rates), "rounds") as bar:
+        with Progress(f"queue throughput with {consumers} consumers", rounds * len(rates), "rounds") as bar:
             for number in range(rounds):
                 for asks, found in rates.items():
                     name = f"flow-{asks or 'plain'}-{number}"
@@ -72,7 +72,7 @@ class Delivery:
             )
 
     def _delayed(self, three: Brokers) -> Iterator[Figure]:
-        """Many messages wait for their time, and others are due."""
+        """Measure memory use and delivery lateness with many delayed messages."""
         count, targets = self._sizes.delayed, CLUSTER_TARGETS
         three.create_queue("delayed")
         time.sleep(SETTLE_S)
@@ -100,7 +100,7 @@ class Delivery:
         )
 
     def _waiting(self, three: Brokers) -> Iterator[Figure]:
-        """Kill who leads a queue: an empty one, and one in which many messages wait, in turn."""
+        """Compare the failover time of an empty queue with that of a queue with a large backlog."""
         count, each = self._sizes.waiting, max(1, self._sizes.kills // 2)
         times: dict[str, list[float]] = {"empty": [], "waiting": []}
         for name in times:
@@ -123,18 +123,18 @@ class Delivery:
         )
 
     def _revived(self, three: Brokers, name: str) -> float:
-        """Kill its leader and start it again; returns the seconds without the queue."""
+        """Kill and restart the queue's leader. Return the seconds for which the queue was unavailable."""
         three.calm()
         (leader,) = three.spread(name)
         victim = three.with_id(leader)
         others = ",".join(node.address for node in three.nodes if node is not victim)
         span = self._run(Orders("revive", others, name, kill_pid=victim.pid))
-        victim.kill()  # it is dead; that is noticed here
+        victim.kill()  # reap the process, which the client has killed
         victim.start()
         return span.ended_s - span.begun_s
 
     def _inherited(self, three: Brokers) -> Iterator[Figure]:
-        """A consumer dies that has many messages on lease; another one waits for them."""
+        """Measure how quickly a dead consumer's leased messages reach another consumer."""
         count, times = self._sizes.held, []
         with Progress("killing consumers", self._sizes.rounds, "consumers") as bar:
             for number in range(self._sizes.rounds):
@@ -156,7 +156,7 @@ class Delivery:
         )
 
     def _run(self, orders: Orders) -> Span:
-        """One client, from its orders to its result."""
+        """Run one client process and return its result."""
         with clients([orders], self._profiles) as (client,):
             client.go()
             return client.span()

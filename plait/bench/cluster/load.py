@@ -1,8 +1,7 @@
-"""A client of the cluster benchmark, in a process of its own: python -m plait.bench.cluster.load ORDERS.
+"""Client process of the cluster benchmark: python -m plait.bench.cluster.load JOB_JSON [PROFILE_FILE].
 
-    {"ready":1} ──>  <── a line: go  ──> ticks ...  (<── the end of its input: enough) ──> a span, or ticks only
-
-Times are time.perf_counter, which all processes of a Linux machine share.
+The client prints {"ready":1}, waits for a line on stdin, then prints progress samples and a result as JSON lines.
+Closing stdin stops the `stream` scenario. Times come from time.perf_counter, which all processes share on Linux.
 """
 
 from __future__ import annotations
@@ -23,17 +22,17 @@ from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Orders, Span, Tick, say, 
 from plait.bench.single.load import CONNECT_TIMEOUT_S, values
 
 TICK_S = 0.25
-"""Time between two words about how far it is."""
+"""Interval between progress reports."""
 DEADLINE_S = 120.0
-"""A request that has no answer by then ends the measurement: a slow answer is slow here, and no failure."""
+"""Request deadline, long enough that a slow response is measured instead of failing the run."""
 CHECK_RECORDS = 100
-"""Records between two looks at the clock."""
+"""Records sent between clock checks."""
 BUFFER_BYTES_MAX = 2 * 1024 * 1024
-"""Of a producer whose speed is watched: what it has sent and what is stored differ by no more."""
+"""Producer buffer in `stream`. Bounds how far reported progress can run ahead of stored records."""
 
 
 async def publish(client: Client, orders: Orders) -> Span:
-    """One producer to all partitions; it has warmed up before it says that it is ready."""
+    """Warm up, then measure one producer publishing to all partitions."""
     topic = await client.topic(orders.name, create=False)
     payloads = values(orders.record_bytes)
     async with topic.producer() as producer:
@@ -49,7 +48,7 @@ async def publish(client: Client, orders: Orders) -> Span:
 
 
 async def stream(client: Client, orders: Orders) -> Span:
-    """One producer that publishes until it is told that it is enough, and says how far it is."""
+    """Publish and report progress until stdin is closed."""
     topic = await client.topic(orders.name, create=False)
     payloads = values(orders.record_bytes)[:CHECK_RECORDS]
     await told_to_go()
@@ -75,7 +74,7 @@ async def stream(client: Client, orders: Orders) -> Span:
 
 
 async def outlive(client: Client, orders: Orders) -> Span:
-    """Kill a node, and publish to every partition; until that has succeeded on all of them."""
+    """Kill a node and measure the time until a publish succeeds on every partition."""
     topic = await client.topic(orders.name, create=False)
     for partition in range(orders.partitions):
         await topic.publish(b"before", partition=partition)
@@ -100,7 +99,7 @@ async def _trickle(topic: Topic, partition: int) -> None:
 
 
 async def create(client: Client, orders: Orders) -> Span:
-    """Make queues, many of them under way at any time."""
+    """Create queues with many requests in flight."""
     await told_to_go()
     begun_s, cpu_s = time.perf_counter(), time.process_time()
     left = iter(range(orders.records))
@@ -137,7 +136,7 @@ async def _main(orders: Orders) -> Span:
 
 
 def main() -> None:
-    """Carry out the orders of the command line."""
+    """Run the job given on the command line and print its result."""
     orders = msgspec.json.decode(sys.argv[1], type=Orders)
     profile_file = sys.argv[2] if len(sys.argv) > 2 else ""
     if not profile_file:

@@ -1,7 +1,4 @@
-"""How much of a cluster is measured, what the project has promised, and the words to and from its clients.
-
-What the client processes of the cluster benchmark say to their parent, and hear from it.
-"""
+"""Targets and workload of the cluster benchmark, and the protocol of its client processes."""
 
 from __future__ import annotations
 
@@ -13,66 +10,66 @@ import anyio
 import msgspec
 
 PARTS = ("batched", "through", "failover", "join", "queues", "delivery")
-"""What can be measured, in this order."""
+"""The benchmark's parts, in run order."""
 
 
 @dataclass(frozen=True)
 class ClusterTargets:
-    """Three brokers on one machine of two cores, three replicas, everything synced to disk."""
+    """Targets for three brokers on one two-core machine, with three replicas and synced writes."""
 
     publish_rate: float = 120_000
-    """Records of 100 bytes per second, of all producers together."""
+    """Combined rate of all producers, in 100-byte records per second."""
     publish_mb: float = 60
-    """Megabytes per second in records of 1 KB."""
+    """Megabytes per second with 1 KB records."""
     through_ratio: float = 0.6
-    """Publishing through a node that does not lead, as a share of the same straight to the leader."""
+    """Publish rate through a follower, relative to publishing directly to the leader."""
     failover_s: float = 2
-    """From the kill of a node until a publish to each partition has succeeded, median."""
+    """Median time from killing a node until a publish succeeds on every partition."""
     join_ratio: float = 0.7
-    """Publishing while a fourth node joins and takes its share, as a share of the rate before."""
+    """Publish rate while a fourth node joins, relative to the rate before."""
     create_rate: float = 200
-    """Queues made per second, with many under way."""
+    """Queues created per second with concurrent requests."""
     queues_mb: float = 400
-    """Memory of a node with the queues."""
+    """Memory per node after all queues are created."""
     queues_idle_percent: float = 5
-    """Of a core, for each node, with the queues and nothing to do."""
+    """CPU use per node with all queues idle, as a percentage of one core."""
     delivery_rate: float = 30_000
-    """Messages of 100 bytes per second that are published, delivered and acknowledged, all in one queue."""
+    """100-byte messages published, delivered and acknowledged per second on one queue."""
     asking_ratio: float = 0.6
-    """The same with messages that ask for a priority or a delay, as a share of that."""
+    """Throughput with priorities or delays, relative to plain messages."""
     delayed_mb: float = 400
-    """Memory of a node with a million messages that wait for their time."""
+    """Memory per node with a million delayed messages."""
     due_ms: float = 50
-    """From the time that a message asks for until a consumer has it, median."""
+    """Median time from a delayed message's due time to its delivery."""
     waiting_ratio: float = 1.25
-    """A failover with messages waiting, in failovers of an empty queue: as fast, but for what medians vary."""
+    """Failover time with a backlog, relative to an empty queue. The margin allows for noise."""
     inherited_s: float = 1
-    """From the death of a consumer until another one has everything that it held."""
+    """Time from a consumer's death until all its messages are redelivered."""
 
 
 @dataclass(frozen=True)
 class ClusterWorkload:
-    """What does not depend on how large a run is."""
+    """Fixed workload parameters, which have no flags."""
 
     nodes: int = 3
     partitions: int = 6
-    """Of a topic that is published to."""
+    """Partitions of the topics in the publish and failover parts."""
     moved_partitions: int = 12
-    """Of the topic whose replicas move to a node that joins."""
+    """Partitions of the topic that is rebalanced when a node joins."""
     small_bytes: int = 100
     large_bytes: int = 1_000
     creating: int = 100
-    """Queues that are being made at the same time."""
+    """Concurrent queue creation requests."""
     trickle_ms: int = 10
-    """Time between two publishes to each partition before a node is killed, every second time."""
+    """Interval between publishes to each partition before a busy failover."""
     consumers: int = 10
-    """Of a queue whose rate is measured."""
+    """Consumers in the queue throughput measurement."""
     prefetch: int = 500
-    """Messages that each of them has on lease at the most."""
+    """Maximum leased messages per consumer."""
     delay_ms: int = 100
-    """What messages of a delayed rate ask for."""
+    """Message delay in the delayed throughput measurement."""
     due_messages: int = 300
-    """Delayed ones whose lateness is measured, while the others wait."""
+    """Number of delayed messages whose lateness is measured."""
 
 
 CLUSTER_TARGETS = ClusterTargets()
@@ -81,34 +78,34 @@ CLUSTER_WORKLOAD = ClusterWorkload()
 
 @dataclass(frozen=True, kw_only=True)
 class Sizes:
-    """How much of each part. These are options of the command line, with what they say there."""
+    """Size flags of `plait bench cluster`. The field docstrings are their help text."""
 
     producers: int = 3
-    """Producers that publish at the same time, each in a process of its own and a client of another node."""
+    """Concurrent producer processes, spread across the nodes."""
     records: int = 1_500_000
-    """Records of 100 bytes a round, of all producers together; of 1 KB a fifth of that."""
+    """Total 100-byte records per round. Rounds with 1 KB records use a fifth as many."""
     rounds: int = 3
-    """Rounds of batched, through and delivery; medians count."""
+    """Rounds of the batched, through and delivery parts. The median is reported."""
     kills: int = 20
-    """Nodes that are killed, and started again: so many in failover, and so many in delivery."""
+    """Node kills in each of the failover and delivery parts."""
     join_s: float = 10.0
-    """Seconds of publishing before a fourth node joins: so much is there to be moved."""
+    """Seconds of publishing before a fourth node joins."""
     queues: int = 5_000
-    """Queues that are made."""
+    """Number of queues to create."""
     idle_s: float = 10.0
-    """Seconds for which nodes with that many queues are watched."""
+    """Seconds over which idle CPU use is measured."""
     messages: int = 400_000
-    """Messages a round that pass through one queue, in delivery."""
+    """Messages per round of the queue throughput measurement."""
     delayed: int = 1_000_000
-    """Messages that wait for their time while others are due."""
+    """Delayed messages stored while memory and lateness are measured."""
     waiting: int = 5_000_000
-    """Messages that wait in a queue whose leader is killed."""
+    """Backlog of the queue whose leader is killed."""
     held: int = 100_000
-    """Messages that a consumer has on lease when it dies; at most 100,000."""
+    """Messages leased to the consumer that is killed; at most 100,000."""
 
 
 class Orders(msgspec.Struct, frozen=True):
-    """What a client process does; JSON on its command line."""
+    """A client process's scenario and parameters, passed as JSON on its command line."""
 
     scenario: str
     servers: str
@@ -117,39 +114,39 @@ class Orders(msgspec.Struct, frozen=True):
     record_bytes: int = 100
     partitions: int = 1
     kill_pid: int = 0
-    """The process that is killed."""
+    """The process to kill in a failure scenario."""
     busy_s: float = 0.0
-    """How long publishes trickle to all partitions before that; 0: it is quiet."""
+    """Duration of background publishing before the kill. With 0 the cluster is idle."""
     asks: str = ""
-    """What each message of a queue asks for: "priority", "delay", "next hour", or nothing."""
+    """Delivery option to set on each message: "priority", "delay", "next hour", or "" for none."""
 
 
 class Span(msgspec.Struct):
-    """Work, and when it was done, in seconds of the clock that all processes of a machine share."""
+    """A client's operation count, with its start and end times from time.perf_counter."""
 
     count: int
     begun_s: float
     ended_s: float
     cpu_s: float = 0.0
-    """Processor time of the client."""
+    """CPU time used by the client."""
     median_s: float = 0.0
-    """Where every message was timed for itself."""
+    """Median per-message time, in scenarios that time each message."""
 
 
 class Tick(msgspec.Struct):
-    """How far a client was at one moment."""
+    """The number of operations that a client had completed at one moment."""
 
     done: int
     at_s: float
 
 
 async def told_to_go() -> None:
-    """Say that everything is prepared, and wait for the word."""
+    """Report readiness to the parent process and wait for its start signal."""
     say({"ready": 1})
     await anyio.to_thread.run_sync(sys.stdin.readline)
 
 
 def say(word: Any) -> None:
-    """A line of JSON to the parent."""
+    """Send one line of JSON to the parent process."""
     sys.stdout.write(msgspec.json.encode(word).decode() + "\n")
     sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""The measurements of a cluster: each starts brokers of its own and gives its figures."""
+"""The parts of `plait bench cluster`. Each runs on a fresh cluster."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from plait.cli.common.output import Progress
 
 MB = 10**6
 LARGE_IN_SMALL = 5
-"""Of the large records so many fewer are published than of the small ones."""
+"""Divides the record count in rounds with large records."""
 SETTLE_S = 2.0
-"""After that an idle node has done what it does once."""
+"""Wait for background work to finish before measuring an idle node."""
 BUSY_S = 0.3
-"""Publishes trickle for so long before a node is killed, every second time."""
+"""Duration of background publishing before every other kill."""
 MOVED_S = 300.0
-"""Replicas that have not moved by then never will."""
+"""Timeout for replicas to move to a new node."""
 WARM_S = 2.0
-"""Producers have published for so long when their rate is watched."""
+"""Producer warm-up before the rate is measured."""
 
 
 class ClusterSuite:
-    """The parts, by name; each gives its figures."""
+    """Maps each part's name to a generator of its measurements."""
 
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None = None) -> None:
         self._folder = folder
@@ -45,7 +45,7 @@ class ClusterSuite:
         }
 
     def batched(self) -> Iterator[Figure]:
-        """Several producers, each a client of another node, to the partitions of one topic."""
+        """Measure the throughput of several producers, connected to different nodes, on one topic."""
         sizes, workload, targets = self._sizes, CLUSTER_WORKLOAD, CLUSTER_TARGETS
         with brokers(self._folder / "batched", workload.nodes, self._profiles) as three:
             what = f"publish, {sizes.producers} producers, {workload.small_bytes} bytes"
@@ -57,12 +57,12 @@ class ClusterSuite:
             yield Figure(what=what, measured=mb, unit="MB/s", target=targets.publish_mb, note=note)
 
     def through(self) -> Iterator[Figure]:
-        """One producer, to the leader and through another node in turn."""
+        """Compare publishing directly to the leader with forwarding through another node."""
         sizes, workload = self._sizes, CLUSTER_WORKLOAD
         rates: dict[str, list[float]] = {"direct": [], "through": []}
         with brokers(self._folder / "through", workload.nodes, self._profiles) as three:
             three.create("through", 1)
-            with Progress("to the leader, and through another node", 2 * sizes.rounds, "rounds") as bar:
+            with Progress("direct and forwarded publishes", 2 * sizes.rounds, "rounds") as bar:
                 for _ in range(sizes.rounds):
                     (leader,) = three.spread("through")
                     other = next(node for node in three.nodes if node.node_id != leader)
@@ -86,7 +86,7 @@ class ClusterSuite:
         )
 
     def failover(self) -> Iterator[Figure]:
-        """From the kill of a node until publishes to all partitions succeed, through a node that is left."""
+        """Measure the time from killing a node until publishes to all partitions succeed."""
         kills, workload = self._sizes.kills, CLUSTER_WORKLOAD
         times: dict[str, list[float]] = {"busy": [], "quiet": []}
         with (
@@ -111,7 +111,7 @@ class ClusterSuite:
         yield Figure(what="publishing again after SIGKILL, longest", measured=max(every), unit="s")
 
     def join(self) -> Iterator[Figure]:
-        """A fourth node joins, while producers publish as fast as they can."""
+        """Measure publish throughput while a fourth node joins."""
         sizes, workload = self._sizes, CLUSTER_WORKLOAD
         with (
             brokers(self._folder / "join", workload.nodes, self._profiles) as three,
@@ -129,7 +129,7 @@ class ClusterSuite:
                 three.add().start()
                 share = _share_arrived(three)
                 moved_s = time.perf_counter()
-                time.sleep(LOOK_S * 10)  # the clients say where they were then
+                time.sleep(LOOK_S * 10)  # let the clients report a sample after `moved_s`
                 for client in streams:
                     client.enough()
                 for client in streams:
@@ -147,7 +147,7 @@ class ClusterSuite:
         yield Figure(what="its share of replicas there, from its start", measured=moved_s - joined_s, unit="s")
 
     def queues(self) -> Iterator[Figure]:
-        """Many queues: how fast they are made, and what they cost."""
+        """Measure the creation rate, memory and idle CPU use of many queues."""
         count, workload, targets = self._sizes.queues, CLUSTER_WORKLOAD, CLUSTER_TARGETS
         with brokers(self._folder / "queues", workload.nodes, self._profiles) as three:
             time.sleep(SETTLE_S)
@@ -171,7 +171,7 @@ class ClusterSuite:
             measured=together([done]),
             unit="queues/s",
             target=targets.create_rate,
-            note=f"{workload.creating} under way; {used_ms:.1f} ms of processor time of all nodes for each",
+            note=f"{workload.creating} in flight; {used_ms:.1f} ms of processor time of all nodes for each",
         )
         yield Figure(
             what=f"{count:,} queues, memory",
@@ -191,7 +191,7 @@ class ClusterSuite:
         )
 
     def _orders(self, three: Brokers, scenario: str, name: str, records: int, record_bytes: int) -> list[Orders]:
-        """For each producer, which are clients of all nodes in turn."""
+        """Build one job per producer, assigning nodes round-robin."""
         addresses = [node.address for node in three.nodes]
         each = records // self._sizes.producers
         return [
@@ -200,7 +200,7 @@ class ClusterSuite:
         ]
 
     def _produced(self, three: Brokers, record_bytes: int, records: int) -> tuple[float, str]:
-        """Records per second of all producers together, the median of some rounds; and what there is to say."""
+        """Return the median combined publish rate, and a note on its range and CPU cost."""
         name, rates, costs = f"batched-{record_bytes}", [], []
         three.create(name, CLUSTER_WORKLOAD.partitions)
         with Progress(f"records of {record_bytes} bytes", self._sizes.rounds, "rounds") as bar:
@@ -219,7 +219,7 @@ class ClusterSuite:
         return median(rates), f"{rounds}; {costs[-1]}"
 
     def _outlived(self, three: Brokers, name: str, busy_s: float) -> float:
-        """Kill the node that leads most partitions; start it again. Returns the seconds without all of them."""
+        """Kill and restart the node that leads the most partitions. Return the failover time in seconds."""
         leaders = three.spread(name)
         victim = three.with_id(max(leaders, key=leaders.count))
         others = ",".join(node.address for node in three.nodes if node is not victim)
@@ -228,17 +228,17 @@ class ClusterSuite:
         orders = Orders("outlive", others, name, partitions=len(leaders), kill_pid=victim.pid, busy_s=busy_s)
         with clients([orders], self._profiles) as (client,):
             if not busy_s:
-                three.asleep()  # again: the client has published
+                three.asleep()  # the client's warm-up woke the replicas
             client.go()
             span = client.span()
-        victim.kill()  # it is dead; that is noticed here
+        victim.kill()  # reap the process, which the client has killed
         victim.start()
         three.calm()
         return span.ended_s - span.begun_s
 
 
 def _share_arrived(nodes: Brokers) -> str:
-    """Return when the last node has its share of the replicas. Raises LoadFailed."""
+    """Wait until replicas are balanced across the nodes, and describe the counts. Raises LoadFailed."""
     until = time.perf_counter() + MOVED_S
     while True:
         held = nodes.figures("plait_raft_replicas")
@@ -246,5 +246,7 @@ def _share_arrived(nodes: Brokers) -> str:
         if max(held) - min(held) <= 1 and not behind:
             return "replicas: " + ", ".join(f"{count:.0f}" for count in held)
         if time.perf_counter() > until:
-            raise LoadFailed(f"after {MOVED_S:g} s the nodes have {held} replicas, {behind} groups lack some")
+            raise LoadFailed(
+                f"after {MOVED_S:g} s the nodes have {held} replicas and {behind} groups are under-replicated"
+            )
         time.sleep(LOOK_S)

@@ -1,4 +1,4 @@
-"""What is measured, what it should be, and how it is shown."""
+"""Benchmark measurements and their output as a table or JSON."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ COLUMNS = ("what", "target", "measured", "unit", "ratio", "reached")
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
-    """One measured figure."""
+    """A measured value with an optional target. The field names are keys of the JSON output."""
 
     what: str
     measured: float
     unit: str
     target: float | None = None
     at_most: bool = False
-    """The target is an upper bound; otherwise a lower one."""
+    """Whether the target is an upper bound rather than a lower bound."""
     note: str = ""
 
     @property
     def ratio(self) -> float | None:
-        """How good it is: 1 is the target, more is better."""
+        """The result relative to the target: 1 meets it, and higher is better."""
         if self.target is None or not self.measured:
             return None
         return self.target / self.measured if self.at_most else self.measured / self.target
 
     @property
     def reached(self) -> bool | None:
-        """Whether the target is reached; None where there is none."""
+        """Whether the target is met, or None if there is no ratio."""
         return None if self.ratio is None else self.ratio >= 1
 
     def row(self) -> dict[str, Any]:
-        """For the table."""
+        """Format the measurement as a table row."""
         sign = "<=" if self.at_most else ">="
         return {
             "what": self.what,
@@ -52,7 +52,7 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def show(figures: Sequence[Figure]) -> None:
-    """A table for people, with notes below it."""
+    """Print the measurements as a table, followed by their notes."""
     print_table([figure.row() for figure in figures], COLUMNS)
     for figure in figures:
         if figure.note:
@@ -60,7 +60,7 @@ def show(figures: Sequence[Figure]) -> None:
 
 
 def give(figures: Sequence[Figure], json: bool) -> None:
-    """Print them, if there are any."""
+    """Print the measurements, if any, as a table or JSON."""
     if figures and json:
         print_json(as_json(figures))
     elif figures:
@@ -68,7 +68,7 @@ def give(figures: Sequence[Figure], json: bool) -> None:
 
 
 def as_json(figures: Sequence[Figure]) -> dict[str, Any]:
-    """Everything, with the machine it was measured on."""
+    """Build the JSON report: the measurements and a description of the machine."""
     items = [
         {**msgspec.to_builtins(figure), "ratio": figure.ratio, "reached": figure.reached} for figure in figures
     ]
@@ -76,7 +76,7 @@ def as_json(figures: Sequence[Figure]) -> dict[str, Any]:
 
 
 def machine() -> dict[str, Any]:
-    """What it was measured on."""
+    """Describe this machine's hardware, kernel and Python version."""
     model = next(
         (line.partition(":")[2].strip() for line in _lines("/proc/cpuinfo") if line.startswith("model name")), ""
     )

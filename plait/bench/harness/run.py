@@ -1,7 +1,4 @@
-"""How a measurement ends before its time: with its brokers and its folder, however it is told.
-
-The parts of a benchmark that the command line asks for.
-"""
+"""Helpers for benchmark commands: temporary directories, SIGTERM handling and --only parsing."""
 
 from __future__ import annotations
 
@@ -13,14 +10,14 @@ from pathlib import Path
 
 
 def fresh_folder(prefix: str, data: Path) -> Path:
-    """A new folder for the brokers' data in `data`, which is made if it is not there."""
+    """Create a temporary directory inside `data`, creating `data` if necessary."""
     data.mkdir(parents=True, exist_ok=True)
     return Path(tempfile.mkdtemp(prefix=prefix, dir=data))
 
 
 @contextmanager
 def sigterm_interrupts() -> Iterator[None]:
-    """SIGTERM ends what is inside as Ctrl-C does."""
+    """Treat SIGTERM like Ctrl-C, so that brokers and temporary data are cleaned up."""
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
@@ -29,9 +26,11 @@ def sigterm_interrupts() -> Iterator[None]:
 
 
 def chosen(only: Sequence[str] | None, parts: Sequence[str]) -> list[str] | str:
-    """What is to be measured of these parts, or what is wrong with what was asked for (None: everything)."""
+    """Return the parts selected by --only (all by default), or an error message."""
     asked = [part for given in only or [",".join(parts)] for part in given.split(",") if part]
     unknown = [part for part in asked if part not in parts]
     if unknown or not asked:
-        return f"--only: {', '.join(unknown) or 'nothing'} cannot be measured; choose of {', '.join(parts)}"
+        return (
+            f"--only: {', '.join(unknown) or 'an empty list'} cannot be measured; choose from {', '.join(parts)}"
+        )
     return asked

@@ -1,0 +1,1 @@
+"""Benchmark of the Raft replication layer."""

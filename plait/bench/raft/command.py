@@ -31,34 +31,34 @@ def raft(
     profile: Path | None = None,
     json: Annotated[bool, Parameter(negative="", show_default=False)] = False,
 ) -> int:
-    """Measure replication: three nodes as processes on this machine, against a single node.
+    """Benchmark Raft replication, comparing three local nodes with a single node.
 
-    The nodes keep their data in a temporary folder, synced to disk as always. It takes some minutes.
+    The nodes run as separate processes, and all writes are synced. A run takes several minutes.
 
     Parameters
     ----------
     only
-        Measure these parts only: batched, single, idle, start, failover; with commas between them, or given again.
+        Parts to run, separated by commas: batched, single, idle, start, failover.
     rounds
-        Rounds of batched and single, one node and three in turn; medians count.
+        Rounds of the batched and single parts. The median is reported.
     batches
-        Batches of 64 KiB a round.
+        Number of 64 KiB batches per round.
     singles
-        Entries one at a time a round.
+        Number of sequential single-entry proposals per round.
     groups
-        Idle groups.
+        Number of Raft groups in the idle part.
     idle_s
-        Seconds for which idle nodes are watched.
+        Seconds over which idle CPU use is measured.
     start_groups
-        Groups that are started.
+        Number of Raft groups in the start part.
     kills
-        Leaders that are killed.
+        Number of leader kills in the failover part.
     data
-        The folder in which the temporary folder is made: its disk is what is measured.
+        Directory for temporary data, on the disk to be measured.
     profile
-        A folder for cProfile outputs of the nodes; everything is slower then.
+        Directory for cProfile output of the nodes. Profiling slows the run.
     json
-        JSON for programs.
+        Print JSON.
     """
     parts = chosen(only, PARTS)
     if isinstance(parts, str):
@@ -75,7 +75,7 @@ def raft(
 
 
 def _given(suite: object, parts: list[str], folder: Path, json: bool) -> int:
-    """Measure and print; the folder goes. Returns the exit code."""
+    """Run the suite, delete its data and print the results. Return the exit code."""
     figures: list[Figure] = []
     try:
         return _measure(suite, parts, figures)
@@ -85,13 +85,13 @@ def _given(suite: object, parts: list[str], folder: Path, json: bool) -> int:
 
 
 def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
-    """Add the figures of these parts, as they come. Returns the exit code."""
+    """Run the selected parts, appending each result as it arrives. Return the exit code."""
     import trio
 
     from plait.bench.raft.processes import NodeFailed
     from plait.bench.raft.suite import RaftSuite
 
-    assert isinstance(suite, RaftSuite), "the suite of this command"
+    assert isinstance(suite, RaftSuite), "expected a RaftSuite"
 
     async def measure() -> None:
         for part in PARTS:
@@ -100,7 +100,7 @@ def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
 
     try:
         trio.run(measure)
-    except BaseException as error:  # trio hands up groups of what happened in several tasks
+    except BaseException as error:  # trio wraps task errors in exception groups
         causes = list(_causes(error))
         if any(isinstance(cause, KeyboardInterrupt) for cause in causes):
             return exit_codes.INTERRUPTED
@@ -113,7 +113,7 @@ def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """What really went wrong."""
+    """Yield the leaf exceptions of nested exception groups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from _causes(inner)

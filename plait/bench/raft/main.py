@@ -1,7 +1,7 @@
-"""A node of the replication benchmark as a process: python -m plait.bench.raft.main ORDERS.
+"""Node process of the Raft benchmark: python -m plait.bench.raft.main CONFIG_JSON.
 
-It does what lines of JSON on its standard input ask for, answers on its standard output, and ends in an orderly
-way when its input ends, so that it never outlives the benchmark.
+The node reads JSON requests from stdin and responds on stdout. It exits when stdin closes, so it never outlives
+the benchmark.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from plait.serve import _set_up_allocator, _settle_down, _use_server_packages
 
 
 def main() -> None:
-    """Run a node until its input ends, set up as a broker's process is."""
+    """Run a node with the broker's allocator and garbage collector settings."""
     orders = msgspec.json.decode(sys.argv[1], type=NodeOrders)
     gc.disable()
     _use_server_packages()

@@ -1,8 +1,4 @@
-"""A node of the replication benchmark: a store, peer links and groups, as in a broker, but nothing above them.
-
-lines from the parent ──> Work ──> Group ──> log, links to the other nodes
-                           ^──────── Tally (state machine) <──(committed)──┘
-"""
+"""A Raft benchmark node: the broker's storage, peer links and Raft groups with a trivial state machine."""
 
 from __future__ import annotations
 
@@ -32,15 +28,14 @@ from replication.storage.store import Store
 CLUSTER = "bench"
 KIND = 1
 DIFFERENT_BATCHES = 16
-"""Batches of different contents that are proposed, in turn."""
+"""Number of distinct batches, proposed in rotation."""
 OPENED_BETWEEN_TURNS = 8
-"""Groups opened before sockets and others have a turn."""
+"""Groups opened between yields to the event loop."""
 READ_BYTES = 64 * 1024
-"""Asked of the parent's pipe at once."""
 
 
 class Tally:
-    """The state machine: how many entries it saw and how many bytes they had."""
+    """A state machine that counts applied entries and their bytes."""
 
     def __init__(self, standing: Standing) -> None:
         self.count = 0
@@ -50,18 +45,15 @@ class Tally:
         self._news: trio.Event | None = None
 
     def apply(self, entries: Iterable[Entry]) -> None:
-        """See StateMachine."""
         sizes = [len(entry.payload) for entry in entries]
         self.count += len(sizes)
         self.bytes += sum(sizes)
         self._tell()
 
     def snapshot(self) -> bytes:
-        """See StateMachine."""
         return b"%d %d" % (self.count, self.bytes)
 
     def restore(self, state: bytes) -> Become:
-        """See StateMachine."""
         return partial(self._become, state)
 
     def _become(self, state: bytes) -> None:
@@ -69,18 +61,16 @@ class Tally:
         self._tell()
 
     def live_entries(self) -> Sequence[Range]:
-        """See StateMachine."""
         return ()
 
     def role_changed(self, change: RoleChange) -> None:
-        """See StateMachine."""
         self._standing.leading += change.ready - self.ready
         self._standing.fenced += change.role is Role.FENCED
         self.ready = change.ready
         self._tell()
 
     async def news(self) -> None:
-        """Return when it applied something, or leadership came or went."""
+        """Wait until the state or the replica's role changes."""
         if self._news is None:
             self._news = trio.Event()
         await self._news.wait()
@@ -92,16 +82,16 @@ class Tally:
 
 
 class Standing:
-    """What all groups of the node are together."""
+    """Counts of this node's Raft groups by role."""
 
     def __init__(self) -> None:
         self.leading = 0
-        """Groups that this node leads, ready."""
+        """Groups in which this node is the leader and ready to serve."""
         self.fenced = 0
 
 
 class Work:
-    """What the parent may ask for: each method by its name."""
+    """Handlers for the parent process's requests, looked up by method name."""
 
     def __init__(self, node: int, environment: Environment, store: Store, host: Host, peers: Peers) -> None:
         self._node = node
@@ -119,14 +109,14 @@ class Work:
         return self._store.log(group) if group in self._groups else None
 
     async def connect(self, ports: dict[str, int]) -> None:
-        """Keep links to these nodes, and return when they are up."""
+        """Connect to the given peers and wait until all links are up."""
         for node, port in ports.items():
             self._peers.connect_to(int(node), "127.0.0.1", port)
-        while not all(self._peers.is_up(int(node)) for node in ports):  # noqa: ASYNC110 - links tell groups only
+        while not all(self._peers.is_up(int(node)) for node in ports):  # noqa: ASYNC110 - no event for this
             await trio.sleep(0.005)
 
     async def open(self, first: int, count: int, nodes: list[int]) -> float:
-        """Open groups with members on these nodes, new or from the disk; leaders spread. The seconds it took."""
+        """Create or reopen groups, spreading leaders across `nodes`. Return the elapsed seconds."""
         begun = time.perf_counter()
         members = Membership({node: node for node in nodes})
         known = set(self._store.groups())
@@ -154,12 +144,12 @@ class Work:
         self._peers.add(group)
         await group.open(members, eager=preferred == self._node)
 
-    async def standing(self) -> dict[str, int]:
-        """Groups that are led here, and that are fenced."""
+    async def role_counts(self) -> dict[str, int]:
+        """Return the number of groups that this node leads, and the number that are fenced."""
         return {"leading": self._standing.leading, "fenced": self._standing.fenced}
 
-    async def look(self, group: int) -> dict[str, Any]:
-        """How a group stands here."""
+    async def status(self, group: int) -> dict[str, Any]:
+        """Return the status of a group's local replica."""
         found = self._groups[group]
         machine = self._machines[group]
         return {
@@ -171,30 +161,30 @@ class Work:
             "bytes": machine.bytes,
         }
 
-    async def asleep(self) -> int:
-        """How many groups sleep here."""
+    async def quiesced_count(self) -> int:
+        """Return the number of quiesced groups on this node."""
         return sum(group.asleep for group in self._groups.values())
 
     async def cpu(self) -> float:
-        """Seconds of processor time that this process has used."""
+        """Return the CPU seconds used by this process."""
         return time.process_time()
 
-    async def batched(self, group: int, batches: int, under_way: int) -> dict[str, float]:
-        """Propose batches and keep some under way, until all are applied."""
+    async def batched(self, group: int, batches: int, in_flight: int) -> dict[str, float]:
+        """Propose batches, keeping `in_flight` of them outstanding, until all are applied."""
         made = [_batch() for _ in range(DIFFERENT_BATCHES)]
         driven, machine, size = self._groups[group], self._machines[group], len(made[0])
         first = machine.count
         proposed = 0
         begun = time.perf_counter()
         while (done := (machine.count - first) // size) < batches:
-            while proposed < min(done + under_way, batches):
+            while proposed < min(done + in_flight, batches):
                 driven.propose(made[proposed % DIFFERENT_BATCHES], driven.term)
                 proposed += 1
             await machine.news()
         return {"entries": batches * size, "seconds": time.perf_counter() - begun}
 
     async def single(self, group: int, count: int) -> list[float]:
-        """Propose one entry, wait until it is applied, and again; the seconds of each."""
+        """Propose entries one at a time and return the latency of each in seconds."""
         driven, machine = self._groups[group], self._machines[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         times = []
@@ -208,24 +198,24 @@ class Work:
         return times
 
     async def trickle(self, group: int) -> None:
-        """Propose one entry every few milliseconds, until this process ends or its leadership."""
+        """Propose one entry every few milliseconds while this node is the leader."""
         driven = self._groups[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         while driven.ready:
             driven.propose(proposal, driven.term)
             await trio.sleep(RAFT_WORKLOAD.trickle_ms / 1_000)
 
-    async def give_up(self) -> None:
-        """End a `succeed` that has not."""
+    async def cancel_wait(self) -> None:
+        """Cancel a pending `wait_commit` request."""
         self._hope.cancel()
 
-    async def succeed(self, group: int) -> int:
-        """Return when a proposal has succeeded here: the machine's monotonic clock then, in nanoseconds; or 0."""
+    async def wait_commit(self, group: int) -> int:
+        """Wait until this node leads and commits a proposal. Return time.monotonic_ns(), or 0 if cancelled."""
         with trio.CancelScope() as self._hope:
-            return await self._succeed(group)
+            return await self._wait_commit(group)
         return 0
 
-    async def _succeed(self, group: int) -> int:
+    async def _wait_commit(self, group: int) -> int:
         driven, machine = self._groups[group], self._machines[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         while True:
@@ -243,20 +233,20 @@ class Work:
                 await machine.news()
 
     async def caught_up(self, group: int, applied: int) -> None:
-        """Return when the replica here has applied up to that index."""
+        """Wait until the local replica has applied the given index."""
         while self._groups[group].applied_index < applied:
             await self._machines[group].news()
 
 
 def _batch() -> list[Proposal]:
-    """As it comes from a client: views of one buffer."""
+    """Build a batch of proposals as views of one buffer, like a batch from a client."""
     size_bytes = RAFT_WORKLOAD.entry_bytes
     data = memoryview(os.urandom(RAFT_WORKLOAD.batch_bytes // size_bytes * size_bytes))
     return [Proposal(KIND, 0, 0, data[at : at + size_bytes]) for at in range(0, len(data), size_bytes)]
 
 
 async def serve(orders: NodeOrders) -> None:
-    """Run a node until its standard input ends. The first answer, number 0, is the port that it listens on."""
+    """Serve requests until stdin closes. The first response, with ID 0, carries the listen port."""
     async with trio.open_nursery() as nursery:
         environment = real_environment(orders.folder, nursery)
         store = await Store.open(environment)
@@ -288,7 +278,7 @@ async def _lines(stream: trio.abc.ReceiveStream) -> Any:
 async def _answer(work: Work, ask: Ask) -> None:
     try:
         _say(Answer(ask.id, await getattr(work, ask.do)(**ask.args)))
-    except Exception as error:  # it goes to whoever asked, and the measurement ends there
+    except Exception as error:  # reported to the parent, which ends the benchmark
         _say(Answer(ask.id, error=repr(error)))
 
 

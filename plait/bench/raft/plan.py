@@ -1,5 +1,4 @@
-"""How much of replication is measured, what the project has promised, and the words between `plait bench raft` and
-its nodes."""
+"""Targets and workload of the Raft benchmark, and the protocol of its node processes."""
 
 from __future__ import annotations
 
@@ -9,37 +8,37 @@ from typing import Any
 import msgspec
 
 PARTS = ("batched", "single", "idle", "start", "failover")
-"""What can be measured, in this order."""
+"""The benchmark's parts, in run order."""
 
 
 @dataclass(frozen=True)
 class RaftTargets:
-    """Three nodes on one machine, everything synced to disk; entries of 100 bytes."""
+    """Targets for three nodes on one machine, with synced writes and 100-byte entries."""
 
     batched_ratio: float = 0.5
-    """Replicated entries per second, as a share of what a single node does in the same run."""
+    """Replicated throughput relative to a single node in the same run."""
     single_ratio: float = 3
-    """Median of one entry at a time, in medians of a single node."""
+    """Median single-entry latency relative to a single node."""
     idle_percent: float = 1
-    """Of a core, for each node, with idle groups."""
+    """CPU use per node with idle groups, as a percentage of one core."""
     group_kb: float = 20
-    """Memory of a group on each node."""
+    """Memory per group on each node."""
     start_s: float = 20
-    """Until each group has a leader that is ready."""
+    """Time until every group has a ready leader."""
     failover_s: float = 1.5
-    """From the kill of the leader until a proposal succeeds on another, median."""
+    """Median time from killing the leader until a proposal succeeds on its successor."""
 
 
 @dataclass(frozen=True)
 class RaftWorkload:
-    """How many of each."""
+    """Fixed workload parameters, which have no flags."""
 
     entry_bytes: int = 100
     batch_bytes: int = 64 * 1024
-    batches_under_way: int = 6
-    """Proposed, and not applied yet."""
+    batches_in_flight: int = 6
+    """Batches proposed but not yet applied."""
     trickle_ms: int = 10
-    """Time between two proposals to a leader that is about to be killed, every second time."""
+    """Interval between proposals before a busy failover."""
 
 
 RAFT_TARGETS = RaftTargets()
@@ -47,26 +46,26 @@ RAFT_WORKLOAD = RaftWorkload()
 
 
 class NodeOrders(msgspec.Struct, frozen=True):
-    """How a node process begins; JSON on its command line."""
+    """Startup parameters of a node process, passed as JSON on its command line."""
 
     node: int
     folder: str
     port: int = 0
     profile: str = ""
-    """A file for a cProfile; empty: none."""
+    """Path for cProfile output, or "" to disable profiling."""
 
 
 class Ask(msgspec.Struct, omit_defaults=True):
-    """A line to a node."""
+    """A request to a node process, sent as one line of JSON."""
 
     id: int
     do: str
-    """A method of raft_node.Work."""
+    """Name of the `RequestHandlers` method to call."""
     args: dict[str, Any] = {}
 
 
 class Answer(msgspec.Struct, omit_defaults=True):
-    """A line from a node: the answer to the question of that number."""
+    """A node's response to the request with the same ID."""
 
     id: int
     value: Any = None

@@ -1,4 +1,4 @@
-"""The nodes of the replication benchmark as child processes: started, asked, killed, started again."""
+"""Start, call, kill and restart the Raft benchmark's node processes."""
 
 from __future__ import annotations
 
@@ -18,26 +18,24 @@ from plait.bench.harness.broker_process import environment, memory_bytes
 from plait.bench.raft.plan import Answer, Ask, NodeOrders
 
 STARTED_S = 120.0
-"""A node that does not listen by then never will."""
 ENDED_S = 30.0
-"""A node whose input ended and that has not ended by then is killed."""
+"""A node that is still running this long after its stdin closes is killed."""
 READ_BYTES = 64 * 1024
-"""Asked of a node's pipe at once."""
 SAID_CHARACTERS = 4_000
-"""Of a node's log, when it failed."""
+"""Length of the log tail that is reported when a node fails."""
 
 
 class NodeFailed(Exception):
-    """A node ended, gave an error or no answer. The text has what it said."""
+    """A node exited, returned an error or timed out. The message includes the end of its log."""
 
 
 class NodeProcess:
-    """A node; may be started again and again on the same folder and port."""
+    """A node subprocess that can be restarted with the same directory and port."""
 
     def __init__(self, node: int, folder: Path, profiles: Path | None = None) -> None:
         self.node = node
         self.port = 0
-        """0 until the first start; then always the one that it got."""
+        """Assigned at the first start and reused on restarts."""
         self._folder = folder
         self._log = folder / "said"
         self._profiles = profiles
@@ -51,12 +49,12 @@ class NodeProcess:
 
     @property
     def memory_bytes(self) -> int:
-        """Resident memory."""
+        """The resident memory of the process."""
         assert self._process is not None, "not started"
         return memory_bytes(self._process.pid)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Start it, and wait until it listens. Raises NodeFailed."""
+        """Start the node and wait until it listens. Raises NodeFailed."""
         self._folder.mkdir(parents=True, exist_ok=True)
         self._starts += 1
         profile = ""
@@ -73,7 +71,7 @@ class NodeProcess:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env=environment({}),
-                start_new_session=True,  # Ctrl-C is for the parent alone
+                start_new_session=True,  # only the parent should receive Ctrl-C
             )
         self._ended = trio.Event()
         ready = self._waiting[0] = trio.Event()
@@ -81,49 +79,49 @@ class NodeProcess:
         self.port = await self._answer(0, ready, STARTED_S)
 
     async def ask(self, do: str, timeout_s: float = 60.0, **args: Any) -> Any:
-        """Ask it, and wait for the answer. Raises NodeFailed."""
+        """Call a method on the node and return its result. Raises NodeFailed."""
         assert self._process is not None, "not started"
-        assert self._process.stdin is not None, "a pipe was asked for"
+        assert self._process.stdin is not None, "the process was opened with pipes"
         number = next(self._numbers)
         event = self._waiting[number] = trio.Event()
         try:
             async with self._asking:
                 await self._process.stdin.send_all(msgspec.json.encode(Ask(number, do, args)) + b"\n")
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            raise self._failure("cannot be asked any more")
+            raise self._failure("no longer accepts requests")
         return await self._answer(number, event, timeout_s)
 
     async def stop(self) -> None:
-        """Have it end in an orderly way. Raises NodeFailed."""
+        """Stop the node gracefully. Raises NodeFailed."""
         if self._process is None:
             return
-        assert self._process.stdin is not None, "a pipe was asked for"
+        assert self._process.stdin is not None, "the process was opened with pipes"
         await self._process.stdin.aclose()
         with trio.move_on_after(ENDED_S):
             await self._ended.wait()
             code = await self._process.wait()
             self._process = None
             if code != 0:
-                raise self._failure(f"ended with code {code}")
+                raise self._failure(f"exited with code {code}")
             return
         await self.kill()
-        raise self._failure(f"did not end within {ENDED_S:g} s")
+        raise self._failure(f"did not exit within {ENDED_S:g} s")
 
     async def kill(self) -> None:
-        """SIGKILL: it gets no chance to do anything."""
+        """Kill the node with SIGKILL and reap the process."""
         process, self._process = self._process, None
         if process is not None:
             process.send_signal(signal.SIGKILL)
-            with trio.CancelScope(shield=True):  # a killed process ends at once
+            with trio.CancelScope(shield=True):  # the wait is short after SIGKILL
                 await process.wait()
 
     def pause(self) -> None:
-        """It stands still, with its connections open, until `resume`."""
+        """Freeze the process with SIGSTOP. Its connections stay open."""
         assert self._process is not None, "not started"
         self._process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """It goes on."""
+        """Continue a paused process."""
         assert self._process is not None, "not started"
         self._process.send_signal(signal.SIGCONT)
 
@@ -132,19 +130,19 @@ class NodeProcess:
             with trio.fail_after(timeout_s):
                 await event.wait()
         except trio.TooSlowError:
-            raise self._failure(f"gave no answer within {timeout_s:g} s")
+            raise self._failure(f"did not respond within {timeout_s:g} s")
         finally:
             del self._waiting[number]
         answer = self._answers.pop(number, None)
         if answer is None:
             raise self._failure("ended")
         if answer.error:
-            raise self._failure(f"could not do it: {answer.error}")
+            raise self._failure(f"returned an error: {answer.error}")
         return answer.value
 
     async def _listen(self, process: trio.Process) -> None:
-        """Take its answers until it ends; then nobody waits any more."""
-        assert process.stdout is not None, "a pipe was asked for"
+        """Dispatch responses until the process exits, then wake all remaining callers."""
+        assert process.stdout is not None, "the process was opened with pipes"
         rest = b""
         while data := await process.stdout.receive_some(READ_BYTES):
             *lines, rest = (rest + data).split(b"\n")
@@ -159,37 +157,37 @@ class NodeProcess:
 
     def _failure(self, what: str) -> NodeFailed:
         said = self._log.read_text(errors="replace")[-SAID_CHARACTERS:] if self._log.exists() else ""
-        return NodeFailed(f"node {self.node} {what}" + (f"; it said:\n{said}" if said else ""))
+        return NodeFailed(f"node {self.node} {what}" + (f"; log:\n{said}" if said else ""))
 
 
 class Cluster:
-    """Some nodes that are connected with each other."""
+    """A set of fully connected node processes."""
 
     def __init__(self, folder: Path, size: int, nursery: trio.Nursery, profiles: Path | None = None) -> None:
         self.nodes = {node: NodeProcess(node, folder / str(node), profiles) for node in range(1, size + 1)}
         self._nursery = nursery
 
     async def start(self) -> None:
-        """Start all, and connect them."""
+        """Start and connect all nodes."""
         await self._each(lambda node: node.start(self._nursery))
         await self._each(self._connect)
 
     async def restart(self, node: NodeProcess) -> None:
-        """Start one again that was killed, and connect it."""
+        """Restart and reconnect a killed node."""
         await node.start(self._nursery)
         await self._connect(node)
 
     async def stop(self) -> None:
-        """End all in an orderly way."""
+        """Stop all nodes gracefully."""
         await self._each(lambda node: node.stop())
 
     async def kill(self) -> None:
-        """End all at once."""
+        """Kill all nodes with SIGKILL."""
         for node in self.nodes.values():
             await node.kill()
 
     async def ask(self, do: str, timeout_s: float = 60.0, **args: Any) -> dict[int, Any]:
-        """Ask all at the same time; the answers by node."""
+        """Call a method on all nodes concurrently and return the results by node ID."""
         answers: dict[int, Any] = {}
 
         async def one(node: NodeProcess) -> None:
@@ -210,7 +208,7 @@ class Cluster:
 
 @asynccontextmanager
 async def cluster(folder: Path, size: int, profiles: Path | None = None) -> AsyncIterator[Cluster]:
-    """A cluster that runs inside the block, and of which nothing is left behind it."""
+    """Run a cluster for the duration of the block."""
     async with trio.open_nursery() as nursery:
         made = Cluster(folder, size, nursery, profiles)
         try:

@@ -1,4 +1,4 @@
-"""What is measured of replication, each part on nodes of its own; one node and three in turn where compared."""
+"""The parts of `plait bench raft`. Each runs on fresh nodes; comparisons alternate between one node and three."""
 
 from __future__ import annotations
 
@@ -17,24 +17,23 @@ from plait.bench.raft.processes import Cluster, NodeFailed, NodeProcess, cluster
 from plait.cli.common.output import Progress
 
 GROUP = 1
-"""The group of the parts that need only one."""
+"""Group ID for the parts that use a single Raft group."""
 LED_S = 120.0
-"""Groups that have no leader by then never will."""
+"""Timeout for all groups to elect a leader."""
 ASLEEP_S = 30.0
-"""Groups that do not sleep by then are measured awake."""
+"""Groups that have not quiesced after this time are measured while active."""
 SETTLE_S = 2.0
-"""After that an idle node has done what it does once."""
+"""Wait for background work to finish before measuring an idle node."""
 BUSY_S = 0.3
-"""A leader has had proposals for so long when it is killed."""
+"""Duration of background proposals before a busy leader is killed."""
 TAKEN_OVER_S = 30.0
-"""A leader that is not replaced by then never will be."""
 POLL_S = 0.02
-"""Time between two looks at whether groups are led; the error of the measured start."""
+"""Polling interval for leaders, and so the resolution of the measured startup time."""
 
 
 @dataclass(frozen=True)
 class Sizes:
-    """How much of each part."""
+    """The size flags of `plait bench raft`."""
 
     rounds: int
     batches: int
@@ -46,7 +45,7 @@ class Sizes:
 
 
 class RaftSuite:
-    """The parts, by name; each gives its figures."""
+    """Maps each part's name to the coroutine that measures it."""
 
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None = None) -> None:
         self._folder = folder
@@ -61,7 +60,7 @@ class RaftSuite:
         }
 
     async def batched(self) -> list[Figure]:
-        """Entries in batches, some of them under way."""
+        """Measure throughput with several batches in flight."""
         sizes = self._sizes
         rates: dict[int, list[float]] = {1: [], 3: []}
         cpu: dict[int, list[float]] = {1: [], 3: []}
@@ -88,7 +87,7 @@ class RaftSuite:
         ]
 
     async def single(self) -> list[Figure]:
-        """One entry at a time."""
+        """Measure the commit latency of single entries."""
         sizes = self._sizes
         times: dict[int, list[float]] = {1: [], 3: []}
         ratios = []
@@ -117,7 +116,7 @@ class RaftSuite:
         ]
 
     async def idle(self) -> list[Figure]:
-        """What groups cost that do nothing."""
+        """Measure the CPU and memory use of idle groups."""
         count, seconds = self._sizes.groups, self._sizes.idle_s
         with Progress(f"{count:,} idle groups", None, "") as _:
             async with cluster(self._folder / "idle", 3, self._profiles) as three:
@@ -150,7 +149,7 @@ class RaftSuite:
         ]
 
     async def start(self) -> list[Figure]:
-        """From no groups to as many with leaders; and the same from the disk."""
+        """Measure the time until all groups have leaders, when new and after a restart."""
         count = self._sizes.start_groups
         figures = []
         with Progress(f"start of {count:,} groups", 2, "starts") as bar:
@@ -179,7 +178,7 @@ class RaftSuite:
         return figures
 
     async def failover(self) -> list[Figure]:
-        """From the kill of a leader until a proposal succeeds on the next."""
+        """Measure the time from a leader's failure until a proposal succeeds on its successor."""
         kills = self._sizes.kills
         pauses = max(kills // 4, 1)
         times: dict[str, list[float]] = {"busy": [], "asleep": [], "paused": []}
@@ -212,7 +211,7 @@ class RaftSuite:
 
     @asynccontextmanager
     async def _pair(self, name: str) -> AsyncIterator[dict[int, tuple[Cluster, NodeProcess]]]:
-        """A group of one and a group of three, each with its leader."""
+        """Run a one-node and a three-node cluster. Yield each with its leader, keyed by size."""
         profiles = self._profiles
         async with (
             cluster(self._folder / f"{name}-1", 1, profiles) as one,
@@ -227,18 +226,18 @@ class RaftSuite:
 
 
 async def _batches(nodes: Cluster, leader: NodeProcess, batches: int) -> tuple[float, float]:
-    """Entries per second, and microseconds of processor time of all nodes together for each."""
+    """Return entries per second, and CPU microseconds per entry summed over all nodes."""
     before = await nodes.ask("cpu")
-    under_way = RAFT_WORKLOAD.batches_under_way
-    done = await leader.ask("batched", group=GROUP, batches=batches, under_way=under_way)
-    looks = await nodes.ask("look", group=GROUP)
+    in_flight = RAFT_WORKLOAD.batches_in_flight
+    done = await leader.ask("batched", group=GROUP, batches=batches, in_flight=in_flight)
+    looks = await nodes.ask("status", group=GROUP)
     await nodes.ask("caught_up", group=GROUP, applied=max(look["applied"] for look in looks.values()))
     used = sum((await nodes.ask("cpu")).values()) - sum(before.values())
     return done["entries"] / done["seconds"], used / done["entries"] * 1e6
 
 
 async def _replaced(three: Cluster, how: str) -> float:
-    """End a leader's service, and see it replaced. Returns the seconds; behind it all three are there again."""
+    """Kill or pause the leader, then restore it. Return the failover time in seconds."""
     leader = await _leader(three)
     others = [node for node in three.nodes.values() if node is not leader]
     async with trio.open_nursery() as nursery:
@@ -250,9 +249,9 @@ async def _replaced(three: Cluster, how: str) -> float:
         found: list[int] = []
         replaced = trio.Event()
         for node in others:
-            nursery.start_soon(_succeed, node, found, replaced)
+            nursery.start_soon(_wait_commit, node, found, replaced)
         for node in others:
-            await node.ask("standing")  # behind it, they wait
+            await node.ask("role_counts")  # a round trip, so that `wait_commit` has started
         begun = time.monotonic_ns()
         if how == "paused":
             leader.pause()
@@ -261,49 +260,49 @@ async def _replaced(three: Cluster, how: str) -> float:
         await replaced.wait()
         nursery.cancel_scope.cancel()
     for node in others:
-        await node.ask("give_up")
+        await node.ask("cancel_wait")
     await _back(three, leader, how)
     return (found[0] - begun) / 1e9
 
 
 async def _back(three: Cluster, former: NodeProcess, how: str) -> None:
-    """The one that was away is there again, and has everything."""
+    """Resume or restart the former leader and wait until it has caught up."""
     if how == "paused":
         former.resume()
     else:
         await three.restart(former)
         await former.ask("open", first=GROUP, count=1, nodes=[1, 2, 3])
-    looks = [await node.ask("look", group=GROUP) for node in three.nodes.values() if node is not former]
+    looks = [await node.ask("status", group=GROUP) for node in three.nodes.values() if node is not former]
     await former.ask("caught_up", group=GROUP, applied=max(look["applied"] for look in looks))
 
 
 async def _trickle(leader: NodeProcess) -> None:
-    with suppress(NodeFailed):  # it is killed, which is what is wanted
+    with suppress(NodeFailed):  # the leader is killed on purpose
         await leader.ask("trickle", LED_S, group=GROUP)
 
 
-async def _succeed(node: NodeProcess, found: list[int], replaced: trio.Event) -> None:
-    found.append(await node.ask("succeed", TAKEN_OVER_S, group=GROUP))
+async def _wait_commit(node: NodeProcess, found: list[int], replaced: trio.Event) -> None:
+    found.append(await node.ask("wait_commit", TAKEN_OVER_S, group=GROUP))
     replaced.set()
 
 
 async def _leader(nodes: Cluster) -> NodeProcess:
-    """Who leads the group, and serves."""
+    """Wait until the group has a ready leader and return that node."""
     with trio.move_on_after(LED_S):
         while True:
             for node in nodes.nodes.values():
-                if (await node.ask("look", group=GROUP))["ready"]:
+                if (await node.ask("status", group=GROUP))["ready"]:
                     return node
             await trio.sleep(POLL_S)
     raise NodeFailed(f"no leader within {LED_S:g} s")
 
 
 async def _led(nodes: Cluster, count: int) -> None:
-    """Return when each group has a leader that is ready."""
+    """Wait until every group has a ready leader."""
     leading = 0
     with trio.move_on_after(LED_S):
         while True:
-            found = await nodes.ask("standing", LED_S)
+            found = await nodes.ask("role_counts", LED_S)
             leading = sum(standing["leading"] for standing in found.values())
             if leading >= count:
                 return
@@ -312,17 +311,17 @@ async def _led(nodes: Cluster, count: int) -> None:
 
 
 async def _asleep(nodes: Cluster, count: int) -> int:
-    """How many groups sleep on all nodes, when all do or enough time has passed."""
+    """Wait until all groups quiesce or the timeout passes. Return the lowest quiesced count of any node."""
     until = time.perf_counter() + ASLEEP_S
     while True:
-        asleep: int = min((await nodes.ask("asleep")).values())
+        asleep: int = min((await nodes.ask("quiesced_count")).values())
         if asleep >= count or time.perf_counter() > until:
             return asleep
         await trio.sleep(POLL_S)
 
 
 async def _busy(nodes: Cluster, seconds: float) -> list[float]:
-    """The share of a core in percent that each node uses over some time."""
+    """Measure each node's CPU use over `seconds`, as a percentage of one core."""
     before = await nodes.ask("cpu")
     begun = time.perf_counter()
     await trio.sleep(seconds)
@@ -332,11 +331,11 @@ async def _busy(nodes: Cluster, seconds: float) -> list[float]:
 
 
 async def _same(nodes: Cluster) -> None:
-    """All replicas have applied the same. Raises NodeFailed."""
-    looks = await nodes.ask("look", group=GROUP)
+    """Raise NodeFailed unless all replicas have applied the same number of entries and bytes."""
+    looks = await nodes.ask("status", group=GROUP)
     applied = max(look["applied"] for look in looks.values())
     await nodes.ask("caught_up", group=GROUP, applied=applied)
-    tallies = {(look["count"], look["bytes"]) for look in (await nodes.ask("look", group=GROUP)).values()}
+    tallies = {(look["count"], look["bytes"]) for look in (await nodes.ask("status", group=GROUP)).values()}
     if len(tallies) != 1:
         raise NodeFailed(f"replicas differ: {sorted(tallies)}")
 

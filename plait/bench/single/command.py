@@ -1,4 +1,4 @@
-"""`plait bench`: measure a broker on this machine, against the figures that the project promises."""
+"""`plait bench`: benchmark a single broker against the project's performance targets."""
 
 from __future__ import annotations
 
@@ -20,9 +20,11 @@ from plait.config import exit_codes
 Part = Literal["stream", "queue", "sync", "start", "backlog"]
 NEED_OWN_BROKER = ("start", "backlog")
 
-app = App(name="bench", help="Measure a broker on this machine.")
-app.command("plait.bench.raft.command:raft", name="raft", help="Measure replication: three nodes against one.")
-app.command("plait.bench.cluster.command:cluster", name="cluster", help="Measure a cluster of three brokers.")
+app = App(name="bench", help="Benchmark a single broker on this machine, or choose another benchmark below.")
+app.command(
+    "plait.bench.raft.command:raft", name="raft", help="Benchmark Raft replication: three nodes against one."
+)
+app.command("plait.bench.cluster.command:cluster", name="cluster", help="Benchmark a cluster of three brokers.")
 
 
 @app.default
@@ -37,34 +39,34 @@ def bench(
     profile: Path | None = None,
     json: Annotated[bool, Parameter(negative="", show_default=False)] = False,
 ) -> int:
-    """Measure a broker: publishing, reading, a queue, single publishes, start-up, memory.
+    """Benchmark a broker's throughput, publish latency, startup time and memory.
 
-    It starts a broker of its own on a temporary folder, with clients in another process, and takes about a minute;
-    with --backlog 5000000, three more. Every acknowledgement is synced to disk, as always.
+    Starts a temporary broker with synced writes, and clients in another process. A run takes about a minute, or
+    four with --backlog 5000000.
 
     Parameters
     ----------
     only
-        Measure this part only; may be given again.
+        Run only this part. Repeatable.
     backlog
-        Also measure with so many 100-byte messages waiting in a queue.
+        Also benchmark a queue with a backlog of this many 100-byte messages.
     server
-        Measure the broker at HOST:PORT instead; it gets topics and queues named bench-...
+        Use the running broker at HOST:PORT. Creates topics and queues named bench-* on it.
     data
-        The folder in which the temporary folder is made: its disk is what is measured.
+        Directory for temporary data, on the disk to be measured.
     scale
-        Less than 1 for a quicker and rougher run.
+        Workload multiplier. Values below 1 give a faster, less precise run.
     profile
-        A folder for cProfile outputs of broker and clients; everything is slower then.
+        Directory for cProfile output of the broker and clients. Profiling slows the run.
     json
-        JSON for programs.
+        Print JSON.
     """
     parts = list(only or ("stream", "queue", "sync", "start"))
     if backlog is not None and "backlog" not in parts:
         parts.append("backlog")
     if server and any(part in NEED_OWN_BROKER for part in parts):
         if only or backlog is not None:
-            return usage("start-up and backlog are measured on a broker of one's own: leave out --server")
+            return usage("the start and backlog parts start their own broker; remove --server")
         parts = [part for part in parts if part not in NEED_OWN_BROKER]
     if profile is not None:
         profile.mkdir(parents=True, exist_ok=True)
@@ -77,9 +79,7 @@ def bench(
                 figures.append(figure)
         suite.close()
     except (BrokerFailed, LoadFailed) as error:
-        exit_codes.complain(
-            f"the measurement failed: {error}\nthe broker said:\n{suite.broker_said()}", multiline=True
-        )
+        exit_codes.complain(f"the measurement failed: {error}\nbroker log:\n{suite.broker_said()}", multiline=True)
         return exit_codes.FAILED
     finally:
         suite.kill()

@@ -1,6 +1,6 @@
-"""The benchmark's client, in a process of its own: python -m plait.bench.single.load, one scenario at a time.
+"""Client process of the single-broker benchmark: python -m plait.bench.single.load JOB_JSON [PROFILE_FILE].
 
-Reads its orders as JSON from the command line; writes lines of JSON: {"done": N} as it goes, and the result last.
+The client runs one scenario and prints JSON lines: {"done": N} for progress, then the result.
 """
 
 from __future__ import annotations
@@ -21,15 +21,14 @@ from plait.bench.harness.broker_process import cpu_seconds
 from plait.bench.single.plan import WORKLOAD
 
 REPORT_EVERY = 10_000
-"""Records between two words about how far it is."""
+"""Records between progress reports."""
 SYNC_BYTES = 4096
-"""One write of the disk probe: what the broker's log writes for one small record."""
+"""Write size of the disk probe, equal to the broker's log write for one small record."""
 CONNECT_TIMEOUT_S = 30.0
-"""A broker that was ready takes clients long before."""
 
 
 class Orders(msgspec.Struct, frozen=True):
-    """What to do."""
+    """A client process's scenario and parameters."""
 
     scenario: str
     server: str
@@ -43,7 +42,7 @@ class Orders(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct):
-    """What was measured."""
+    """The record count and timings of one scenario."""
 
     records: int
     seconds: float
@@ -59,44 +58,44 @@ class Result(msgspec.Struct):
 
 
 class Stopwatch:
-    """Wall time, and processor time of both sides, of one stretch of work."""
+    """Measures wall time and the CPU time of the broker and the client."""
 
     def __init__(self, broker_pid: int) -> None:
         self._pid = broker_pid
         self.begin()
 
     def begin(self) -> None:
-        """Start anew."""
+        """Reset all timers."""
         self._broker_cpu_s = cpu_seconds(self._pid) if self._pid else 0.0
         self._client_cpu_s = time.process_time()
         self._begun = time.perf_counter()
 
     def end(self, records: int) -> Result:
-        """The result so far."""
+        """Return the times elapsed since `begin`."""
         seconds = time.perf_counter() - self._begun
         broker = cpu_seconds(self._pid) - self._broker_cpu_s if self._pid else 0.0
         return Result(records, seconds, broker, time.process_time() - self._client_cpu_s)
 
 
 def values(record_bytes: int) -> list[bytes]:
-    """Different payloads of the same size."""
+    """Build distinct payloads of the given size."""
     return [(b"%08d" % number) + b"x" * (record_bytes - 8) for number in range(WORKLOAD.values)]
 
 
 def progress(done: int) -> None:
-    """Tell the parent how far it is."""
+    """Report the number of completed records to the parent process."""
     sys.stdout.write(f'{{"done":{done}}}\n')
     sys.stdout.flush()
 
 
 async def publish(client: Client, orders: Orders) -> Result:
-    """One producer, batched and pipelined, to a topic."""
+    """Publish to a topic with one batching, pipelined producer."""
     topic = await client.topic(orders.name)
     return await _produce(topic, orders)
 
 
 async def fill(client: Client, orders: Orders) -> Result:
-    """The same, to a queue."""
+    """Publish to a queue with one batching, pipelined producer."""
     return await _produce(await client.queue(orders.name), orders)
 
 
@@ -116,7 +115,7 @@ async def _produce(to: Any, orders: Orders) -> Result:
 
 
 async def read(client: Client, orders: Orders) -> Result:
-    """One reader, from the beginning to the end of a topic."""
+    """Read a topic from beginning to end with one reader."""
     topic = await client.topic(orders.name)
     watch = Stopwatch(orders.broker_pid)
     count = size_bytes = 0
@@ -131,7 +130,7 @@ async def read(client: Client, orders: Orders) -> Result:
 
 
 class Drain:
-    """Ten consumers on connections of their own, and the count of what they have acknowledged."""
+    """Drains a queue with several consumers, each on its own connection."""
 
     def __init__(self, orders: Orders, prefetch: int) -> None:
         self.orders = orders
@@ -142,14 +141,14 @@ class Drain:
         self.on_progress: Callable[[], None] = lambda: None
 
     async def run(self) -> Result:
-        """Consume until `orders.records` are acknowledged, or the time is over."""
+        """Consume until `job.records` messages are acknowledged or the time limit passes."""
         result = Result(0, 0.0)
         with anyio.move_on_after(self.orders.seconds_max):
             async with anyio.create_task_group() as group:
                 for _ in range(WORKLOAD.consumers):
                     group.start_soon(self._consume)
                 await self.enough.wait()
-                assert self._started is not None, "something was acknowledged"
+                assert self._started is not None, "the first delivery starts the stopwatch"
                 result = self._started.end(self.acknowledged)
                 group.cancel_scope.cancel()
         return result
@@ -178,12 +177,12 @@ class Drain:
 
 
 async def drain(client: Client, orders: Orders) -> Result:
-    """Ten consumers: lease and acknowledge everything in a queue."""
+    """Lease and acknowledge every message in a queue."""
     return await Drain(orders, WORKLOAD.prefetch).run()
 
 
 async def hold(client: Client, orders: Orders) -> Result:
-    """Ten consumers, and a producer that puts back as much as they take: the backlog stays what it is."""
+    """Consume a queue while a producer refills it, keeping the backlog constant."""
     queue = await client.queue(orders.name)
     await _top_up(queue, orders)
     wanted = 0
@@ -222,7 +221,7 @@ async def _top_up(queue: Queue, orders: Orders) -> None:
 
 
 async def sync(client: Client, orders: Orders) -> Result:
-    """Single publishes, each awaited, in turn with single synced writes to a file on the same disk."""
+    """Compare single-publish latency with synced writes to a file on the same disk."""
     topic = await client.topic(orders.name)
     value = values(orders.record_bytes)[0]
     descriptor = os.open(orders.probe_file, os.O_RDWR | os.O_CREAT)
@@ -237,7 +236,7 @@ async def sync(client: Client, orders: Orders) -> Result:
             begun = time.perf_counter()
             await topic.publish(value)
             between = time.perf_counter()
-            os.pwrite(descriptor, block, number * SYNC_BYTES)  # as the broker does it: allocated, not yet written
+            os.pwrite(descriptor, block, number * SYNC_BYTES)  # into preallocated space, like the broker
             os.fdatasync(descriptor)
             synced.append(time.perf_counter() - between)
             published.append(between - begun)
@@ -263,7 +262,7 @@ SCENARIOS: dict[str, Callable[[Client, Orders], Awaitable[Result]]] = {
 
 @asynccontextmanager
 async def connected(orders: Orders) -> AsyncIterator[Client]:
-    """A connection of its own."""
+    """Open a new connection to the job's broker."""
     async with connect(orders.server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S) as client:
         yield client
 
@@ -274,7 +273,7 @@ async def _main(orders: Orders) -> Result:
 
 
 def main() -> None:
-    """Carry out the orders of the command line."""
+    """Run the job given on the command line and print its result."""
     orders = msgspec.json.decode(sys.argv[1], type=Orders)
     profile_file = sys.argv[2] if len(sys.argv) > 2 else ""
     if profile_file:

@@ -1,4 +1,4 @@
-"""The measurements, one after the other: each starts what it needs and gives its figures."""
+"""The parts of the single-broker benchmark, `plait bench`."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from plait.bench.single.plan import TARGETS, WORKLOAD
 from plait.cli.common.output import Progress
 
 SETTLE_S = 1.0
-"""After that an idle broker has done what it does once."""
+"""Wait for background work to finish before measuring an idle broker."""
 MB = 10**6
 
 
 class LoadFailed(Exception):
-    """The client process ended with an error; the text is what it said."""
+    """The load generator failed. The message is usually the end of the client's stderr."""
 
 
 class Suite:
-    """Measurements against one broker: a child of this process, or one that runs already."""
+    """Benchmarks one broker, either a child process or an existing server."""
 
     def __init__(self, folder: Path, server: str = "", profiles: Path | None = None, scale: float = 1.0) -> None:
         self._folder = folder
@@ -39,7 +39,7 @@ class Suite:
         self._number = 0
 
     def stream(self) -> Iterator[Figure]:
-        """Publishing to a topic and reading it."""
+        """Measure the publish and read throughput of a topic."""
         name = self._name("stream")
         records = self._records(WORKLOAD.stream)
         self._load("publish", "warming up", name=self._name("warm"), records=records // 20)
@@ -57,7 +57,7 @@ class Suite:
         )
 
     def queue(self) -> Iterator[Figure]:
-        """Ten consumers that lease and acknowledge."""
+        """Measure the lease and acknowledgement throughput of ten consumers."""
         name = self._name("queue")
         records = self._records(WORKLOAD.queue)
         self._load("fill", "filling a queue", name=name, records=records)
@@ -71,7 +71,7 @@ class Suite:
         )
 
     def sync(self) -> Iterator[Figure]:
-        """A publish that waits for its answer, beside a bare synced write."""
+        """Measure single-publish latency and the disk's fdatasync time."""
         done = self._load(
             "sync",
             "single publishes",
@@ -89,7 +89,7 @@ class Suite:
         )
 
     def start(self) -> Iterator[Figure]:
-        """From `plait serve` to ready, on an empty folder; memory when nothing goes on."""
+        """Measure startup time with an empty data directory, and idle memory."""
         self.close()
         seconds = []
         for number in range(WORKLOAD.starts + 1):
@@ -99,7 +99,7 @@ class Suite:
                 time.sleep(SETTLE_S)
                 idle_bytes = memory_bytes(broker.pid)
             broker.stop()
-        del seconds[0]  # the one in which Python may have had to compile
+        del seconds[0]  # the first start may include compiling bytecode
         yield Figure(
             what="ready after, median of 5",
             measured=median(seconds),
@@ -110,7 +110,7 @@ class Suite:
         yield Figure(what="idle memory", measured=idle_bytes / MB, unit="MB", target=TARGETS.idle_mb, at_most=True)
 
     def backlog(self, waiting: int) -> Iterator[Figure]:
-        """Memory, speed and start-up with a long backlog."""
+        """Measure memory, throughput and startup time with a long backlog."""
         self.close()
         filled = self._load("fill", f"{waiting:,} waiting", name="long", records=waiting)
         yield Figure(what=f"fill a queue, {waiting:,}", measured=filled.rate, unit="records/s", note=_cpu(filled))
@@ -126,7 +126,7 @@ class Suite:
         yield from self._restarts(waiting)
 
     def _speeds(self, waiting: int) -> Iterator[Figure]:
-        """The same work on a short and on the long backlog, in turn; medians, as no machine is quite still."""
+        """Compare median throughput at a short and a long backlog, alternating rounds to reduce noise."""
         done: dict[int, list[Result]] = {WORKLOAD.short_backlog: [], waiting: []}
         records = self._records(WORKLOAD.hold)
         for _ in range(WORKLOAD.hold_rounds):
@@ -174,11 +174,11 @@ class Suite:
             broker.stop()
 
     def broker_said(self) -> str:
-        """The end of the broker's log, for when something has failed."""
+        """Return the end of the broker's log, for error reports."""
         return "" if self._broker is None else self._broker.said()
 
     def kill(self) -> None:
-        """End the broker at once: the measurement has failed."""
+        """Kill the broker, if one is running."""
         if self._broker is not None:
             self._broker.kill()
 
@@ -231,8 +231,8 @@ def _watched(command: list[str], bar: Progress) -> Result:
 
 
 def _followed(process: subprocess.Popen[bytes], bar: Progress) -> bytes:
-    """The last line that the process writes; moves the bar along on the way."""
-    assert process.stdout is not None, "a pipe was asked for"
+    """Update the progress bar from the client's output and return its result line."""
+    assert process.stdout is not None, "the process was opened with pipes"
     done = 0
     last = b""
     for line in process.stdout:
@@ -250,7 +250,7 @@ def _rate(done: Result) -> float:
 
 
 def _cpu(done: Result) -> str:
-    """Where the time went: how busy each side's core was."""
+    """Describe the CPU use of the broker and the client."""
     if not done.seconds or not done.broker_cpu_s:
         return ""
     broker, client = done.broker_cpu_s, done.client_cpu_s

@@ -1,6 +1,6 @@
-"""`plait queue peek`, `pending` and `trace`: look at a queue without touching it.
+"""`plait queue peek`, `pending` and `trace`: inspect messages without consuming them.
 
-`plait subscription` has the same for shared subscriptions of topics (plait/cli/commands/subscription.py).
+The `plait subscription` commands of the same names share the `show_*` functions.
 """
 
 from __future__ import annotations
@@ -21,35 +21,35 @@ from plait.client.browse import Looking, State
 
 T = TypeVar("T")
 Find = Callable[[Client], Awaitable[Looking]]
-"""Finds what is to be looked into."""
+"""Opens the queue or shared subscription to inspect."""
 MESSAGES = 20
-"""Messages that are shown unless more are asked for."""
+"""Default number of messages that `peek` shows."""
 VALUE_CHARACTERS = 60
-"""Of a value or key that a table shows."""
+"""Keys and values in a table are truncated to this length."""
 PEEK_COLUMNS = ("partition", "offset", "published", "state", "deliveries", "consumer", "until", "key", "value")
-TRACE_COLUMNS = ("time", "what", "consumer", "deliveries", "until", "why")
+TRACE_COLUMNS = ("time", "event", "consumer", "deliveries", "until", "reason")
 PENDING_COLUMNS = ("consumer", "partition", "first", "last", "messages", "deliveries", "idle_s", "until")
 
 
-@Parameter(name="*", group=Group("Which messages", sort_key=50))
+@Parameter(name="*", group=Group("Filters", sort_key=50))
 @dataclass(frozen=True)
 class PeekOptions:
-    """Which messages are to be shown."""
+    """Message filters of the `peek` commands."""
 
     state: Annotated[
         State | None,
-        Parameter(help="Ready; waiting for others of their group; leased; delayed; about to be dead letters."),
+        Parameter(help="Only messages in this state. Waiting messages are blocked by their message group."),
     ] = None
-    header: Annotated[str | None, Parameter(help="With that header: NAME, or NAME=VALUE.")] = None
+    header: Annotated[str | None, Parameter(help="Only messages with this header: NAME or NAME=VALUE.")] = None
     since: Annotated[
-        str | None, Parameter(help="Published from then on: 2026-01-31T12:00:00Z, or 15m for so long ago.")
+        str | None, Parameter(help="Only messages published since this time (2026-01-31T12:00:00Z) or age (15m).")
     ] = None
-    until: Annotated[str | None, Parameter(help="Published before then.")] = None
-    offset: Annotated[int, Parameter(help="From that offset on.")] = 0
-    partition: Annotated[int | None, Parameter(help="Of that partition.")] = None
+    until: Annotated[str | None, Parameter(help="Only messages published before this time or age.")] = None
+    offset: Annotated[int, Parameter(help="Start at this offset.")] = 0
+    partition: Annotated[int | None, Parameter(help="Only messages in this partition.")] = None
 
     def given(self) -> dict[str, Any]:
-        """As `Queue.peek` takes it. Raises ValueError."""
+        """Return keyword arguments for `Queue.peek`. Raises ValueError for a malformed time or header."""
         header: str | tuple[str, bytes] | None = self.header
         if self.header is not None and "=" in self.header:
             header = header_pair(self.header)
@@ -73,16 +73,18 @@ def peek(
     wanted: PeekOptions = PeekOptions(),
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Look at the messages of a queue; they stay as they are, and nobody notices.
+    """Show a queue's messages without consuming them.
 
     Parameters
     ----------
+    name
+        Queue name.
     next_
-        Those that are ready, in the order in which they will be delivered. Else all, the oldest first.
+        Show only ready messages, in delivery order. By default all messages are shown, oldest first.
     max_
-        How many.
+        Maximum number of messages.
     after
-        Go on where an earlier look has ended, as it said.
+        Continue from the cursor printed with the previous page.
     """
     return show_messages(_queue(name), next_, max_, after, wanted, options)
 
@@ -90,7 +92,7 @@ def peek(
 def show_messages(
     find: Find, next_: bool, max_: int, after: str | None, wanted: PeekOptions, options: Options
 ) -> int:
-    """See `peek`."""
+    """Run `peek` on a queue or shared subscription and return the exit code."""
     try:
         given = wanted.given()
     except ValueError as error:
@@ -106,7 +108,7 @@ def show_messages(
         if options.json:
             print_json({"messages": [message_fields(each) for each in found], "after": behind})
         else:
-            _show([_message_row(each) for each in found], PEEK_COLUMNS, "no such message", behind)
+            _show([_message_row(each) for each in found], PEEK_COLUMNS, "no matching messages", behind)
 
     return with_client(options, work)
 
@@ -122,20 +124,22 @@ def pending(
     after: str | None = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Show the messages of a queue that consumers have, by consumer.
+    """Show a queue's leased (unacknowledged) messages by consumer.
 
     Parameters
     ----------
+    name
+        Queue name.
     consumer
-        Only what that one has.
+        Only messages leased to this consumer.
     idle
-        Only what it has had for so long: 250ms, 30s, 15m.
+        Only messages leased for at least this long, such as 30s or 15m.
     max_
-        How many lines; each is for messages that were leased together.
+        Maximum number of rows. Each row covers messages that were leased together.
     partition
-        Only that partition.
+        Only messages in this partition.
     after
-        Go on where an earlier look has ended, as it said.
+        Continue from the cursor printed with the previous page.
     """
     return show_held(_queue(name), consumer, idle, max_, partition, after, options)
 
@@ -149,7 +153,7 @@ def show_held(
     after: str | None,
     options: Options,
 ) -> int:
-    """See `pending`."""
+    """Run `pending` on a queue or shared subscription and return the exit code."""
     idle_s = 0.0 if idle in (None, NOT_GIVEN) else idle / 1_000
 
     async def work(client: Client) -> None:
@@ -166,7 +170,7 @@ def show_held(
         if options.json:
             print_json({"pending": rows, "after": behind})
         else:
-            _show(rows, PENDING_COLUMNS, "nobody has any", behind)
+            _show(rows, PENDING_COLUMNS, "no leased messages", behind)
 
     return with_client(options, work)
 
@@ -179,18 +183,22 @@ def trace(
     partition: int = 0,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Show where a message is, and what has happened to it.
+    """Show a message's state and delivery history.
 
     Parameters
     ----------
+    name
+        Queue name.
     offset
-        Its place in its partition, as publishing it has said.
+        Offset of the message, as printed by publish or peek.
+    partition
+        Partition of the message.
     """
     return show_trace(_queue(name), name, partition, offset, options)
 
 
 def show_trace(find: Find, name: str, partition: int, offset: int, options: Options) -> int:
-    """See `trace`."""
+    """Run `trace` on a queue or shared subscription and return the exit code."""
 
     async def work(client: Client) -> None:
         found = await (await find(client)).trace(partition, offset)
@@ -200,16 +208,16 @@ def show_trace(find: Find, name: str, partition: int, offset: int, options: Opti
         rows = [
             {
                 "time": time_of(each.at_ms),
-                "what": f"{each.what} to {each.queue}" if each.queue else each.what,
+                "event": f"{each.what} to {each.queue}" if each.queue else each.what,
                 "consumer": each.consumer or None,
                 "deliveries": each.deliveries or None,
                 "until": time_of(each.until_ms),
-                "why": each.why or None,
+                "reason": each.why or None,
             }
             for each in found.events
         ]
         if found.published_ms is not None:
-            rows.insert(0, {"time": time_of(found.published_ms), "what": "published"})
+            rows.insert(0, {"time": time_of(found.published_ms), "event": "published"})
         print(f"message {offset} of {name}, partition {partition}: {found.state}")
         if rows:
             print_table(rows, TRACE_COLUMNS)
@@ -224,29 +232,31 @@ def _queue(name: str) -> Find:
 
 
 def forgotten(found: Trace) -> list[str]:
-    """What has to be said of what is not known any more."""
+    """Return notices about parts of the message's history that the broker no longer has."""
     began_ms = found.published_ms or 0
     if began_ms < found.known_since_ms:
-        return [f"nothing is known any more of what happened before {time_of(found.known_since_ms)}"]
+        return [f"history before {time_of(found.known_since_ms)} is no longer available"]
     if began_ms < found.acks_since_ms and found.state == "gone":
-        return [f"acknowledgements are not known any more from before {time_of(found.acks_since_ms)}"]
+        return [f"acknowledgements before {time_of(found.acks_since_ms)} are no longer available"]
     return []
 
 
 def moment(text: str) -> datetime:
-    """A time, or how long ago it was. Raises ValueError."""
+    """Parse an ISO 8601 time (UTC by default) or an age such as "15m". Raises ValueError."""
     match = DURATION.fullmatch(text)
     if match is not None:
         return datetime.now(UTC) - timedelta(milliseconds=float(match[1]) * DURATION_MS[match[2]])
     try:
         found = datetime.fromisoformat(text)
     except ValueError:
-        raise ValueError(f"a time is written 2026-01-31T12:00:00Z, or 15m for so long ago, not {text!r}") from None
+        raise ValueError(
+            f"expected a time such as 2026-01-31T12:00:00Z or an age such as 15m, got {text!r}"
+        ) from None
     return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
 
 
 def time_of(milliseconds: int | None) -> str | None:
-    """Milliseconds since 1970 as people read them, and as `moment` takes them."""
+    """Format Unix milliseconds as an ISO 8601 time in UTC."""
     if milliseconds is None:
         return None
     try:
@@ -257,7 +267,7 @@ def time_of(milliseconds: int | None) -> str | None:
 
 
 def message_fields(message: Peeked) -> dict[str, Any]:
-    """A message with its state, for JSON; what does not apply to it is left out."""
+    """Return the JSON fields of a message and its delivery state, omitting unset fields."""
     more = {
         "state": message.state,
         "deliveries": message.deliveries,
@@ -274,7 +284,7 @@ def message_fields(message: Peeked) -> dict[str, Any]:
 async def _gather(
     page: Callable[[int, str | None], Awaitable[Page[T]]], limit: int, after: str | None
 ) -> tuple[list[T], str | None]:
-    """As many as are wanted, or all there are; and where to go on."""
+    """Fetch up to `limit` items page by page. Return the items and the next cursor."""
     found: list[T] = []
     while True:
         some = await page(limit - len(found), after)
@@ -290,7 +300,7 @@ def _show(rows: list[dict[str, Any]], columns: tuple[str, ...], none: str, behin
     else:
         print(none)
     if behind is not None:
-        print(f"there may be more: --after {behind}")
+        print(f"next page: --after {behind}")
 
 
 def _message_row(message: Peeked) -> dict[str, Any]:
@@ -321,7 +331,7 @@ def _held_row(held: Held) -> dict[str, Any]:
 
 
 def _short(data: bytes) -> str:
-    """The beginning of a value, on one line."""
+    """Truncate a key or value to one printable line."""
     text = data[: 4 * VALUE_CHARACTERS].decode(errors="replace")
     line = "".join(each if each.isprintable() else "·" for each in text)
     return line if len(line) <= VALUE_CHARACTERS else line[: VALUE_CHARACTERS - 1] + "…"

@@ -1,7 +1,4 @@
-"""`plait cluster`: how the nodes are, and what all of them are set to.
-
-What people write and read of the cluster's settings: sizes and durations with units, "none" for no limit.
-"""
+"""`plait cluster`: node status and cluster-wide settings."""
 
 from __future__ import annotations
 
@@ -16,18 +13,20 @@ from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage, with_client
 from plait.config.settings import format_size, parse_size
 
-app = App(name="cluster", help="Show how the nodes of the cluster are, and set what all of them share.")
+app = App(name="cluster", help="Show cluster status, and view or change cluster-wide settings.")
 
 COLUMNS = (
     *("node", "name", "state", "address", "leads", "replicas", "under_replicated"),
-    *("backlog", "free_disk", "memory", "starts", "up", "version"),
+    *("backlog", "free_disk", "memory", "starts", "uptime", "version"),
 )
-LAGGING_COLUMNS = ("partition", "led_by", "lagging_on", "lag_entries")
+LAGGING_COLUMNS = ("partition", "leader", "lagging_on", "lag_entries")
+NONE = "none"
+SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
 
 @app.command
 def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show all nodes: who is heard, what each leads, what waits there, and which replicas do not keep up."""
+    """Show each node's state, leader count, backlog and lagging replicas."""
 
     async def work(client: Client) -> None:
         found = await client.cluster_status()
@@ -50,7 +49,7 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
 
 @app.command(name="settings")
 def settings_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show the settings that all nodes share. What was changed has a star."""
+    """Show cluster-wide settings. An asterisk marks changed values."""
 
     async def work(client: Client) -> None:
         _show_settings(await client.cluster_settings(), options)
@@ -60,14 +59,14 @@ def settings_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
 
 @app.command(name="set")
 def set_(first: str, /, *more: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Change settings that all nodes share, while they serve: all that are named, or none.
+    """Change cluster-wide settings atomically, without a restart.
 
     Parameters
     ----------
     first
-        NAME=VALUE, or NAME= for its default. Sizes and durations may have units: 16MiB, 5m. none: no limit.
+        NAME=VALUE, or NAME= to restore the default. Values may have units (16MiB, 5m); "none" removes a limit.
     more
-        Further ones.
+        More settings in the same form.
     """
 
     try:
@@ -94,7 +93,7 @@ def _row(node: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "node": node["node"],
         "name": node["name"],
-        "state": node["state"] if node["heard"] else f"{node['state']}, not heard",
+        "state": node["state"] if node["heard"] else f"{node['state']}, unreachable",
         "address": node["native"] or None,
         "leads": node.get("leads"),
         "replicas": node.get("replicas"),
@@ -103,7 +102,7 @@ def _row(node: Mapping[str, Any]) -> dict[str, Any]:
         "free_disk": _size(node.get("disk_free_bytes")),
         "memory": _size(node.get("memory_bytes")),
         "starts": node["incarnation"],
-        "up": _duration(node.get("uptime_s")),
+        "uptime": _duration(node.get("uptime_s")),
         "version": node.get("version"),
     }
 
@@ -111,14 +110,14 @@ def _row(node: Mapping[str, Any]) -> dict[str, Any]:
 def _lag(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "partition": each["partition"],
-        "led_by": node["node"],
+        "leader": node["node"],
         "lagging_on": each["node"],
         "lag_entries": each["lag_entries"],
     }
 
 
 def _size(size_bytes: int | None) -> str | None:
-    """In whole MiB or GiB: nobody counts bytes here."""
+    """Format a size, rounded down to whole MiB or GiB."""
     if size_bytes is None:
         return None
     unit = 1 << 30 if size_bytes >= 10 << 30 else 1 << 20
@@ -126,7 +125,7 @@ def _size(size_bytes: int | None) -> str | None:
 
 
 def _duration(seconds: int | None) -> str | None:
-    """The two largest units: "3d 4h", "12m 5s"."""
+    """Format a duration with its two largest units, such as "3d 4h"."""
     if seconds is None:
         return None
     parts: list[str] = []
@@ -139,29 +138,25 @@ def _duration(seconds: int | None) -> str | None:
     return " ".join(parts)
 
 
-NONE = "none"
-SETTING_COLUMNS = ("name", "value", "default", "unit", "what_it_does")
-
-
 def split(texts: Sequence[str]) -> dict[str, str]:
-    """Names with what they are to be, from "NAME=VALUE" and "NAME=". Raises ValueError."""
+    """Split NAME=VALUE arguments into a dict. Raises ValueError for malformed or repeated ones."""
     found: dict[str, str] = {}
     for each in texts:
         name, equals, text = each.partition("=")
         name = name.strip().replace("-", "_")
         if not equals or not name:
-            raise ValueError(f"a setting is written NAME=VALUE, or NAME= for its default, not {each!r}")
+            raise ValueError(f"expected NAME=VALUE, or NAME= to restore the default, got {each!r}")
         if name in found:
-            raise ValueError(f"setting {name} is named twice")
+            raise ValueError(f"setting {name} is given twice; remove one")
         found[name] = text.strip()
     return found
 
 
 def parse(texts: Mapping[str, str], known: Sequence[Mapping[str, Any]]) -> tuple[dict[str, int | None], list[str]]:
-    """(values, names of those that are to have their defaults). Raises SettingInvalid.
+    """Return the values to set and the names to reset. Raises SettingInvalid.
 
-    `known`: all settings, as the broker describes them. A name that is none of them is left to the broker, which
-    says what is nearest.
+    `known` is the broker's list of settings, which supplies the units. Unknown names are passed through so that
+    the broker can suggest the closest match.
     """
     units = {each["name"]: each["unit"] for each in known}
     values = {name: _value(name, text, units.get(name, "")) for name, text in texts.items() if text}
@@ -169,14 +164,13 @@ def parse(texts: Mapping[str, str], known: Sequence[Mapping[str, Any]]) -> tuple
 
 
 def row(setting: Mapping[str, Any]) -> dict[str, Any]:
-    """A line of the table."""
-    over = f", unless {setting['over']} says otherwise" if setting["over"] else ""
+    over = f", unless overridden by {setting['over']}" if setting["over"] else ""
     return {
         "name": setting["name"],
         "value": _shown(setting["value"], setting["unit"]) + ("" if not setting["changed"] else " *"),
         "default": _shown(setting["default"], setting["unit"]),
         "unit": setting["unit"],
-        "what_it_does": setting["description"] + over,
+        "description": setting["description"] + over,
     }
 
 
@@ -193,7 +187,7 @@ def _value(name: str, text: str, unit: str) -> int | None:
     except ValueError:
         expected = f"a number of {unit}" if unit else "a number"
         raise SettingInvalid(
-            f"setting {name}: {text!r} is not {expected}, nor {NONE}; nothing was changed"
+            f"setting {name}: expected {expected} or {NONE}, got {text!r}; nothing was changed"
         ) from None
 
 

@@ -25,11 +25,11 @@ from plait.config import exit_codes
 from plait.config.escaping import escape_bytes
 
 PREFETCH_RECORDS = 500
-"""Messages of a queue that are on lease at a time."""
+"""Maximum number of messages leased at a time."""
 PEEK_RECORDS_MAX = 10_000
-"""Messages that --no-ack shows without --max."""
+"""Maximum number of messages that --no-ack shows without --max."""
 QUIET_S = 0.25
-"""Without a message for so long, the queue is asked whether any are left."""
+"""Idle time after which the command checks whether any messages remain."""
 
 
 def consume(
@@ -44,7 +44,7 @@ def consume(
     wanted: Wanted = Wanted(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Print the messages of a queue or topic, one on each line; stop when there is none left.
+    """Print the messages of a queue or topic, one per line, until none are left.
 
     Queue messages are acknowledged once they are written, even to a pipe that is never read. To take only some,
     use --max instead of `| head`.
@@ -52,20 +52,20 @@ def consume(
     Parameters
     ----------
     target
-        The queue or topic.
+        Queue or topic name.
     follow
-        Do not stop at the end: wait for more, until Ctrl-C.
+        Keep waiting for new messages until Ctrl-C.
     max_
-        Stop after so many messages, and wait until there are that many.
+        Stop after this many messages, waiting for them if necessary.
     no_ack
-        Look without taking: messages are not leased or counted as delivered, and a subscription does not move.
+        Print messages without leasing them, counting a delivery or committing offsets.
     """
     try:
         start = position(reading.from_) or "beginning"
         how = {"from_": start, "filter": wanted.filter(), "nearest": reading.nearest}
         reading.check()
         if max_ is not None and max_ < 1:
-            raise ValueError("--max is at least 1")
+            raise ValueError(f"--max must be at least 1, got {max_}")
     except (ValueError, SettingInvalid) as error:
         return usage(str(error))
 
@@ -73,8 +73,10 @@ def consume(
         printer, to_end = Printer(max_, options.json), not follow and max_ is None
         kind = (await client.describe(target)).kind
         strange = flags_given(beside) if kind == "topic" else [*flags_given(reading), *flags_given(wanted)]
-        if strange:  # whoever asks for some messages of a queue must not lose all of them
-            raise WrongKind(f"{target} is a {kind}, which has no {', '.join(strange)}; nothing was consumed")
+        if strange:  # ignoring a filter would consume the whole queue
+            raise WrongKind(
+                f"{target} is a {kind}, which does not support {', '.join(strange)}; nothing was consumed"
+            )
         if kind == "queue":
             queue = await client.queue(target, create=False)
             await _from_queue(queue, printer, beside, endless=not to_end, ack=not no_ack)
@@ -84,7 +86,8 @@ def consume(
         if name is None:
             await _from_topic(topic, printer, how, reading.partition, to_end)
         elif reading.shared:
-            made = {"from_": start, "filter": how["filter"], "durable": False if reading.passing else None}
+            durable = False if reading.ephemeral or reading.passing else None
+            made = {"from_": start, "filter": how["filter"], "durable": durable}
             await _from_shared(topic, name, made, printer, endless=not to_end, ack=not no_ack)
         else:
             await _from_subscription(topic, name, how, printer, reading.group, to_end, ack=not no_ack)
@@ -93,7 +96,7 @@ def consume(
 
 
 class Printer:
-    """Writes messages to standard output until it has had enough."""
+    """Writes messages to stdout, up to an optional limit."""
 
     def __init__(self, max_records: int | None, as_json: bool) -> None:
         self.left = max_records
@@ -102,7 +105,7 @@ class Printer:
         self._escapes = not as_json and self._out.isatty()
 
     def write(self, message: Received) -> None:
-        """Print one message; it has left this process when this returns. Raises BrokenPipeError."""
+        """Print and flush one message. Raises BrokenPipeError if the reader has closed the pipe."""
         line = json_of(message) if self._as_json else message.value
         self._out.write((escape_bytes(line).encode() if self._escapes else line) + b"\n")
         self._out.flush()
@@ -111,11 +114,11 @@ class Printer:
 
     @property
     def done(self) -> bool:
-        """Whether as many as were wanted are printed."""
+        """Whether the message limit has been reached."""
         return self.left == 0
 
     async def print_all(self, messages: AsyncIterator[Received]) -> None:
-        """Print what comes, until it ends or enough is printed."""
+        """Print messages until the iterator ends or the limit is reached."""
         async for message in messages:
             self.write(message)
             if self.done:
@@ -129,9 +132,7 @@ def _prefetch(printer: Printer, ack: bool) -> int:
 async def _from_queue(queue: Queue, printer: Printer, beside: Beside, endless: bool, ack: bool) -> None:
     async def is_left() -> bool:
         if (await queue.describe()).settings["paused"]:
-            exit_codes.complain(
-                f"queue {queue.name} is paused; have it deliver with: plait queue resume {queue.name}"
-            )
+            exit_codes.complain(f"queue {queue.name} is paused; resume it with: plait queue resume {queue.name}")
             return False
         return await _is_ready(queue)
 
@@ -178,7 +179,7 @@ async def _browse(consumer: Consumer, where: Looking, printer: Printer, endless:
 
 
 async def _is_ready(where: Looking) -> bool:
-    """Whether there is a message that can be delivered now; others may come in an hour, or in a year."""
+    """Return whether any message can be delivered now. Delayed and leased messages do not count."""
     page = await where.peek(1, order="delivery")
     while not page.items and page.after is not None:
         page = await where.peek(1, order="delivery", after=page.after)
@@ -188,7 +189,7 @@ async def _is_ready(where: Looking) -> bool:
 async def _from_consumer(
     consumer: Consumer, is_left: Callable[[], Awaitable[bool]], printer: Printer, endless: bool
 ) -> None:
-    """`is_left`: whether there is something that nobody holds."""
+    """Print and acknowledge messages. Unless `follow` is set, stop when `has_ready` returns False."""
     async with consumer:
         while not printer.done:
             message = None
@@ -229,7 +230,7 @@ async def _up_to_now(reader: Subscription, printer: Printer) -> None:
     left = sum((await reader.lag()).values())
     while left > 0:
         message = None
-        with trio.move_on_after(QUIET_S):  # what does not match is passed over, and never comes
+        with trio.move_on_after(QUIET_S):  # the lag includes messages that the filter will skip
             message = await anext(reader)
         if message is not None:
             printer.write(message)

@@ -11,7 +11,7 @@ from plait.cli.common.session import with_client
 
 app = App(name="group", help="List and describe consumer groups.")
 MEMBER_COLUMNS = ("member", "client", "partitions")
-PARTITION_COLUMNS = ("topic", "partition", "member", "meant_for", "position", "lag")
+PARTITION_COLUMNS = ("topic", "partition", "member", "target_member", "position", "lag")
 
 
 @app.command(name="list")
@@ -34,7 +34,13 @@ def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
 
 @app.command
 def describe(subscription: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show a consumer group: its members, who has which partition, and how far behind it is."""
+    """Show a consumer group's members, partition assignment and lag.
+
+    Parameters
+    ----------
+    subscription
+        Name of the subscription that the group reads.
+    """
 
     async def work(client: Client) -> None:
         found = await client.describe_group(subscription)
@@ -42,7 +48,9 @@ def describe(subscription: str, /, *, options: Options = Options()) -> int:  # n
             print_json(found)
             return
         partitions = [
-            {**each, "topic": topic["name"]} for topic in found["topics"] for each in topic["partitions"]
+            {**each, "topic": topic["name"], "target_member": each.get("meant_for")}
+            for topic in found["topics"]
+            for each in topic["partitions"]
         ]
         members = [
             {**each, "partitions": sum(one["member"] == each["member"] for one in partitions)}

@@ -1,4 +1,4 @@
-"""`plait node`: drain nodes, take them back, remove them."""
+"""`plait node`: drain, reactivate and remove nodes."""
 
 from __future__ import annotations
 
@@ -12,53 +12,53 @@ from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
 from plait.cli.common.session import with_client
 
-app = App(name="node", help="Drain nodes, take them back, remove them.")
+app = App(name="node", help="Drain, reactivate and remove nodes.")
 
 LOOK_S = 0.25
-"""Time between two looks at how far a node is."""
+"""Interval between status checks with --wait."""
 
 
 @app.command
 def drain(node: int, /, *, wait: bool = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Have a node hand over what it leads, and its replicas where other nodes can take them.
+    """Move a node's leaderships and replicas to other nodes.
 
-    Nothing new comes to it. Where there is no other node for a replica it stays, and the node goes on keeping it.
+    The node gets no new replicas. It keeps any replica that no other node can take.
 
     Parameters
     ----------
     node
-        The node's number, as plait cluster status shows it.
+        Node ID, as shown by `plait cluster status`.
     wait
-        Return when it leads nothing any more.
+        Wait until the node leads no partitions.
     """
     return _change(options, node, "draining", wait=wait)
 
 
 @app.command
 def activate(node: int, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Take a node back that was drained, or was told to leave and has not gone yet.
+    """Return a drained node to service, or cancel a removal in progress.
 
     Parameters
     ----------
     node
-        The node's number, as plait cluster status shows it.
+        Node ID, as shown by `plait cluster status`.
     """
     return _change(options, node, "active", wait=False)
 
 
 @app.command
 def remove(node: int, /, *, wait: bool = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Have a node hand over everything and leave the cluster for good; it may be dead already.
+    """Permanently remove a running or dead node from the cluster.
 
-    What it has is copied to other nodes first. Its number is never given again; the machine can come back with an
-    empty data directory and --join, as a new node.
+    Its replicas are first copied to other nodes. Node IDs are never reused, but the machine can return as a new
+    node with an empty data directory and --join.
 
     Parameters
     ----------
     node
-        The node's number, as plait cluster status shows it.
+        Node ID, as shown by `plait cluster status`.
     wait
-        Return when it is gone.
+        Wait until the node has left the cluster.
     """
     return _change(options, node, "leaving", wait=wait)
 
@@ -66,12 +66,12 @@ def remove(node: int, /, *, wait: bool = False, options: Options = Options()) ->
 def _change(options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool) -> int:
     async def work(client: Client) -> None:
         await client.change_node(node, state)
-        while wait and not _is_done(await client.cluster_status(), node):  # noqa: ASYNC110 - it is asked over a wire
+        while wait and not _is_done(await client.cluster_status(), node):  # noqa: ASYNC110 - polls the broker
             await anyio.sleep(LOOK_S)
         if options.json:
             print_json({"node": node, "state": state})
         else:
-            print(f"node {node} is {state}" + (", and done" if wait else ""))
+            print(f"node {node} is {state}" + (": complete" if wait else ""))
 
     return with_client(options, work)
 

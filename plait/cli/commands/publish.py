@@ -1,4 +1,4 @@
-"""`plait publish`: one message from the command line, or a file of them as a stream."""
+"""`plait publish`: publish one message, or stream the lines of a file."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from plait.wire.errors import BatchInvalid, RecordTooLarge
 
 STANDARD_INPUT = "-"
 FIELD_WARNINGS_MAX = 20
-"""Unknown NDJSON fields that `plait publish` names in warnings."""
+"""Maximum number of unknown NDJSON fields to warn about."""
 
 
 def publish(
@@ -40,30 +40,30 @@ def publish(
     wishes: Wishes = Wishes(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Publish to a queue or topic: MESSAGE, or with --from each line of a file.
+    """Publish MESSAGE, or each line of a file, to a queue or topic.
 
-    It returns when everything is stored and synced. Nothing is published twice, even if the connection breaks.
+    The command returns once all messages are synced to disk. Retries after a lost connection create no duplicates.
 
     Parameters
     ----------
     target
-        The queue or topic.
+        Queue or topic name.
     message
-        The text to publish; left out, --from says where messages come from.
+        Text to publish. Omit it when using --from.
     key
-        Messages of one key go to one partition, in order.
+        Message key. Messages with the same key go to the same partition, in order.
     tombstone
-        Instead of MESSAGE: there is nothing of that --key any more (for topics that are compacted).
+        Publish a tombstone instead of MESSAGE, deleting --key from a compacted topic.
     header
-        A header, as NAME=VALUE; may be given again.
+        Message header, as NAME=VALUE. Repeatable.
     partition
-        The partition, by number.
+        Partition to publish to.
     from_
-        A file with a message on each line; - is standard input.
+        File with one message per line, or - for standard input.
     ndjson
-        Each line is JSON: {"value": ..., "key": ..., "headers": {...}}, as `plait consume --json` prints it.
+        Parse each line as {"value": ..., "key": ..., "headers": {...}}, the format of `plait consume --json`.
     batch
-        Bytes of the batches in which many messages travel. Default 256KiB.
+        Batch size in bytes with --from. Default 256KiB.
     """
     in_lines = bool(header or flags_given(wishes))
     wrong = _misused(message, key, from_, tombstone=tombstone, ndjson=ndjson, headers=in_lines)
@@ -96,14 +96,14 @@ async def _publish(client: Client, target: str, only: Message | None, file: File
 def _misused(
     message: str | None, key: str | None, from_: str | None, *, tombstone: bool, ndjson: bool, headers: bool
 ) -> str:
-    """What does not go together; "" if all does."""
+    """Return the usage error for conflicting arguments, or "" if there is no conflict."""
     if tombstone and (key is None or message is not None or from_ is not None):
-        return "--tombstone goes with --key, and takes the place of MESSAGE"
+        return "--tombstone requires --key and cannot be combined with MESSAGE or --from"
     if not tombstone and (message is None) == (from_ is None):
-        return "say what to publish: either MESSAGE, or --from FILE (- is standard input)"
+        return "pass either MESSAGE or --from FILE (- for standard input)"
     if ndjson and (from_ is None or key is not None or headers):
         return (
-            "--ndjson goes with --from; keys and headers, those that ask for something, too, are in its lines: "
+            "--ndjson requires --from, and takes keys, headers and delivery options only from each line: "
             '{"value": ..., "headers": {"plait.delay": "60000"}}'
         )
     return ""
@@ -111,11 +111,11 @@ def _misused(
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A file of messages, and how they are published."""
+    """An open file of messages and the options for publishing them."""
 
     descriptor: int
     pattern: Message | None
-    """Has the key and headers of all; None: the lines are JSON and have their own."""
+    """Supplies the key and headers of every message. None for NDJSON, where each line has its own."""
     partition: int | None
     batch_bytes: int
 
@@ -142,7 +142,7 @@ async def _many(to: Queue | Topic, file: File, options: Options) -> None:
     if options.json:
         print_json({"published": count, "seconds": round(seconds, 3)})
     else:
-        rate = f" ({count / seconds:,.0f} a second)" if seconds else ""
+        rate = f" ({count / seconds:,.0f} per second)" if seconds else ""
         print(f"published {count:,} messages to {to.name} in {seconds:.2f} s{rate}")
 
 
@@ -154,7 +154,7 @@ async def _target(client: Client, name: str) -> Queue | Topic:
 
 
 async def _stream(producer: Producer, file: File) -> int:
-    """Send every line. Returns how many messages there were."""
+    """Publish every line of the file and return the message count."""
     lines, pattern, partition = Lines(file.descriptor), file.pattern, file.partition
     number = count = 0
     warned: set[str] = set()
@@ -203,5 +203,5 @@ def _opened(path: str | None) -> int:
 
 
 def _size(descriptor: int) -> int | None:
-    """Bytes of a file, for the progress bar; None for a pipe."""
+    """Return the file size for the progress bar, or None for a pipe."""
     return os.fstat(descriptor).st_size or None

@@ -1,4 +1,4 @@
-"""`plait queue`: create, list, describe and delete queues; what else can be done with them has its own rooms."""
+"""`plait queue`: manage queues and their messages."""
 
 from __future__ import annotations
 
@@ -11,19 +11,17 @@ from plait.cli.commands.resource import add_commands
 from plait.cli.common.delivery_options import Rules, Serving
 from plait.cli.common.options import NOT_GIVEN, Duration, Options, Size
 
-app = App(name="queue", help="Create, list, describe and delete queues, and act on what is in them.")
-app.command(
-    "plait.cli.commands.queue_admin:purge", name="purge", help="Remove all messages of a queue that nobody holds."
-)
+app = App(name="queue", help="Manage queues and their messages.")
+app.command("plait.cli.commands.queue_admin:purge", name="purge", help="Delete a queue's messages.")
 app.command(
     "plait.cli.commands.queue_admin:redrive",
     name="redrive",
-    help="Take dead letters back to where they came from.",
+    help="Move dead letters back to their source queues.",
 )
 app.command(
     "plait.cli.commands.queue_admin:claim",
     name="claim",
-    help="Take messages from consumers that hold them for long.",
+    help="Requeue messages leased to stalled consumers.",
 )
 
 
@@ -45,30 +43,30 @@ def create(
     serving: Serving = Serving(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Create a queue; no error if there is one with the same settings.
+    """Create a queue. Succeeds if it already exists with the same settings.
 
     Parameters
     ----------
     name
-        Letters, digits, dots, dashes and underscores.
+        Queue name: letters, digits, dots, dashes and underscores.
     partitions
-        More than one: order and limits hold within each. Default 1.
+        Number of partitions. Ordering and limits apply per partition. Default 1.
     lease
-        How long a consumer has a message before others get it: 250ms, 30s, 15m, 12h. Default 30s.
+        Time to acknowledge a message before it is redelivered (visibility timeout). Default 30s.
     max_deliveries
-        Deliveries after which a message is given up: it goes to the dead-letter queue, or is gone. Default none.
+        Delivery attempts before a message is dead-lettered, or dropped without --dead-letter. Default unlimited.
     max_backlog_records
-        Messages per partition that may wait. Default none.
+        Maximum backlog per partition, in messages. Default unlimited.
     max_backlog_bytes
-        Bytes per partition that may wait. Default none.
+        Maximum backlog per partition, in bytes. Default unlimited.
     overflow
-        What a publish to a full queue meets. Default refuse.
+        Overflow policy when the queue is full. Default refuse.
     dead_letter
-        The queue that takes what this one gives up.
+        Name of the dead-letter queue.
     max_record_bytes
-        Largest record. Default: the broker's limit.
+        Maximum message size. Defaults to the broker's limit.
     setting
-        Any other setting of a queue, as NAME=VALUE; may be given again.
+        Any other queue setting, as NAME=VALUE. Repeatable.
     """
     given = {
         "partitions": NOT_GIVEN if partitions is None else partitions,
@@ -85,27 +83,27 @@ def create(
     return resource.create(options, "queue", name, given, setting)
 
 
-app.command("plait.cli.commands.browse:peek", name="peek", help="Look at messages without taking them.")
+app.command("plait.cli.commands.browse:peek", name="peek", help="Show messages without consuming them.")
 app.command(
-    "plait.cli.commands.browse:pending", name="pending", help="Show who has which messages, and since when."
+    "plait.cli.commands.browse:pending", name="pending", help="Show leased (unacknowledged) messages by consumer."
 )
-app.command("plait.cli.commands.browse:trace", name="trace", help="Show what has happened to a message.")
+app.command("plait.cli.commands.browse:trace", name="trace", help="Show a message's state and delivery history.")
 add_commands(
     app,
     "queue",
-    listed=" with what waits in them",
-    shown="its settings, its backlog and its leases",
+    listed=" with their backlogs",
+    shown="settings, backlog and leases",
     example="lease_ms=60s max_backlog_records=none",
 )
 
 
 @app.command
 def pause(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Deliver nothing more from a queue. It takes messages; what consumers hold stays theirs."""
+    """Pause delivery. The queue still accepts messages, and existing leases stay valid."""
     return resource.pause(options, name, paused=True)
 
 
 @app.command
 def resume(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Deliver again from a queue that was paused."""
+    """Resume delivery from a paused queue."""
     return resource.pause(options, name, paused=False)

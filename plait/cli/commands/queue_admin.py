@@ -1,4 +1,4 @@
-"""`plait queue purge`, `redrive`, `claim`: what operators do with the messages of a queue."""
+"""`plait queue purge`, `redrive` and `claim`: admin operations on a queue's messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
-from plait.cli.common.options import Options, duration_ms
+from plait.cli.common.options import HiddenAlias, Options, duration_ms
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage, with_client
 from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_LOOK_S, Redriven
@@ -23,19 +23,21 @@ Flag = Annotated[bool, Parameter(negative="")]
 
 
 def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Remove all messages of a queue that nobody holds.
+    """Delete all messages of a queue that are not leased.
 
-    What is published once this has ended stays. The queue and its settings stay, too.
+    The queue, its settings and messages published after the purge are kept.
 
     Parameters
     ----------
+    name
+        Queue name.
     leased
-        Those that consumers hold, too: their acknowledgements will be refused.
+        Also delete leased messages. Their acknowledgements will be rejected.
     yes
-        Do not ask.
+        Skip the confirmation prompt.
     """
-    which = "all messages" if leased else "all messages that nobody holds"
-    if not yes and (refusal := _refusal(f"Remove {which} of queue {name} for good?")) is not None:
+    which = "all messages" if leased else "all unleased messages"
+    if not yes and (refusal := _refusal(f"Permanently delete {which} of queue {name}?")) is not None:
         return refusal
 
     async def work(client: Client) -> None:
@@ -54,25 +56,28 @@ def claim(
     *,
     idle: Annotated[int | None, Parameter(converter=duration_ms)],
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
-    take: Flag = False,
+    ack: Flag = False,
+    take: HiddenAlias = False,  # alias of --ack
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Take messages from consumers that have held them for long, and give them back to the queue, for others.
+    """Requeue messages leased to stalled consumers.
 
     Parameters
     ----------
+    name
+        Queue name.
     idle
-        Only those that were held for at least so long: 30s, 15m, 12h.
+        Only messages leased for at least this long, such as 30s or 15m.
     max_
-        At most so many.
-    take
-        Print and acknowledge them instead, as plait consume does.
+        Maximum number of messages.
+    ack
+        Print and acknowledge the messages instead of requeuing them.
     """
 
     async def consumer(client: Client) -> Consumer:
         return (await client.queue(name, create=False)).consume(prefetch=0)
 
-    return claim_by(consumer, f"queue {name}", idle, max_, take, options)
+    return claim_by(consumer, f"queue {name}", idle, max_, ack or take, options)
 
 
 def claim_by(
@@ -80,26 +85,26 @@ def claim_by(
     what: str,
     idle: int | None,
     max_: int,
-    take: bool,
+    ack: bool,
     options: Options,
 ) -> int:
-    """See `claim`. `attached`: a consumer that gets nothing but what it claims."""
+    """Run `claim` and return the exit code. `open_consumer` must return a consumer without prefetch."""
 
     async def work(client: Client) -> None:
-        async with await attached(client) as consumer:  # what is not acknowledged goes back at the end
+        async with await attached(client) as consumer:  # closing requeues unacknowledged messages
             claimed = await consumer.claim(idle_s=(idle or 0) / 1_000, limit=max_, counts=False)
             printer = Printer(None, options.json)
-            for _ in claimed if take else ():
+            for _ in claimed if ack else ():
                 message = await anext(consumer)
                 printer.write(message)
                 message.ack_soon()
             await consumer.flush()
-        if take:
+        if ack:
             return
         if options.json:
             print_json({"claimed": what.partition(" ")[2], "records": len(claimed)})
         else:
-            print(f"{what}: {len(claimed):,} messages are back, for others")
+            print(f"{what}: {len(claimed):,} messages requeued")
 
     return with_client(options, work)
 
@@ -116,27 +121,29 @@ def redrive(
     stop: Flag = False,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Take dead letters back to the queues that they came from. Ctrl-C ends the command, not what it began.
+    """Move dead letters back to their source queues.
+
+    The redrive runs in the broker and continues after Ctrl-C.
 
     Parameters
     ----------
     name
-        The dead-letter queue.
+        Name of the dead-letter queue.
     to
-        All of them go to this queue or topic instead.
+        Move the messages to this queue or topic instead of their source queues.
     from_
-        Only those that died in this queue.
+        Only messages dead-lettered from this queue.
     max_
-        At most so many.
+        Maximum number of messages.
     no_wait
-        Return at once; --status shows how far it is.
+        Start the redrive and return immediately. Check its progress with --status.
     status
-        Begin nothing: show how far the last one is.
+        Show the progress of the latest redrive instead of starting one.
     stop
-        Begin nothing: have the one under way take no more, and give back what was not sent.
+        Stop the running redrive. Unsent messages return to the dead-letter queue.
     """
     if (status or stop) and ((status and stop) or no_wait or (to, from_, max_) != (None, None, None)):
-        return usage("--status and --stop begin nothing: give one of them, and nothing else")
+        return usage("--status and --stop cannot be combined with each other or with other redrive flags")
 
     async def work(client: Client) -> None:
         queue = await client.queue(name, create=False)
@@ -161,7 +168,7 @@ async def _to_the_end(queue: Queue, found: Redriven) -> Redriven:
     with Progress(f"redrive {queue.name}", None) as progress:
         while found.state == "running":
             if found.problem != problem and found.problem:
-                exit_codes.complain(f"waits: {found.problem}")
+                exit_codes.complain(f"blocked: {found.problem}")
             problem, moved = found.problem, found.moved
             await anyio.sleep(REDRIVE_LOOK_S)
             found = await queue.redriven()
@@ -171,23 +178,23 @@ async def _to_the_end(queue: Queue, found: Redriven) -> Redriven:
 
 def _told(name: str, found: Redriven) -> Iterator[str]:
     if found.state == "none":
-        yield f"queue {name}: there was no redrive"
+        yield f"queue {name}: no redrive has been started"
         return
     yield f"queue {name}: redrive {found.state}, {found.moved:,} messages moved"
     for target, count in found.waiting.items():
-        yield f"  {count:,} on their way to {target}"
+        yield f"  {count:,} in flight to {target}"
     for why, count in found.stayed.items():
-        yield f"  {count:,} stayed: {why}"
+        yield f"  {count:,} skipped: {why}"
     if found.problem:
-        yield f"  waits: {found.problem}"
+        yield f"  blocked: {found.problem}"
 
 
 def _refusal(question: str) -> int | None:
-    """Ask whoever sits there; the exit code if it is not to be done."""
+    """Prompt for confirmation. Return None if the user confirms, otherwise the exit code."""
     if not sys.stdin.isatty():
-        return usage("this cannot be undone: say --yes")
+        return usage("this cannot be undone; pass --yes to confirm")
     sys.stderr.write(f"{escape(question)} [y/N] ")
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() in ("y", "yes"):
         return None
-    return usage("nothing was done")
+    return usage("cancelled")

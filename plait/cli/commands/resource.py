@@ -1,9 +1,4 @@
-"""What `plait topic` and `plait queue` have in common: create, list, describe, delete.
-
-Commands that `plait queue` and `plait topic` have alike: list, describe, resize, set, delete.
-
-What `plait queue` and `plait topic` change of something that serves: settings, and whether a queue delivers.
-"""
+"""Commands shared by `plait topic` and `plait queue`: create, list, describe, resize, set and delete."""
 
 from __future__ import annotations
 
@@ -15,7 +10,6 @@ from typing import Any, Literal
 from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
-from plait.cli.commands import resource
 from plait.cli.common.options import DURATION, DURATION_MS, NOT_GIVEN, Options, format_duration
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage, with_client
@@ -23,11 +17,11 @@ from plait.client import dead_letter
 from plait.config.exit_codes import complain
 from plait.config.settings import format_size, parse_size
 
-dead_letter.logger.addHandler(logging.NullHandler())  # `look_for_letters` prints the CLI's own warning
+dead_letter.logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 
 Kind = Literal["topic", "queue"]
 WORDS = {"none": None, "yes": True, "true": True, "no": False, "false": False}
-"""Values of settings that are words."""
+"""Keywords accepted as setting values."""
 
 LIST_COLUMNS = {
     "topic": ("name", "partitions", "records", "bytes"),
@@ -46,14 +40,14 @@ PARTITION_COLUMNS = {
 
 
 def create(options: Options, kind: Kind, name: str, given: Mapping[str, Any], more: Sequence[str] | None) -> int:
-    """Create, and show what was made."""
+    """Create a queue or topic from its dedicated flags and any --setting arguments."""
     settings = {key: value for key, value in given.items() if value != NOT_GIVEN}
     try:
         others = dict(setting_of(text) for text in more or ())
     except ValueError as error:
         return usage(str(error))
     if twice := settings.keys() & others.keys():
-        return usage(f"{min(twice)} is given twice: leave out one of them")
+        return usage(f"{min(twice)} is given twice; remove one")
     settings |= others
 
     async def work(client: Client) -> None:
@@ -62,14 +56,14 @@ def create(options: Options, kind: Kind, name: str, given: Mapping[str, Any], mo
         if options.json:
             print_json(found.details)
         else:
-            print(f"{kind} {name} is there, with {_counted(found.partitions, 'partition')}")
+            print(f"{kind} {name} is ready with {_counted(found.partitions, 'partition')}")
         await look_for_letters(client, settings.get("dead_letter"))
 
     return with_client(options, work)
 
 
 def list_all(options: Options, kind: Kind) -> int:
-    """A line for each."""
+    """Print a table of all queues or all topics."""
 
     async def work(client: Client) -> None:
         found = await client.list(kind)
@@ -78,13 +72,13 @@ def list_all(options: Options, kind: Kind) -> int:
         elif found:
             print_table([_row(each) for each in found], LIST_COLUMNS[kind])
         else:
-            print(f"there is no {kind}; make one with: plait {kind} create NAME")
+            print(f"no {kind}s; create one with: plait {kind} create NAME")
 
     return with_client(options, work)
 
 
 def describe(options: Options, kind: Kind, name: str) -> int:
-    """Everything about one."""
+    """Print the settings, partitions and subscriptions of a queue or topic."""
 
     async def work(client: Client) -> None:
         item = await existing(client, kind, name)
@@ -111,9 +105,9 @@ def describe(options: Options, kind: Kind, name: str) -> int:
 
 
 def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: int) -> int:
-    """More partitions, or another number of replicas."""
+    """Add partitions or change the replication factor. A count of 0 leaves that value unchanged."""
     if not partitions and not replicas:
-        return usage("say --partitions, or --replicas, or both")
+        return usage("pass --partitions, --replicas or both")
 
     async def work(client: Client) -> None:
         await existing(client, kind, name)
@@ -127,7 +121,7 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
 
 
 def delete(options: Options, kind: Kind, name: str) -> int:
-    """Delete; a name of the other kind is left alone."""
+    """Delete a queue or topic. Fails if the name belongs to the other kind."""
 
     async def work(client: Client) -> None:
         item = await existing(client, kind, name)
@@ -135,25 +129,25 @@ def delete(options: Options, kind: Kind, name: str) -> int:
         if options.json:
             print_json({"deleted": name})
         else:
-            print(f"{kind} {name} is deleted")
+            print(f"deleted {kind} {name}")
 
     return with_client(options, work)
 
 
 async def look_for_letters(client: Client, queue: str | None) -> None:
-    """Say so where the queue that dead letters are to go to is not there: a name may be mistyped."""
+    """Warn if the dead-letter queue does not exist, since its name may be mistyped."""
     if queue is not None:
         try:
             await client.describe(queue)
         except NotFound:
-            complain(f"there is no queue {queue} yet: dead letters wait until there is one")
+            complain(f"queue {queue} does not exist yet; dead letters are kept until it is created")
 
 
 async def existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
-    """The topic or queue of that name. Raises NotFound, WrongKind."""
+    """Open an existing queue or topic. Raises NotFound or WrongKind."""
     found = await client.describe(name)
     if found.kind != kind:
-        raise WrongKind(f"{name} is a {found.kind}, not a {kind}; nothing was done: say plait {found.kind} ...")
+        raise WrongKind(f"{name} is a {found.kind}, not a {kind}; use: plait {found.kind} ...")
     return await (client.queue(name, create=False) if kind == "queue" else client.topic(name, create=False))
 
 
@@ -166,7 +160,8 @@ def _row(found: Description) -> dict[str, Any]:
         "backlog": sum(each["backlog_records"] for each in details),
         "bytes": sum(each["backlog_bytes"] for each in details),
         "leased": sum(each["leased"] for each in details),
-        "consumers": max((each.get("consumers", 0) for each in details), default=0),  # each is in all of them
+        # every consumer attaches to all partitions
+        "consumers": max((each.get("consumers", 0) for each in details), default=0),
     }
 
 
@@ -184,20 +179,20 @@ def _partitions(found: Description) -> list[dict[str, Any]]:
 
 
 def _letters(found: Description) -> list[str]:
-    """What a queue has given up that is not in its dead-letter queue yet: a line for each reason."""
+    """Describe dead letters that have not reached the dead-letter queue, one line per cause of delay."""
     waiting: Counter[str] = Counter()
     for each in found.details.get("partitions_detail", []):
         waiting[each.get("dead_letters_problem", "")] += each.get("dead_letters", 0)
     target = found.settings.get("dead_letter")
     return [
-        f"{_counted(count, 'dead letter')} on the way to {target}" + (f", held up: {problem}" if problem else "")
+        f"{_counted(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
         for problem, count in sorted(waiting.items())
         if count
     ]
 
 
 def _nodes(nodes: Sequence[int] | None) -> str | None:
-    """Node ids in a column: "1,2,3"."""
+    """Format node IDs as "1,2,3"."""
     return ",".join(str(node) for node in nodes) if nodes else None
 
 
@@ -212,10 +207,10 @@ def format_discards(counts: Mapping[str, int]) -> str | None:
 
 
 def setting_of(text: str) -> tuple[str, Any]:
-    """Name and value from NAME=VALUE, where times and sizes may have units. Raises ValueError."""
+    """Parse NAME=VALUE, accepting units for durations and sizes. Raises ValueError."""
     key, equals, value = text.partition("=")
     if not equals or not key:
-        raise ValueError(f"a setting is written NAME=VALUE, not {text!r}")
+        raise ValueError(f"expected a setting as NAME=VALUE, got {text!r}")
     key = key.strip().replace("-", "_")
     duration = DURATION.fullmatch(value)
     if key.endswith("_ms") and duration is not None:
@@ -228,14 +223,14 @@ def setting_of(text: str) -> tuple[str, Any]:
 
 
 def value_of(text: str) -> Any:
-    """A whole number, yes or no, none, or the text itself."""
+    """Parse an integer, a boolean or "none". Any other text is returned unchanged."""
     if text in WORDS:
         return WORDS[text]
     return int(text) if text.isascii() and text.isdigit() else text
 
 
 def plain(key: str, value: Any) -> str:
-    """The value of a setting, as commands take it."""
+    """Format a setting's value in the syntax that `set` accepts."""
     if value is None:
         return "none"
     if isinstance(value, bool):
@@ -250,19 +245,18 @@ def _counted(count: int, noun: str) -> str:
 
 
 def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str) -> None:
-    """Give them to the app of queues or topics. The words are what help says: what is listed with each, what is
-    shown of one, and an example of other settings."""
+    """Register the shared commands on the queue or topic app. The keyword arguments are fragments of help text."""
 
     @app.command(name="list", help=f"List all {kind}s{listed}.")
     def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-        return resource.list_all(options, kind)
+        return list_all(options, kind)
 
-    @app.command(help=f"Show a {kind}: {shown}.")
-    def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-        return resource.describe(options, kind, name)
+    @app.command(name="describe", help=f"Show a {kind}'s {shown}.")
+    def describe_(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+        return describe(options, kind, name)
 
-    @app.command(help=f"Give a {kind} more partitions, or another number of replicas, while it serves.")
-    def resize(
+    @app.command(name="resize", help=f"Add partitions to a {kind} or change its replication factor.")
+    def resize_(
         name: str,
         /,
         *,
@@ -270,46 +264,46 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
         replicas: int = 0,
         options: Options = Options(),  # noqa: B008 - frozen
     ) -> int:
-        """Have more partitions or other replicas.
+        """Resize a queue or topic.
 
         Parameters
         ----------
         partitions
-            How many it is to have: more than now. Keys may go to other partitions from then on.
+            New partition count, which can only grow. Keys may map to different partitions afterwards.
         replicas
-            Copies of each partition, on as many nodes.
+            New replication factor: the number of nodes that store each partition.
         """
-        return resource.resize(options, kind, name, partitions, replicas)
+        return resize(options, kind, name, partitions, replicas)
 
-    @app.command(name="set", help=f"Give settings of a {kind} other values, while it serves: {example}.")
+    @app.command(name="set", help=f"Change a {kind}'s settings, for example: {example}.")
     def set_(
         name: str,
         /,
         *settings: str,
         options: Options = Options(),  # noqa: B008 - frozen
     ) -> int:
-        """Have other values.
+        """Change the settings of a queue or topic.
 
         Parameters
         ----------
         settings
-            NAME=VALUE each, by the names that `describe` shows; times and sizes may have units.
+            NAME=VALUE pairs, using the names that `describe` shows. Durations and sizes may have units.
         """
-        return resource.change(options, kind, name, settings)
+        return change(options, kind, name, settings)
 
-    @app.command(help=f"Delete a {kind} with everything in it.")
-    def delete(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-        return resource.delete(options, kind, name)
+    @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
+    def delete_(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+        return delete(options, kind, name)
 
 
 def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int:
-    """Give settings other values, and show those."""
+    """Apply NAME=VALUE settings and print the new values."""
     try:
         settings = dict(setting_of(text) for text in texts)
     except ValueError as error:
         return usage(str(error))
     if not settings:
-        return usage("say what is to change, as NAME=VALUE")
+        return usage("pass at least one setting as NAME=VALUE")
 
     async def work(client: Client) -> None:
         await existing(client, kind, name)
@@ -317,15 +311,15 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int
         if options.json:
             print_json(found.details)
         else:
-            told = ", ".join(f"{key} is {plain(key, found.settings[key])}" for key in settings)
-            print(f"{kind} {name} is changed: {told}")
+            told = ", ".join(f"{key}={plain(key, found.settings[key])}" for key in settings)
+            print(f"updated {kind} {name}: {told}")
         await look_for_letters(client, settings.get("dead_letter"))
 
     return with_client(options, work)
 
 
 def pause(options: Options, name: str, *, paused: bool) -> int:
-    """Have a queue deliver nothing, or again."""
+    """Pause or resume delivery from a queue."""
 
     async def work(client: Client) -> None:
         await existing(client, "queue", name)
@@ -333,7 +327,7 @@ def pause(options: Options, name: str, *, paused: bool) -> int:
         if options.json:
             print_json(found.details)
         else:
-            told = "is paused: it takes messages and delivers none" if paused else "delivers again"
-            print(f"queue {name} {told}")
+            told = "paused" if paused else "resumed"
+            print(f"{told} queue {name}")
 
     return with_client(options, work)

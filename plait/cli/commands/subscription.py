@@ -1,7 +1,4 @@
-"""`plait subscription`: list, create, delete and seek the subscriptions of a topic.
-
-`plait subscription peek`, `pending`, `trace` and `claim`: what `plait queue` has, of shared subscriptions.
-"""
+"""`plait subscription`: manage a topic's subscriptions and inspect the messages of shared ones."""
 
 from __future__ import annotations
 
@@ -14,28 +11,14 @@ from plait.cli.commands.browse import MESSAGES, Find, PeekOptions, show_held, sh
 from plait.cli.commands.queue_admin import claim_by
 from plait.cli.commands.resource import format_discards, look_for_letters
 from plait.cli.common.filter_options import Wanted
-from plait.cli.common.options import NOT_GIVEN, Duration, Options, duration_ms, position
+from plait.cli.common.options import NOT_GIVEN, Duration, HiddenAlias, Options, duration_ms, position
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage, with_client
 from plait.client.browse import Looking
 from plait.client.queue_admin import CLAIM_RECORDS
 from plait.client.shared_subscription import SharedOptions
 
-app = App(name="subscription", help="List, create, delete and seek the subscriptions of a topic.")
-app.command(
-    "plait.cli.commands.subscription:peek",
-    name="peek",
-    help="Look at messages of a shared one without taking them.",
-)
-app.command(
-    "plait.cli.commands.subscription:pending", name="pending", help="Show who has which messages of a shared one."
-)
-app.command(
-    "plait.cli.commands.subscription:trace", name="trace", help="Show what a shared one has done with a message."
-)
-app.command(
-    "plait.cli.commands.subscription:claim", name="claim", help="Take messages of a shared one from others."
-)
+app = App(name="subscription", help="Manage the subscriptions of a topic.")
 COLUMNS = (
     "subscription",
     "kind",
@@ -52,7 +35,7 @@ Kind = Literal["stream", "shared"]
 
 @app.command(name="list")
 def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """List the subscriptions of a topic: how much each has before it, and where it is in each partition."""
+    """List a topic's subscriptions with their backlogs and offsets."""
 
     async def work(client: Client) -> None:
         found = await (await client.topic(topic, create=False)).subscriptions()
@@ -61,7 +44,7 @@ def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 
         elif found:
             print_table([_row(each) for each in found], COLUMNS)
         else:
-            print(f"topic {topic} has no subscriptions; make one with: plait subscription create {topic} NAME")
+            print(f"topic {topic} has no subscriptions; create one with: plait subscription create {topic} NAME")
 
     return with_client(options, work)
 
@@ -78,34 +61,34 @@ def create(
     wanted: Wanted = Wanted(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Create a shared subscription of a topic, which is consumed like a queue; no error if there is one like it.
+    """Create a shared subscription, which is consumed like a queue.
 
-    Subscriptions that are read in order need not be created: reading makes them.
+    Succeeds if it already exists with the same settings. Stream subscriptions are created on first read.
 
     Parameters
     ----------
     name
-        Letters, digits, dots, dashes and underscores.
+        Subscription name: letters, digits, dots, dashes and underscores.
     from_
-        Where it starts: beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z. Default beginning.
+        Start position: beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z. Default beginning.
     max_deliveries
-        Deliveries after which a message is given up. Default none.
+        Delivery attempts before a message is dead-lettered, or dropped without --dead-letter. Default unlimited.
     dead_letter
-        The queue that takes what is given up. Default none: it is gone.
+        Name of the dead-letter queue.
     """
     try:
         start = position(from_) or "beginning"
         given = {"max_deliveries": max_deliveries, "dead_letter": dead_letter, "filter": wanted.filter()}
     except (ValueError, SettingInvalid) as error:
         return usage(str(error))
-    how: SharedOptions = {key: value for key, value in given.items() if value is not None}  # type: ignore[assignment]  # its keys
+    how: SharedOptions = {key: value for key, value in given.items() if value is not None}  # type: ignore[assignment]  # the keys match
 
     async def work(client: Client) -> None:
         made = await (await client.topic(topic, create=False)).create_subscription(name, from_=start, **how)
         if options.json:
             print_json(made)
         else:
-            print(f"subscription {name} of topic {topic} is there")
+            print(f"subscription {name} of topic {topic} is ready")
         await look_for_letters(client, dead_letter)
 
     return with_client(options, work)
@@ -120,12 +103,12 @@ def delete(
     kind: Kind | None = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Delete a subscription; whoever consumes it is told.
+    """Delete a subscription and notify its consumers.
 
     Parameters
     ----------
     kind
-        Which one, if a stream and a shared subscription have that name.
+        Kind of subscription, needed if a stream and a shared subscription have the same name.
     """
 
     async def work(client: Client) -> None:
@@ -133,7 +116,7 @@ def delete(
         if options.json:
             print_json({"deleted": name})
         else:
-            print(f"subscription {name} of topic {topic} is deleted")
+            print(f"deleted subscription {name} of topic {topic}")
 
     return with_client(options, work)
 
@@ -149,22 +132,22 @@ def seek(
     kind: Kind | None = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Set a subscription back or forward, while it is consumed: what comes from there on comes again.
+    """Move a subscription's position to replay or skip messages. Consumers may stay connected.
 
     Parameters
     ----------
     to
-        beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z.
+        New position: beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z.
     partition
-        Only there; else in all partitions.
+        Seek only in this partition. Default all.
     kind
-        Which one, if a stream and a shared subscription have that name.
+        Kind of subscription, needed if a stream and a shared subscription have the same name.
     """
     try:
         where = position(to)
     except ValueError as error:
         return usage(str(error))
-    assert where is not None, "it is an argument"
+    assert where is not None, "TO is a required argument"
 
     async def work(client: Client) -> None:
         found: Topic = await client.topic(topic, create=False)
@@ -173,7 +156,7 @@ def seek(
             print_json({str(number): offset for number, offset in offsets.items()})
         else:
             rows = [{"partition": number, "offset": offset} for number, offset in sorted(offsets.items())]
-            print_table(rows, ("partition", "offset"), f"subscription {name} goes on at")
+            print_table(rows, ("partition", "offset"), f"subscription {name} resumes at")
 
     return with_client(options, work)
 
@@ -188,6 +171,7 @@ def _row(found: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+@app.command
 def peek(
     topic: str,
     name: str,
@@ -199,20 +183,21 @@ def peek(
     wanted: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Look at the messages that a shared subscription is not done with; they stay as they are.
+    """Show a shared subscription's messages without consuming them.
 
     Parameters
     ----------
     next_
-        Those that are ready, in the order in which they will be delivered. Else all, the oldest first.
+        Show only ready messages, in delivery order. By default the whole backlog is shown, oldest first.
     max_
-        How many.
+        Maximum number of messages.
     after
-        Go on where an earlier look has ended, as it said.
+        Continue from the cursor printed with the previous page.
     """
     return show_messages(_shared(topic, name), next_, max_, after, wanted, options)
 
 
+@app.command
 def pending(
     topic: str,
     name: str,
@@ -225,24 +210,25 @@ def pending(
     after: str | None = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Show the messages of a shared subscription that consumers have, by consumer.
+    """Show a shared subscription's leased (unacknowledged) messages by consumer.
 
     Parameters
     ----------
     consumer
-        Only what that one has.
+        Only messages leased to this consumer.
     idle
-        Only what it has had for so long: 250ms, 30s, 15m.
+        Only messages leased for at least this long, such as 30s or 15m.
     max_
-        How many lines; each is for messages that were leased together.
+        Maximum number of rows. Each row covers messages that were leased together.
     partition
-        Only that partition.
+        Only messages in this partition.
     after
-        Go on where an earlier look has ended, as it said.
+        Continue from the cursor printed with the previous page.
     """
     return show_held(_shared(topic, name), consumer, idle, max_, partition, after, options)
 
 
+@app.command
 def trace(
     topic: str,
     name: str,
@@ -252,16 +238,19 @@ def trace(
     partition: int = 0,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Show how far a shared subscription is with a message, and what has happened to it there.
+    """Show a message's state and delivery history in a shared subscription.
 
     Parameters
     ----------
     offset
-        Its place in its partition, as publishing it has said.
+        Offset of the message, as printed by publish or peek.
+    partition
+        Partition of the message.
     """
     return show_trace(_shared(topic, name), topic, partition, offset, options)
 
 
+@app.command
 def claim(
     topic: str,
     name: str,
@@ -269,27 +258,28 @@ def claim(
     *,
     idle: Annotated[int | None, Parameter(converter=duration_ms)],
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
-    take: Annotated[bool, Parameter(negative="")] = False,
+    ack: Annotated[bool, Parameter(negative="")] = False,
+    take: HiddenAlias = False,  # alias of --ack
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Take messages from consumers that have held them for long, and give them back, for others.
+    """Requeue messages leased to stalled consumers of a shared subscription.
 
     Parameters
     ----------
     idle
-        Only those that were held for at least so long: 30s, 15m, 12h.
+        Only messages leased for at least this long, such as 30s or 15m.
     max_
-        At most so many.
-    take
-        Print and acknowledge them instead, as plait consume does.
+        Maximum number of messages.
+    ack
+        Print and acknowledge the messages instead of requeuing them.
     """
 
     async def consumer(client: Client) -> Consumer:
         found = await client.topic(topic, create=False)
-        await found.shared_subscription(name).pending(1)  # consuming would make one that is not there
+        await found.shared_subscription(name).pending(1)  # fails if missing; subscribing would create it
         return found.subscribe(name, shared=True, prefetch=0)
 
-    return claim_by(consumer, f"subscription {name}", idle, max_, take, options)
+    return claim_by(consumer, f"subscription {name}", idle, max_, ack or take, options)
 
 
 def _shared(topic: str, name: str) -> Find:

@@ -10,7 +10,7 @@ from plait.cli.commands import resource
 from plait.cli.commands.resource import add_commands
 from plait.cli.common.options import NOT_GIVEN, Duration, Options, Size
 
-app = App(name="topic", help="Create, list, describe and delete topics.")
+app = App(name="topic", help="Manage topics.")
 
 
 @app.command
@@ -28,28 +28,28 @@ def create(
     setting: Annotated[list[str] | None, Parameter(negative="")] = None,
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Create a topic; no error if there is one with the same settings.
+    """Create a topic. Succeeds if it already exists with the same settings.
 
     Parameters
     ----------
     name
-        Letters, digits, dots, dashes and underscores.
+        Topic name: letters, digits, dots, dashes and underscores.
     partitions
-        How many partitions share the load; order holds within each. Default 1.
+        Number of partitions. Ordering applies per partition. Default 1.
     retention
-        How long records are kept: 250ms, 30s, 15m, 12h, 7d, or none for ever. Default 7d.
+        Retention time, such as 15m, 12h or 7d; "none" keeps records forever. Default 7d.
     retention_bytes
-        Bytes per partition beyond which the oldest records go. Default none.
+        Size per partition above which the oldest records are deleted. Default unlimited.
     cleanup
-        delete: records go by age and size. compact: of each key the newest stays. Default delete.
+        Cleanup policy: "delete" applies retention; "compact" keeps the latest record per key. Default delete.
     tombstone
-        How long compaction leaves a record without a value. Default 1d.
+        How long compaction keeps tombstones (records without a value). Default 1d.
     compact_lag
-        Age below which records are not compacted. Default 0s.
+        Minimum age of a record before it can be compacted. Default 0s.
     max_record_bytes
-        Largest record. Default: the broker's limit.
+        Maximum record size. Defaults to the broker's limit.
     setting
-        Any other setting of a topic, as NAME=VALUE; may be given again.
+        Any other topic setting, as NAME=VALUE. Repeatable.
     """
     given = {
         "partitions": NOT_GIVEN if partitions is None else partitions,
@@ -67,6 +67,6 @@ add_commands(
     app,
     "topic",
     listed="",
-    shown="its settings, its partitions, and its subscriptions with their lag",
+    shown="settings, partitions and subscription lag",
     example="retention_ms=3d retention_bytes=10GB",
 )

@@ -10,21 +10,22 @@ from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import with_client
 
 app = App(name="transaction", help="List, describe and abort transactions.")
-COLUMNS = ("name", "state", "producer_id", "epoch", "timeout_ms", "partitions", "why")
+COLUMNS = ("name", "state", "producer_id", "epoch", "timeout_ms", "partitions", "reason")
 
 
 def _print(found: list[dict[str, object]]) -> None:
     rows = []
     for each in found:
         places = each["partitions"]
-        assert isinstance(places, list), "as the broker lists them"
-        rows.append({**each, "partitions": ", ".join(f"{one['name']}/{one['partition']}" for one in places)})
+        assert isinstance(places, list), "the broker returns partitions as a list"
+        names = ", ".join(f"{one['name']}/{one['partition']}" for one in places)
+        rows.append({**each, "partitions": names, "reason": each.get("why")})
     print_table(rows, COLUMNS)
 
 
 @app.command(name="list")
 def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """List the transactions that have not ended."""
+    """List the transactions in progress."""
 
     async def work(client: Client) -> None:
         found = list(await client.transactions())
@@ -33,14 +34,14 @@ def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
         elif found:
             _print(found)
         else:
-            print("all transactions have ended")
+            print("no transactions in progress")
 
     return with_client(options, work)
 
 
 @app.command
 def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show the newest transaction of a name: its state, where it is, and why it was given up, if it was."""
+    """Show the state, partitions and abort reason of the latest transaction with this name."""
 
     async def work(client: Client) -> None:
         found = await client.describe_transaction(name)
@@ -54,7 +55,7 @@ def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B00
 
 @app.command
 def abort(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Give up the transaction of a name, whoever has it: nothing of it counts. One that is decided stays so."""
+    """Abort any client's transaction by name. Has no effect once its outcome is decided."""
 
     async def work(client: Client) -> None:
         found = await client.abort_transaction(name)

@@ -1,0 +1,1 @@
+"""Options, output and connection handling shared by the commands."""

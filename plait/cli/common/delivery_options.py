@@ -1,4 +1,4 @@
-"""What messages can ask of a queue, and a queue be set to for them, as options of commands (docs/delivery.md)."""
+"""Flag groups for message delivery options, queue delivery settings and consumer options."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ from cyclopts import Group, Parameter
 from plait.cli.common.options import NOT_GIVEN, Duration, Time
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery
 
-WISHES = Group("What the message asks for (queues only)", sort_key=50)
-RULES = Group("Times and ids of messages", sort_key=50)
+WISHES = Group("Delivery options (queues only)", sort_key=50)
+RULES = Group("Delay, expiry and deduplication", sort_key=50)
 SERVING = Group("Consumers", sort_key=60)
 
 
 @Parameter(name="*", group=WISHES)
 @dataclass(frozen=True)
 class Wishes:
-    """Of `plait publish`."""
+    """Per-message delivery options of `plait publish`."""
 
-    delay: Annotated[Duration, Parameter(help="Deliver it so long after it is stored: 30s, 15m, 12h.")] = NOT_GIVEN
-    deliver_at: Annotated[Time, Parameter(help="Deliver it then, and not before: 2026-01-31T12:00:00Z.")] = 0
-    ttl: Annotated[Duration, Parameter(help="Deliver it no more when it could be delivered for so long.")] = (
+    delay: Annotated[Duration, Parameter(help="Delay delivery by this long, such as 30s or 15m.")] = NOT_GIVEN
+    deliver_at: Annotated[Time, Parameter(help="Delay delivery until this time: 2026-01-31T12:00:00Z.")] = 0
+    ttl: Annotated[Duration, Parameter(help="Message TTL, counted from when the message becomes available.")] = (
         NOT_GIVEN
     )
-    expires_at: Annotated[Time, Parameter(help="Deliver it no more from then on.")] = 0
-    priority: Annotated[int, Parameter(help="0 to 9; the highest first.")] = 0
-    group: Annotated[str, Parameter(help="Of a group one message is out at a time, in order.")] = ""
-    dedup_id: Annotated[str, Parameter(help="Of messages with the same one only the first is delivered.")] = ""
-    correlation_id: Annotated[
-        str, Parameter(help="Which request it is, or is the answer to; for programs, as --reply-to.")
-    ] = ""
-    reply_to: Annotated[str, Parameter(help="The queue to which an answer goes.")] = ""
+    expires_at: Annotated[Time, Parameter(help="Time at which the message expires.")] = 0
+    priority: Annotated[int, Parameter(help="Priority from 0 to 9. Higher priorities are delivered first.")] = 0
+    group: Annotated[str, Parameter(help="Message group. Its messages are delivered one at a time, in order.")] = (
+        ""
+    )
+    dedup_id: Annotated[str, Parameter(help="Deduplication ID. Repeats within the dedup window are dropped.")] = ""
+    correlation_id: Annotated[str, Parameter(help="Correlation ID that matches a reply to its request.")] = ""
+    reply_to: Annotated[str, Parameter(help="Queue that replies should be sent to.")] = ""
 
     def headers(self) -> list[tuple[str, bytes]]:
-        """As the message carries it. Raises BadRequest for what no message can ask."""
+        """Encode the options as message headers. Raises BadRequest for invalid values."""
         told = ((CORRELATION_ID, self.correlation_id), (REPLY_TO, self.reply_to))
         asked = Delivery(
             deliver_at_ms=self.deliver_at,
@@ -52,23 +52,23 @@ class Wishes:
 @Parameter(name="*", group=RULES)
 @dataclass(frozen=True)
 class Rules:
-    """Of `plait queue create`."""
+    """Delay, expiry and deduplication flags of `plait queue create`."""
 
-    delay: Annotated[
-        Duration, Parameter(help="How long a message waits, unless it says otherwise. Default 0.")
-    ] = NOT_GIVEN
+    delay: Annotated[Duration, Parameter(help="Delivery delay for messages that set none. Default 0s.")] = (
+        NOT_GIVEN
+    )
     message_ttl: Annotated[
-        Duration, Parameter(help="How long a message can be delivered, unless it says less. Default always.")
+        Duration, Parameter(help="Message TTL. A message may set a shorter one. Default unlimited.")
     ] = NOT_GIVEN
     expired: Annotated[
-        Literal["drop", "dead-letter"] | None, Parameter(help="What becomes of what has expired. Default drop.")
+        Literal["drop", "dead-letter"] | None, Parameter(help="Policy for expired messages. Default drop.")
     ] = None
-    dedup_window: Annotated[Duration, Parameter(help="How long a deduplication id is remembered. Default 5m.")] = (
+    dedup_window: Annotated[Duration, Parameter(help="How long deduplication IDs are remembered. Default 5m.")] = (
         NOT_GIVEN
     )
 
     def given(self) -> dict[str, Any]:
-        """By the names of the settings."""
+        """Return the values keyed by queue setting name."""
         return {
             "delay_ms": self.delay,
             "message_ttl_ms": self.message_ttl,
@@ -80,21 +80,27 @@ class Rules:
 @Parameter(name="*", group=SERVING)
 @dataclass(frozen=True)
 class Serving:
-    """Of `plait queue create`: how it serves its consumers (docs/consuming.md)."""
+    """Flags of `plait queue create` that control dispatch to consumers and automatic deletion."""
 
-    single_active_consumer: Annotated[bool, Parameter(negative="", help="Serve one, the others wait.")] = False
+    single_active_consumer: Annotated[
+        bool, Parameter(negative="", help="Deliver to one consumer at a time; the others stand by.")
+    ] = False
     leases: Annotated[
         Literal["durable", "soft"] | None,
         Parameter(help="Deliver before (soft) or after the lease is replicated. Default durable."),
     ] = None
     max_deliver_records_per_s: Annotated[
-        int | None, Parameter(help="Messages a second to all of them, per partition. Default none.")
+        int | None, Parameter(help="Delivery rate limit per partition, in messages per second. Default unlimited.")
     ] = None
-    auto_delete: Annotated[bool, Parameter(negative="", help="Delete it when the last one has gone.")] = False
-    expires: Annotated[Duration, Parameter(help="Delete it when nobody has used it for so long.")] = NOT_GIVEN
+    auto_delete: Annotated[
+        bool, Parameter(negative="", help="Delete the queue when its last consumer leaves.")
+    ] = False
+    expires: Annotated[Duration, Parameter(help="Delete the queue after it has been unused for this long.")] = (
+        NOT_GIVEN
+    )
 
     def given(self) -> dict[str, Any]:
-        """By the names of the settings."""
+        """Return the values keyed by queue setting name."""
         rate = self.max_deliver_records_per_s
         return {
             "single_active_consumer": self.single_active_consumer or NOT_GIVEN,
@@ -108,7 +114,11 @@ class Serving:
 @Parameter(name="*", group=SERVING)
 @dataclass(frozen=True)
 class Beside:
-    """Of `plait consume`: how it stands to other consumers of a queue."""
+    """Flags of `plait consume` that apply only to queues."""
 
-    priority: Annotated[int, Parameter(help="Those of a lower one are served while this one has enough.")] = 0
-    exclusive: Annotated[bool, Parameter(negative="", help="Be the only consumer, or fail.")] = False
+    priority: Annotated[
+        int, Parameter(help="Consumer priority. Lower priorities are served only while higher ones are busy.")
+    ] = 0
+    exclusive: Annotated[
+        bool, Parameter(negative="", help="Consume exclusively. Fails if the queue has other consumers.")
+    ] = False

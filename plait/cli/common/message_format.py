@@ -1,8 +1,8 @@
-"""Lines and JSON in and out of messages: what `publish --from` reads and `consume` prints. Pure but for `Lines`.
+"""The line and NDJSON message formats that `publish --from` reads and `consume` prints.
 
     {"value": "text" or any JSON, or "value_base64": "...", "key": ..., "headers": {...}, "timestamp_ms": ...}
 
-What `consume --json` prints is what `publish --ndjson` takes, so that the one can feed the other.
+The output of `consume --json` is valid input for `publish --ndjson`.
 """
 
 from __future__ import annotations
@@ -20,28 +20,27 @@ from plait.config.escaping import escape_json
 from plait.wire.builder import check_timestamp
 
 READ_BYTES = 1 << 18
-"""Read from a file or pipe at a time."""
 LINE_BYTES_MAX = 64 << 20
-"""Longest line: the largest record that any broker can be set to take."""
+"""Maximum line length, equal to the highest possible `max_record_bytes`."""
 MESSAGE_FIELDS = frozenset({"value", "value_base64", "key", "key_base64", "headers", "timestamp_ms"})
 BROKER_FIELDS = frozenset({"partition", "offset", "deliveries"})
 """Printed by `consume --json` and ignored without a warning, because the broker assigns them."""
 
 
 class LineInvalid(Exception):
-    """A line is no message; the text says which line and why. Lines before it were published."""
+    """An input line cannot be read or parsed. The message gives the line number and the cause."""
 
 
 class Lines:
-    """Lines of a file or pipe as they come, without blocking the loop while there are none."""
+    """Reads lines from a file or pipe without blocking the event loop."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._partial = bytearray()
-        self._number = 1  # of the partial line
+        self._number = 1  # line number of `_partial`
 
     async def next(self) -> list[bytes] | None:
-        """Whole lines, without their ends; None at the end of the input. Raises LineInvalid."""
+        """Return the next complete lines without line endings, or None at end of input. Raises LineInvalid."""
         while data := await self._read():
             first, *others = data.split(b"\n")
             self._partial += first
@@ -76,7 +75,7 @@ _NULL = b"null"
 
 
 def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
-    """The message on a line of NDJSON, and the names of its unknown fields. Raises LineInvalid."""
+    """Parse an NDJSON line into a message and the names of unknown fields. Raises LineInvalid."""
     try:
         line.decode()  # msgspec does not check the strings inside a Raw
         fields: dict[str, bytes] = {}
@@ -96,17 +95,17 @@ def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
     except msgspec.DecodeError as error:
         problem = f"not JSON: {error}"
     except ValueError as error:
-        problem = f"no message: {error}"
+        problem = f"not a valid message: {error}"
     raise LineInvalid(f"line {number} is {problem}")
 
 
 def json_of(message: Received) -> bytes:
-    """A message as one line of NDJSON, without its end."""
+    """Encode a message as one NDJSON line, without the newline."""
     return escape_json(msgspec.json.encode(fields_of(message)))
 
 
 def fields_of(message: Received) -> dict[str, Any]:
-    """A message as JSON has it."""
+    """Return the fields of a message's JSON form."""
     found: dict[str, Any] = {
         "partition": message.partition,
         "offset": message.offset,
@@ -124,7 +123,7 @@ def fields_of(message: Received) -> dict[str, Any]:
 
 
 def _members(raw: bytes, what: str) -> list[tuple[str, bytes]]:
-    """Names and undecoded values of a JSON object. Decoding the values would round numbers."""
+    """Split a JSON object into names and raw values. Decoding the values would round numbers."""
     try:
         return [(name.text, bytes(value)) for name, value in _OBJECT.decode(raw).items()]
     except msgspec.ValidationError:
@@ -166,7 +165,7 @@ def _header_value(name: str, raw: bytes) -> bytes | None:
 
 
 def _content(raw: bytes) -> bytes | None:
-    """The text of a string; any other JSON as written, without the whitespace between its tokens."""
+    """Return the text of a JSON string, None for null, and any other value as minified JSON."""
     if raw.startswith(b'"'):
         return msgspec.json.decode(raw, type=str).encode()
     return None if raw == _NULL else msgspec.json.format(raw, indent=-1)

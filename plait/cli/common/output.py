@@ -1,6 +1,6 @@
-"""What commands print: tables for people, JSON for programs, progress on standard error.
+"""Command output: tables, JSON and progress bars.
 
-A terminal gets rich's tables; a file or a pipe gets plain aligned columns, and rich is not even imported.
+Tables use rich on a terminal. Files and pipes get plain aligned columns, without the cost of importing rich.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ LEFT = "left"
 
 
 def print_json(value: Any, file: TextIO | None = None) -> None:
-    """One JSON document on one line."""
+    """Print a value as one line of JSON."""
     print(escape_json(msgspec.json.encode(value, enc_hook=str)).decode(), file=file)
 
 
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:
-    """The rows, one line each; numbers stand flush right, with separators for thousands."""
+    """Print rows as a table, with numeric columns aligned to the right."""
     texts = [[shown(row.get(column)) for column in columns] for row in rows]
     sides = [RIGHT if rows and all(_is_number(row.get(column)) for row in rows) else LEFT for column in columns]
     heads = [column.replace("_", " ") for column in columns]
@@ -35,7 +35,7 @@ def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title
 
 
 def plain_table(texts: Sequence[Sequence[str]], heads: Sequence[str], sides: Sequence[str], title: str) -> str:
-    """Aligned columns, two blanks between them, no colours."""
+    """Format a plain-text table with two spaces between columns."""
     lines = [[head.upper() for head in heads], *texts]
     widths = [max(len(line[at]) for line in lines) for at in range(len(heads))]
     out = [title] if title else []
@@ -62,7 +62,7 @@ def _print_rich(texts: Sequence[Sequence[str]], heads: Sequence[str], sides: Seq
 
 
 def shown(value: Any) -> str:
-    """A value as people read it."""
+    """Format a table cell, escaping control characters."""
     if value is None:
         return "-"
     if isinstance(value, bool):
@@ -79,7 +79,7 @@ def _is_number(value: Any) -> bool:
 
 
 class Progress:
-    """A bar on standard error while something long goes on; nothing at all when that is no terminal."""
+    """A progress bar on stderr, shown only if stderr is a terminal."""
 
     def __init__(self, label: str, total: int | None, unit: str = "records", quiet: bool = False) -> None:
         self._bar: Any = None
@@ -97,12 +97,11 @@ class Progress:
         self._bar.start()
 
     def advance(self, count: int) -> None:
-        """`count` more are done."""
         if self._bar is not None:
             self._bar.advance(self._task, count)
 
     def close(self) -> None:
-        """Take the bar away."""
+        """Remove the bar from the terminal."""
         if self._bar is not None:
             self._bar.stop()
             self._bar = None

@@ -1,4 +1,4 @@
-"""Running one command's work with a client, and turning whatever ends it into an exit code."""
+"""Run a command with a connected client and map its outcome to an exit code."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NAME = "plait command line"
 
 
 def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> int:
-    """Connect, do the work, disconnect. Returns the exit code; an error is one line on standard error."""
+    """Connect, run `work` and return the exit code. An error is printed as one line on stderr."""
 
     reached = False
 
@@ -37,7 +37,7 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
     try:
         trio.run(bounded)
     except trio.TooSlowError:
-        told = "not done" if reached else f"no broker answered at {options.server}"
+        told = "the command did not finish" if reached else f"no broker answered at {options.server}"
         return _end(options, exit_codes.TIMED_OUT, "timed_out", f"{told} within {options.timeout:g} s (--timeout)")
     except PlaitError as error:
         return _end(options, exit_codes.of_error(error.code), error.code, error.message)
@@ -47,9 +47,9 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
 
 
 async def _interruptible(work: Callable[[], Awaitable[None]]) -> None:
-    """Do the work until Ctrl-C, which then raises KeyboardInterrupt here.
+    """Run `work`; on Ctrl-C, cancel it and raise KeyboardInterrupt.
 
-    Python would raise it wherever the program happens to be, and where that is a callback it is lost.
+    Python's default handler raises at an arbitrary point, and the exception is lost if that point is a callback.
     """
     interrupted = False
     with trio.open_signal_receiver(signal.SIGINT) as signals:
@@ -69,13 +69,13 @@ async def _interruptible(work: Callable[[], Awaitable[None]]) -> None:
 
 
 def usage(message: str) -> int:
-    """The exit code for a command line that makes no sense, after saying why."""
+    """Print a usage error and return its exit code."""
     exit_codes.complain(message)
     return exit_codes.USAGE
 
 
 def _grouped(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
-    """What tasks raised together: an interruption counts first, then Plait's own error; others are defects."""
+    """Map an exception group to an exit code. Interruptions take precedence; unexpected errors are re-raised."""
     causes = list(_leaves(group))
     for cause in causes:
         if isinstance(cause, KeyboardInterrupt | BrokenPipeError):

@@ -1,0 +1,24 @@
+"""`plait serve`: load the settings and run a broker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from plait.config import exit_codes
+from plait.config.settings import SettingsError, help_text, load
+
+
+def run_serve(arguments: Sequence[str]) -> int:
+    """Run a broker with these flags, or print the help. Return the exit code."""
+    if "--help" in arguments or "-h" in arguments:
+        print(help_text())
+        return exit_codes.DONE
+    try:
+        settings = load(arguments, os.environ)
+    except SettingsError as error:
+        exit_codes.complain(str(error))
+        return exit_codes.USAGE
+    from plait.serve import serve
+
+    return serve(settings)
