@@ -46,7 +46,11 @@ def build() -> App:
         "plait.cli.commands.publish:publish", name="publish", help="Publish a message or a file of messages."
     )
     app.command(
-        "plait.cli.commands.consume:consume", name="consume", help="Print the messages of a queue or topic."
+        "plait.cli.commands.consume:consume",
+        name="consume",
+        help="Print the messages of a queue or topic.\n\n"
+        "Stops when none are left. Queue messages are acknowledged once they are written, even to a pipe that "
+        "is never read. To take only some, use --max instead of `| head`.",
     )
     app.command("plait.bench.single.command:app", name="bench", help="Run benchmarks on this machine.")
     return app

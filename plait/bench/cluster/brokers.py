@@ -86,7 +86,7 @@ class Brokers:
         return [int(partition["leader"]) for partition in detail]
 
     def spread(self, name: str) -> list[int]:
-        """Wait until all partitions have leaders, spread across the nodes, and return them. Raises BrokerFailed."""
+        """Wait until all partitions have leaders, spread across nodes, and return them. Raises BrokerFailed."""
         found: list[int] = []
 
         def look() -> bool:

@@ -10,6 +10,8 @@ from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
+from plait.bench.cluster.command import cluster
+from plait.bench.raft.command import raft
 from plait.bench.harness.broker_process import BrokerFailed
 from plait.bench.harness.results import Figure, give
 from plait.bench.harness.run import fresh_folder, sigterm_interrupts
@@ -20,11 +22,11 @@ from plait.config import exit_codes
 Part = Literal["stream", "queue", "sync", "start", "backlog"]
 NEED_OWN_BROKER = ("start", "backlog")
 
-app = App(name="bench", help="Benchmark a single broker on this machine, or choose another benchmark below.")
+app = App(name="bench")
 app.command(
-    "plait.bench.raft.command:raft", name="raft", help="Benchmark Raft replication: three nodes against one."
+    raft)
 )
-app.command("plait.bench.cluster.command:cluster", name="cluster", help="Benchmark a cluster of three brokers.")
+app.command(cluster)
 
 
 @app.default

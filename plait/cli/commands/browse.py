@@ -38,7 +38,9 @@ class PeekOptions:
 
     state: Annotated[
         State | None,
-        Parameter(help="Only messages in this state. Waiting messages are blocked by their message group."),
+        Parameter(
+            help="Only messages in this state. Waiting: blocked by a message group. Held: in a transaction."
+        ),
     ] = None
     header: Annotated[str | None, Parameter(help="Only messages with this header: NAME or NAME=VALUE.")] = None
     since: Annotated[

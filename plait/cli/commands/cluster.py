@@ -58,19 +58,19 @@ def settings_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
 
 
 @app.command(name="set")
-def set_(first: str, /, *more: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
+def set_(setting: str, /, *more: str, options: Options = Options()) -> int:  # noqa: B008 - frozen
     """Change cluster-wide settings atomically, without a restart.
 
     Parameters
     ----------
-    first
+    setting
         NAME=VALUE, or NAME= to restore the default. Values may have units (16MiB, 5m); "none" removes a limit.
     more
         More settings in the same form.
     """
 
     try:
-        texts = split([first, *more])
+        texts = split([setting, *more])
     except ValueError as error:
         return usage(str(error))
 

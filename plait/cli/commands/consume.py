@@ -46,9 +46,6 @@ def consume(
 ) -> int:
     """Print the messages of a queue or topic, one per line, until none are left.
 
-    Queue messages are acknowledged once they are written, even to a pipe that is never read. To take only some,
-    use --max instead of `| head`.
-
     Parameters
     ----------
     target

@@ -6,23 +6,15 @@ from typing import Annotated, Literal
 
 from cyclopts import App, Parameter
 
-from plait.cli.commands import resource
+from plait.cli.commands import browse, queue_admin, resource
 from plait.cli.commands.resource import add_commands
 from plait.cli.common.delivery_options import Rules, Serving
 from plait.cli.common.options import NOT_GIVEN, Duration, Options, Size
 
 app = App(name="queue", help="Manage queues and their messages.")
-app.command("plait.cli.commands.queue_admin:purge", name="purge", help="Delete a queue's messages.")
-app.command(
-    "plait.cli.commands.queue_admin:redrive",
-    name="redrive",
-    help="Move dead letters back to their source queues.",
-)
-app.command(
-    "plait.cli.commands.queue_admin:claim",
-    name="claim",
-    help="Requeue messages leased to stalled consumers.",
-)
+app.command(queue_admin.purge)
+app.command(queue_admin.redrive)
+app.command(queue_admin.claim)
 
 
 @app.command
@@ -83,11 +75,9 @@ def create(
     return resource.create(options, "queue", name, given, setting)
 
 
-app.command("plait.cli.commands.browse:peek", name="peek", help="Show messages without consuming them.")
-app.command(
-    "plait.cli.commands.browse:pending", name="pending", help="Show leased (unacknowledged) messages by consumer."
-)
-app.command("plait.cli.commands.browse:trace", name="trace", help="Show a message's state and delivery history.")
+app.command(browse.peek)
+app.command(browse.pending)
+app.command(browse.trace)
 add_commands(
     app,
     "queue",

@@ -12,7 +12,7 @@ from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
-from plait.cli.common.options import HiddenAlias, Options, duration_ms
+from plait.cli.common.options import Duration, HiddenAlias, Options
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage, with_client
 from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_LOOK_S, Redriven
@@ -54,7 +54,7 @@ def claim(
     name: str,
     /,
     *,
-    idle: Annotated[int | None, Parameter(converter=duration_ms)],
+    idle: Duration,
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
     ack: Flag = False,
     take: HiddenAlias = False,  # alias of --ack

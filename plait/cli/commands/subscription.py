@@ -11,7 +11,7 @@ from plait.cli.commands.browse import MESSAGES, Find, PeekOptions, show_held, sh
 from plait.cli.commands.queue_admin import claim_by
 from plait.cli.commands.resource import format_discards, look_for_letters
 from plait.cli.common.filter_options import Wanted
-from plait.cli.common.options import NOT_GIVEN, Duration, HiddenAlias, Options, duration_ms, position
+from plait.cli.common.options import NOT_GIVEN, Duration, HiddenAlias, Options, position
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage, with_client
 from plait.client.browse import Looking
@@ -256,7 +256,7 @@ def claim(
     name: str,
     /,
     *,
-    idle: Annotated[int | None, Parameter(converter=duration_ms)],
+    idle: Duration,
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
     ack: Annotated[bool, Parameter(negative="")] = False,
     take: HiddenAlias = False,  # alias of --ack

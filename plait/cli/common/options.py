@@ -106,7 +106,7 @@ def position(text: str | None) -> Position | None:
 
 NOT_GIVEN = -1
 """Marks an omitted flag. None cannot, because it represents the explicit value "none"."""
-Duration = Annotated[int | None, Parameter(converter=duration_ms, show_default=False)]
-Size = Annotated[int | None, Parameter(converter=size_bytes, show_default=False)]
+Duration = Annotated[int | None, Parameter(converter=duration_ms, metavar="DURATION", show_default=False)]
+Size = Annotated[int | None, Parameter(converter=size_bytes, metavar="SIZE", show_default=False)]
 HiddenAlias = Annotated[bool, Parameter(negative="", show=False)]
-Time = Annotated[int, Parameter(converter=time_ms, show_default=False)]
+Time = Annotated[int, Parameter(converter=time_ms, metavar="TIME", show_default=False)]
