@@ -71,7 +71,7 @@ def test_a_part(part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) ->
 
 def test_wrong_usage(capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["bench", "cluster", "--only", "everything"]) == exit_codes.USAGE
-    assert "choose of batched, through, failover, join, queues, delivery" in capfd.readouterr().err
+    assert "choose from batched, through, failover, join, queues, delivery" in capfd.readouterr().err
     assert main(["bench", "cluster", "--kills", "0"]) == exit_codes.USAGE
 
 

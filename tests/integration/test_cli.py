@@ -90,7 +90,7 @@ def test_what_a_page_shows_first_works_as_it_stands_there(
 
 
 def test_a_queue_from_beginning_to_end(plait: CommandLine) -> None:
-    assert "is there, with 1 partition" in plait.run("queue", "create", "orders", "--lease", "1m")
+    assert "is ready with 1 partition" in plait.run("queue", "create", "orders", "--lease", "1m")
     assert "offset 0" in plait.run("publish", "orders", "one", "--key", "k", "--header", "a=b")
     assert "published 2 messages" in plait.run("publish", "orders", "--from", "-", given=b"two\nthree\n")
     (listed,) = [line for line in plait.run("queue", "list").splitlines() if line.startswith("orders")]
@@ -98,13 +98,13 @@ def test_a_queue_from_beginning_to_end(plait: CommandLine) -> None:
     assert plait.run("consume", "orders", "--max", "1") == "one\n"
     assert plait.run("consume", "orders") == "two\nthree\n"
     assert plait.run("consume", "orders") == ""
-    assert plait.run("queue", "delete", "orders") == "queue orders is deleted\n"
+    assert plait.run("queue", "delete", "orders") == "deleted queue orders\n"
     assert "[not_found]" in plait.run("queue", "describe", "orders", code=1)
 
 
 def test_a_dead_letter_queue_that_is_not_there_is_pointed_out(plait: CommandLine) -> None:
     plait.run("queue", "create", "mistyped", "--dead-letter", "fialed")
-    assert plait.aside == "plait: there is no queue fialed yet: dead letters wait until there is one\n"
+    assert plait.aside == "plait: queue fialed does not exist yet; dead letters are kept until it is created\n"
     plait.run("queue", "create", "failed-ones")
     plait.run("queue", "set", "mistyped", "dead_letter=failed-ones")
     assert plait.aside == ""
@@ -120,7 +120,7 @@ def test_another_door_of_the_broker_is_not_taken_for_it(broker: BrokerProcess) -
 def test_settings_are_changed_and_a_queue_is_paused(plait: CommandLine) -> None:
     plait.run("queue", "create", "changed", "--single-active-consumer", "--expires", "1h", "--leases", "soft")
     told = plait.run("queue", "set", "changed", "lease_ms=60s", "max-backlog-bytes=1MiB", "max_deliveries=none")
-    assert told == "queue changed is changed: lease_ms is 1m, max_backlog_bytes is 1MiB, max_deliveries is none\n"
+    assert told == "updated queue changed: lease_ms=1m, max_backlog_bytes=1MiB, max_deliveries=none\n"
     assert "[setting_invalid]" in plait.run("queue", "set", "changed", "partitions=3", code=1)
     assert "is a queue, not a topic" in plait.run("topic", "set", "changed", "lease_ms=1s", code=1)
     assert "delivers none" in plait.run("queue", "pause", "changed")
@@ -128,7 +128,7 @@ def test_settings_are_changed_and_a_queue_is_paused(plait: CommandLine) -> None:
     shown = " ".join(plait.run("queue", "describe", "changed").split())
     assert "paused yes single_active_consumer yes auto_delete no expires_ms 1h" in shown
     assert "leases soft" in shown
-    assert plait.run("queue", "resume", "changed") == "queue changed delivers again\n"
+    assert plait.run("queue", "resume", "changed") == "resumed queue changed\n"
     assert plait.run("consume", "changed", "--priority", "3", "--exclusive") == "one\n"
 
 
@@ -155,10 +155,10 @@ def test_a_queue_is_peeked_and_searched_without_being_touched(plait: CommandLine
     found = plait.json("queue", "peek", "peeked", "--header", "trace=7", "--since", "10m")
     assert isinstance(found, dict)
     assert [(each["value"], each["deliveries"]) for each in found["messages"]] == [("one", 0)]
-    assert "no such message" in plait.run("queue", "peek", "peeked", "--until", "10m")
+    assert "no matching messages" in plait.run("queue", "peek", "peeked", "--until", "10m")
     assert plait.run("queue", "trace", "peeked", "2").startswith("message 2 of peeked, partition 0: delayed\nTIME")
     assert "[not_found]" in plait.run("queue", "trace", "peeked", "3", code=1)
-    assert plait.run("queue", "pending", "peeked") == "nobody has any\n"
+    assert plait.run("queue", "pending", "peeked") == "no leased messages\n"
     assert plait.json("queue", "pending", "peeked", "--idle", "5m") == {"pending": [], "after": None}
 
 
@@ -195,7 +195,7 @@ def test_dead_letters_that_wait_for_their_queue_are_shown_with_the_reason(plait:
         if "held up" in shown:
             break
         shown = plait.run("--namespace", "mine", "queue", "describe", "gives-up")
-    assert "\n1 dead letter on the way to not-yet, held up: there is no topic or queue 'not-yet'" in shown
+    assert "\n1 dead letter in flight to not-yet, blocked: there is no topic or queue 'not-yet'" in shown
     found = plait.json("--namespace", "mine", "queue", "describe", "gives-up")
     assert isinstance(found, dict)
     [partition] = found["partitions_detail"]
@@ -231,7 +231,7 @@ def test_whoever_wants_some_messages_of_a_queue_does_not_lose_all(plait: Command
     plait.run("publish", "picked", "one")
     for flags in (["--header", "kind=book"], ["--pattern", "a.*"], ["--from", "end"], ["--subscription", "s"]):
         said = plait.run("consume", "picked", *flags, code=1)
-        assert f"picked is a queue, which has no {flags[0]}; nothing was consumed [wrong_kind]" in said
+        assert f"picked is a queue, which does not support {flags[0]}; nothing was consumed [wrong_kind]" in said
     assert plait.run("consume", "picked") == "one\n"
     plait.run("topic", "create", "unpicked")
     assert "has no --priority, --exclusive" in plait.run(
@@ -270,7 +270,7 @@ def test_a_compacted_topic_and_its_tombstones(plait: CommandLine) -> None:
     plait.run("publish", "prices", "10", "--key", "apples")
     plait.run("publish", "prices", "--tombstone", "--key", "apples")
     assert "has no key" in plait.run("publish", "prices", "10", code=1)
-    assert "--tombstone goes with --key" in plait.run("publish", "prices", "--tombstone", code=2)
+    assert "--tombstone requires --key" in plait.run("publish", "prices", "--tombstone", code=2)
     lines = [json.loads(line) for line in plait.run("consume", "prices", "--json").splitlines()]
     assert [(line["key"], line["value"]) for line in lines] == [("apples", "10"), ("apples", None)]
 
@@ -295,11 +295,11 @@ def test_a_topic_is_replayed_and_a_subscription_goes_on(plait: CommandLine) -> N
 def test_subscriptions_of_a_topic_are_made_consumed_sought_and_deleted(plait: CommandLine) -> None:
     plait.run("topic", "create", "orders.log")
     plait.run("queue", "create", "orders.failed")
-    assert "make one with" in plait.run("subscription", "list", "orders.log")
+    assert "create one with" in plait.run("subscription", "list", "orders.log")
     for value, key in (("a", "orders.eu"), ("b", "orders.us"), ("c", "orders.eu")):
         plait.run("publish", "orders.log", value, "--key", key)
     options = ("--max-deliveries", "3", "--dead-letter", "orders.failed", "--pattern", "*.eu")
-    assert "is there" in plait.run("subscription", "create", "orders.log", "europe", *options)
+    assert "is ready" in plait.run("subscription", "create", "orders.log", "europe", *options)
     assert plait.run("consume", "orders.log", "--subscription", "europe", "--shared") == "a\nc\n"
     assert plait.run("consume", "orders.log", "--subscription", "europe", "--shared") == ""
     assert plait.run("consume", "orders.log", "--pattern", "#.us") == "b\n"
@@ -309,8 +309,8 @@ def test_subscriptions_of_a_topic_are_made_consumed_sought_and_deleted(plait: Co
     assert "message 0 of orders.log, partition 0: acked" in plait.run(
         "subscription", "trace", "orders.log", "europe", "0"
     )
-    assert plait.run("subscription", "pending", "orders.log", "europe") == "nobody has any\n"
-    assert "0 messages are back" in plait.run("subscription", "claim", "orders.log", "europe", "--idle", "1m")
+    assert plait.run("subscription", "pending", "orders.log", "europe") == "no leased messages\n"
+    assert "0 messages requeued" in plait.run("subscription", "claim", "orders.log", "europe", "--idle", "1m")
     assert "[not_found]" in plait.run("subscription", "claim", "orders.log", "nobody", "--idle", "1m", code=1)
     listed = plait.run("subscription", "list", "orders.log")
     assert [line.split()[:3] for line in listed.splitlines()[1:]] == [
@@ -518,6 +518,6 @@ def test_a_queue_is_purged_helped_out_and_given_back_its_dead_letters(plait: Com
         "stayed": {},
         "problem": "",
     }
-    assert "queue acts: 0 messages are back" in plait.run("queue", "claim", "acts", "--idle", "1m")
+    assert "queue acts: 0 messages requeued" in plait.run("queue", "claim", "acts", "--idle", "1m")
     assert "--yes" in plait.run("queue", "purge", "acts", code=2)
     assert plait.json("queue", "purge", "acts", "--yes") == {"purged": "acts", "records": 1}

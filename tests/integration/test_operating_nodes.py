@@ -36,13 +36,13 @@ async def test_a_node_is_drained_taken_back_and_removed_while_everybody_goes_on(
     async with plait.connect([brokers.native[1], brokers.native[2]]) as client:
         topic = await client.topic("events", partitions=6)
         await topic.publish_many([b"%d" % number for number in range(50)])
-        assert "node 3 is draining, and done" in await run(command, "node", "drain", "3", "--wait")
+        assert "node 3 is draining: complete" in await run(command, "node", "drain", "3", "--wait")
         found = await node_of(client, 3)
         assert found is not None
         assert (found["state"], found["leads"]) == ("draining", 0)
         await topic.publish_many([b"%d" % number for number in range(50)])
         assert "node 3 is active" in await run(command, "node", "activate", "3")
-        assert "node 3 is leaving, and done" in await run(command, "node", "remove", "3", "--wait")
+        assert "node 3 is leaving: complete" in await run(command, "node", "remove", "3", "--wait")
         assert await node_of(client, 3) is None
         await topic.publish_many([b"%d" % number for number in range(50)])
         assert len([message async for message in topic.read(to_end=True)]) == 150
@@ -64,7 +64,7 @@ async def test_a_topic_grows_while_it_serves(brokers: Brokers) -> None:
         )
         assert (await client.describe("events")).partitions == 4
         assert "cannot have fewer" in await run(command, "topic", "resize", "events", "--partitions", "1", code=1)
-        assert "say --partitions" in await run(command, "topic", "resize", "events", code=2)
+        assert "pass --partitions" in await run(command, "topic", "resize", "events", code=2)
         found: list[Any] = []
         with anyio.fail_after(30):
             while [len(each or ()) for each in found] != [3] * 4:

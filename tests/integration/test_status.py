@@ -108,7 +108,7 @@ async def test_the_command_line_shows_it(brokers: Brokers) -> None:
     rows = shown.splitlines()
     assert rows[1].split()[:5] == ["NODE", "NAME", "STATE", "ADDRESS", "LEADS"]
     assert [row.split()[0] for row in rows[2:5]] == ["1", "2", "3"]
-    assert "active, not heard" in rows[4]
+    assert "active, unreachable" in rows[4]
     assert "PARTITION" in shown
     described = await anyio.to_thread.run_sync(command.run, "queue", "describe", "orders")
     assert "1,2,3" in described

@@ -14,8 +14,8 @@ def test_what_is_to_be_measured() -> None:
     assert chosen(None, parts) == ["one", "two", "three"]
     assert chosen(["three,one"], parts) == ["three", "one"]
     assert chosen(["three", "one"], parts) == ["three", "one"]
-    assert chosen(["four"], parts) == "--only: four cannot be measured; choose of one, two, three"
-    assert chosen([""], parts) == "--only: nothing cannot be measured; choose of one, two, three"
+    assert chosen(["four"], parts) == "--only: four cannot be measured; choose from one, two, three"
+    assert chosen([""], parts) == "--only: an empty list cannot be measured; choose from one, two, three"
 
 
 def test_clients_together_take_from_the_first_beginning_to_the_last_end() -> None:

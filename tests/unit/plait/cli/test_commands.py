@@ -75,6 +75,7 @@ def test_the_short_way_to_serve_has_help_too(capsys: pytest.CaptureFixture[str])
         ["queue", "redrive", "x", "--status", "--stop"],
         ["queue", "redrive", "x", "--status", "--to", "y"],
         ["consume", "x", "--subscription", "s", "--passing"],
+        ["consume", "x", "--subscription", "s", "--ephemeral"],
         ["consume", "x", "--max", "0"],
         ["consume", "x", "--from", "yesterday"],
         ["serve", "--natve", "x"],
@@ -93,7 +94,7 @@ def test_wrong_usage_is_explained_and_is_2(arguments: list[str], capsys: pytest.
         (["quue", "list"], 'unknown command "quue". Did you mean "queue"?'),
         (
             ["publish", "jobs", "hello", "world"],
-            "there is no place for 'world'; put what belongs together in quotes",
+            "unexpected argument 'world'; quote values that contain spaces",
         ),
         (["publish"], "TARGET requires an argument; see --help"),
     ],

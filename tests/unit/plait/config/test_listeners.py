@@ -69,13 +69,11 @@ def test_clients_off_loopback_need_a_word_of_consent() -> None:
     with pytest.raises(SettingsError) as found:
         judge([door], False, resolve)
     assert str(found.value) == (
-        "setting native: 0.0.0.0:4150 can be reached from other machines, and would be open to clients that say "
-        "nothing about who they are; nothing was started: listen on loopback (127.0.0.1), or say --insecure if "
-        "nobody else reaches it"
+        "setting native: 0.0.0.0:4150 can be reached from other machines, and would be open to unauthenticated "
+        "clients; nothing was started: listen on loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
     assert judge([door], True, resolve) == [
-        "0.0.0.0:4150 is open to clients that say nothing about who they are: "
-        "everyone who reaches it may do anything"
+        "0.0.0.0:4150 is open to unauthenticated clients: anyone who can connect may do anything"
     ]
 
 
@@ -84,9 +82,9 @@ def test_nodes_off_loopback_need_a_secret_or_a_word_of_consent() -> None:
     with pytest.raises(SettingsError) as found:
         judge([open_door], False, resolve)
     assert str(found.value) == (
-        "setting peer: [::]:4151 can be reached from other machines, and would be open to whoever claims to be a "
-        "node of the cluster; nothing was started: give all nodes the same --cluster-secret-file, listen on "
-        "loopback (127.0.0.1), or say --insecure if nobody else reaches it"
+        "setting peer: [::]:4151 can be reached from other machines, and would be open to unauthenticated "
+        "peers; nothing was started: give all nodes the same --cluster-secret-file, listen on "
+        "loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
     assert judge([open_door], True, resolve)[0].startswith("[::]:4151 is open to whoever claims")
     assert judge([peer_door(("::", 4151), True)], False, resolve) == []
@@ -96,7 +94,7 @@ def test_pages_off_loopback_need_a_word_of_consent() -> None:
     with pytest.raises(SettingsError, match="setting http: there:4152 can be reached from other machines"):
         judge([http_door(("there", 4152))], False, resolve)
     assert judge([http_door(("there", 4152))], True, resolve) == [
-        "there:4152 is open to whoever wants to read its health and figures: everyone who reaches it may read them"
+        "there:4152 is open to unauthenticated HTTP clients: anyone who can connect may read health and metrics"
     ]
 
 
@@ -108,14 +106,14 @@ def test_consent_for_clients_does_not_take_the_secret_away() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--native", "0.0.0.0:0"], "say --insecure"),
-        (["--native", "[::]:0"], "say --insecure"),
+        (["--native", "0.0.0.0:0"], "pass --insecure"),
+        (["--native", "[::]:0"], "pass --insecure"),
         (["--peer", "0.0.0.0:4161"], "give all nodes the same --cluster-secret-file"),
         (["--peer", "[::]:4161"], "setting peer: [::]:4161 can be reached"),
-        (["--insecure", "--advertise-native", "0.0.0.0:1"], "nobody can connect to 0.0.0.0:1"),
+        (["--insecure", "--advertise-native", "0.0.0.0:1"], "cannot advertise 0.0.0.0:1"),
         (["--advertise-native", "here"], "setting advertise_native: 'here' is not an address"),
-        (["--advertise-native", "here:0"], "nobody can connect to here:0"),
-        (["--advertise-peer", "[::]:4151"], "setting advertise_peer: nobody can connect to [::]:4151"),
+        (["--advertise-native", "here:0"], "cannot advertise here:0"),
+        (["--advertise-peer", "[::]:4151"], "setting advertise_peer: cannot advertise [::]:4151"),
     ],
 )
 def test_a_broker_is_not_started(arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:

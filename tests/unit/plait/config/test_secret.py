@@ -37,9 +37,9 @@ def test_it_comes_from_flag_variable_or_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"", "has at least 16 characters, this one has 0; make one with: openssl rand -base64 32"),
-        (b" " * 20, "this one has 0"),
-        (b"x" * (SECRET_CHARACTERS_MIN - 1), "this one has 15"),
+        (b"", "must have at least 16 characters, got 0; generate one with: openssl rand -base64 32"),
+        (b" " * 20, "got 0"),
+        (b"x" * (SECRET_CHARACTERS_MIN - 1), "got 15"),
         (b"\xff" * 20, "is not text"),
         (b"x" * (SECRET_CHARACTERS_MAX + 1), "at most 1024 characters"),
         (b"x" * 100_000, "at most 1024 characters"),
@@ -62,11 +62,11 @@ def test_the_shortest_and_the_longest_are_taken(tmp_path: Path) -> None:
 
 
 def test_mistakes_are_named(tmp_path: Path) -> None:
-    with pytest.raises(SettingsError, match="cannot read the cluster's secret from /nowhere: No such file"):
+    with pytest.raises(SettingsError, match="cannot read the cluster secret from /nowhere: No such file"):
         cluster_secret(Settings(cluster_secret_file="/nowhere"))
-    with pytest.raises(SettingsError, match="name the secret in one place"):
+    with pytest.raises(SettingsError, match="are both set; remove one"):
         cluster_secret(Settings(cluster_secret=SECRET, cluster_secret_file="/nowhere"))
-    with pytest.raises(SettingsError, match="setting cluster_secret: a cluster's secret has at least"):
+    with pytest.raises(SettingsError, match="setting cluster_secret: the cluster secret must have at least"):
         cluster_secret(Settings(cluster_secret="short"))
 
 

@@ -109,7 +109,7 @@ def test_a_mistake_is_named_with_its_place(arguments: list[str], variables: dict
         ("log = 3\n", "plait.toml:log must be a table"),
         ("native = 3\n", "plait.toml:native: 3 is not allowed"),
         ("connections_max = true\n", "plait.toml:connections_max"),
-        ("zzz = 1\n", "known are"),
+        ("zzz = 1\n", "expected one of"),
     ],
 )
 def test_a_bad_file_is_named_with_its_key(text: str, message: str, tmp_path: Path) -> None:

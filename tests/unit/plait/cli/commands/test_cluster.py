@@ -30,7 +30,7 @@ def test_a_name_that_nobody_knows_is_left_to_the_broker() -> None:
 
 @pytest.mark.parametrize("texts", [["moves"], ["=4"], ["moves=4", "moves=5"]])
 def test_what_is_no_setting_is_refused_before_anybody_is_asked(texts: list[str]) -> None:
-    with pytest.raises(ValueError, match=r"NAME=VALUE|named twice"):
+    with pytest.raises(ValueError, match=r"NAME=VALUE|given twice"):
         split(texts)
 
 
@@ -45,12 +45,12 @@ def test_what_was_changed_has_a_star() -> None:
     shared.change({"min_free_bytes": 1 << 30, "moves": 4}, [])
     shown = {each["name"]: row(each) for each in shared.describe()}
     assert (shown["min_free_bytes"]["value"], shown["min_free_bytes"]["default"]) == ("1GiB *", "256MiB")
-    assert "unless --storage-min-free-bytes says otherwise" in shown["min_free_bytes"]["what_it_does"]
+    assert "unless overridden by --storage-min-free-bytes" in shown["min_free_bytes"]["description"]
     assert (shown["moves"]["value"], shown["max_backlog_bytes"]["value"]) == ("4 *", "none")
 
 
 def test_the_page_has_them_all_as_they_are() -> None:
     text = PAGE.read_text()
     for each in map(row, KNOWN):
-        line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['what_it_does']}. |"
+        line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['description']}. |"
         assert line in text, f"docs/reference/settings.md must have: {line}"
