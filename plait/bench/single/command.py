@@ -11,10 +11,10 @@ from typing import Annotated, Literal
 from cyclopts import App, Parameter
 
 from plait.bench.cluster.command import cluster
-from plait.bench.raft.command import raft
 from plait.bench.harness.broker_process import BrokerFailed
 from plait.bench.harness.results import Figure, give
 from plait.bench.harness.run import fresh_folder, sigterm_interrupts
+from plait.bench.raft.command import raft
 from plait.bench.single.suite import LoadFailed, Suite
 from plait.cli.common.session import usage
 from plait.config import exit_codes
@@ -23,9 +23,7 @@ Part = Literal["stream", "queue", "sync", "start", "backlog"]
 NEED_OWN_BROKER = ("start", "backlog")
 
 app = App(name="bench")
-app.command(
-    raft)
-)
+app.command(raft)
 app.command(cluster)
 
 
