@@ -123,7 +123,7 @@ def test_settings_are_changed_and_a_queue_is_paused(plait: CommandLine) -> None:
     assert told == "updated queue changed: lease_ms=1m, max_backlog_bytes=1MiB, max_deliveries=none\n"
     assert "[setting_invalid]" in plait.run("queue", "set", "changed", "partitions=3", code=1)
     assert "is a queue, not a topic" in plait.run("topic", "set", "changed", "lease_ms=1s", code=1)
-    assert "delivers none" in plait.run("queue", "pause", "changed")
+    assert "paused queue changed" in plait.run("queue", "pause", "changed")
     plait.run("publish", "changed", "one")
     shown = " ".join(plait.run("queue", "describe", "changed").split())
     assert "paused yes single_active_consumer yes auto_delete no expires_ms 1h" in shown
@@ -234,7 +234,7 @@ def test_whoever_wants_some_messages_of_a_queue_does_not_lose_all(plait: Command
         assert f"picked is a queue, which does not support {flags[0]}; nothing was consumed [wrong_kind]" in said
     assert plait.run("consume", "picked") == "one\n"
     plait.run("topic", "create", "unpicked")
-    assert "has no --priority, --exclusive" in plait.run(
+    assert "does not support --priority, --exclusive" in plait.run(
         "consume", "unpicked", "--priority", "3", "--exclusive", code=1
     )
 
@@ -321,9 +321,10 @@ def test_subscriptions_of_a_topic_are_made_consumed_sought_and_deleted(plait: Co
     assert "deleted" in plait.run("subscription", "delete", "orders.log", "europe")
     assert "[not_found]" in plait.run("subscription", "seek", "orders.log", "europe", "end", code=1)
     assert "--subscription" in plait.run("consume", "orders.log", "--shared", code=2)
-    passing = ("--subscription", "passing", "--shared", "--passing")
-    assert plait.run("consume", "orders.log", *passing, "--max", "1") == "a\n"
-    assert "passing" not in plait.run("subscription", "list", "orders.log")
+    for flag in ("ephemeral", "passing"):
+        shared = ("--subscription", flag, "--shared", f"--{flag}")
+        assert plait.run("consume", "orders.log", *shared, "--max", "1") == "a\n"
+        assert flag not in plait.run("subscription", "list", "orders.log")
 
 
 def test_a_group_is_listed_and_described_while_somebody_reads(plait: CommandLine) -> None:

@@ -86,7 +86,7 @@ def test_nodes_off_loopback_need_a_secret_or_a_word_of_consent() -> None:
         "peers; nothing was started: give all nodes the same --cluster-secret-file, listen on "
         "loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
-    assert judge([open_door], True, resolve)[0].startswith("[::]:4151 is open to whoever claims")
+    assert judge([open_door], True, resolve)[0].startswith("[::]:4151 is open to unauthenticated peers")
     assert judge([peer_door(("::", 4151), True)], False, resolve) == []
 
 
@@ -154,5 +154,5 @@ def test_consent_is_written_in_the_log_at_every_start() -> None:
     assert planned(load(secret, {})).warnings == []
     plan = planned(load(["--native", "0.0.0.0:4150", "--insecure", *secret], {}))
     assert len(plan.warnings) == 1
-    assert "0.0.0.0:4150 is open to clients" in plan.warnings[0]
+    assert "0.0.0.0:4150 is open to unauthenticated clients" in plan.warnings[0]
     assert len(planned(load(["--native", "0.0.0.0:4150", "--insecure"], {})).warnings) == 3

@@ -157,7 +157,7 @@ def test_help_shows_every_setting_with_its_variable_and_default() -> None:
     for field in fields():
         assert f"  {field.flag} " in text
         assert field.variable in text
-        assert field.description in text
+        assert field.description in " ".join(text.split())
     assert "Default: 1MiB" in text
 
 
