@@ -1,0 +1,1 @@
+"""Decides, on a partition's leader, which consumer gets which record."""

@@ -1,19 +1,11 @@
-"""Commands in portions: applying one log entry must not hold up everybody else on the node.
+"""Splits large commands so that applying one log entry blocks the event loop for less than about 5 ms.
 
-    commands of a turn ──in_entries──> [[command, ...], ...]           one log entry each
-    [ACK of 2,000 ranges] ───────────> [ACK of 100] [ACK of 100] ...   one answer, when all are applied
+A settle command that names many ranges is split into chunks. Its cost is the number of runs of record state and
+attributes that the ranges cover; most commands without ranges cost 1.
 
-What a command costs follows from the ranges that it names: how many runs of its own each has in the replicated
-state, and how often its messages ask for something else. A command without ranges counts as one.
-
-Commands that may have much to do: they do a bounded part of it at a time, until nothing is left.
-
-    DUE_STEP, 100 runs ──applied──> there is more ──> two of them ──> more ──> four ... ──> that was all ──> answer
-
-While a log entry is applied, nobody else on the node is served. So each step is an entry of its own, which takes
-less than 5 ms, and others have their turns in between. What a step has done stays done: if the leader dies before
-the next one, another one begins anew with what is left, since whoever asked asks again (node/routing/consumer_cleanup.py,
-node/coordinator/transaction_coordinator.py), or since it finds by itself what is due and who is gone.
+A command with an unknown amount of work, such as DUE, runs as bounded steps, and the number of steps per round
+doubles until no work is left. If the leader fails midway, the applied steps stay applied. The next leader finishes
+the work, because it either detects the work itself or the requester retries.
 """
 
 from __future__ import annotations
@@ -28,28 +20,27 @@ from node.structures.ranges import Range, tidy
 from plait.wire.errors import PlaitError
 
 ENTRY_RANGES_MAX = 100
-"""What the ranges that the commands of one log entry name may cost together, so that it is applied in less than
-5 ms; more go into further entries."""
+"""Work budget of one log entry, in record ranges, chosen so that the entry is applied in less than 5 ms."""
 
 SETTLING = frozenset(
     {Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.RELEASE, Command.EXTEND, Command.REJECT}
 )
-"""Commands whose third item is what they settle; in portions they do the same."""
+"""Commands whose third element lists lease items, and which can be split without changing their effect."""
 
 STEPS = frozenset(
     {Command.DUE_STEP, Command.CONSUMER_GONE_STEP, Command.NODE_RESTARTED_STEP, Command.END_TRANSACTION}
 )
-"""Commands whose last item is how many runs they go through at the most (node/dispatch/command_chunks.py)."""
+"""Commands whose last element is the maximum number of runs to process."""
 
 WHOLE = frozenset(
     {Command.CLAIM, Command.PURGE, Command.REDRIVE_STEP, Command.SIFT, Command.TRIM, Command.TRIM_LETTERS}
 )
-"""Commands that do as much at a time as an entry may: each has one of its own."""
+"""Commands that may use a full work budget, and so get a log entry each."""
 
 FIRST_RUNS = 10
-"""Runs that the first step of a command goes through. Mostly that is all, and others fit into the same entry."""
+"""Runs that the first step of a command processes: usually enough, and few enough to share a log entry."""
 STEPS_TOGETHER = 16
-"""Steps of one command that are proposed together, at the most, when there is much to do."""
+"""Maximum steps of one command that are proposed together."""
 
 IN_STEPS = {
     Command.DUE: Command.DUE_STEP,
@@ -57,27 +48,27 @@ IN_STEPS = {
     Command.NODE_RESTARTED: Command.NODE_RESTARTED_STEP,
     Command.END_TRANSACTION: Command.END_TRANSACTION,
 }
-"""What does the same in steps, once all nodes know it."""
+"""The stepwise equivalent of each command, used when the feature level allows it."""
 
 Waiter = Callable[[Any], None]
-"""Called with what a proposed part came to, or with a PlaitError."""
+"""A callback that receives the result of a proposed batch or command, or a PlaitError."""
 Waiting = tuple[list[Any], Waiter]
-"""A command, and who waits for what it comes to."""
+"""A command and the callback for its result."""
 Costs = Callable[[str, int, int], int]
-"""What it costs to change all records of a subscription from one offset to another."""
+"""Returns the cost of updating a range, given (subscription, first offset, last offset)."""
 Cut = Callable[[str, Sequence[int], int], Iterable[Sequence[int]]]
-"""What is settled of a subscription, in pieces that cost about so much each."""
+"""Splits a lease item into parts of bounded cost, given (subscription, item, maximum cost)."""
 
 
 def together(commands: int, waiter: Waiter) -> Waiter:
-    """Who waits for each of so many commands that settle something; `waiter` is told once, of all of them."""
+    """Return a waiter for `commands` settle commands that calls `waiter` once, with their combined result."""
     return _Together(commands, waiter).told
 
 
 def in_entries(
     commands: Iterable[Waiting], costs: Costs, cut: Cut = lambda subscription, item, most: (item,)
 ) -> Iterator[list[Waiting]]:
-    """The commands in order, as many together as one entry may hold; what settles more than that in portions."""
+    """Pack commands, in order, into log entries that fit the work budget, splitting large settle commands."""
     part: list[Waiting] = []
     left = ENTRY_RANGES_MAX
     for command, waiter in commands:
@@ -92,7 +83,7 @@ def in_entries(
 
 
 def _in_portions(command: list[Any], waiter: Waiter, costs: Costs, cut: Cut) -> Iterable[tuple[int, Waiting]]:
-    """What it costs, and the command; or several that do the same, of which `waiter` is told once."""
+    """Return (cost, command) chunks equivalent to `command`. `waiter` is called once for all of them."""
     if command[0] not in SETTLING:
         return ((_cost_of(command, costs), (command, waiter)),)
     kind, subscription, items, *more = command
@@ -114,7 +105,7 @@ def _in_portions(command: list[Any], waiter: Waiter, costs: Costs, cut: Cut) -> 
 
 
 def _apart(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
-    """Each record of each lease once, however often a client names it."""
+    """Merge the overlapping ranges of each lease, since a client may name a record more than once."""
     leases: dict[int, list[Range]] = {}
     for lease_id, first, last in items:
         leases.setdefault(lease_id, []).append((first, last))
@@ -127,17 +118,17 @@ def _cost_of(command: list[Any], costs: Costs) -> int:
         case [Command.LEASE | Command.MAKE_DURABLE, subscription, _, _, ranges, *_]:
             return max(1, sum(costs(subscription, first, last) for first, last in ranges))
         case [Command.TAKE_IN_TRANSACTION, _, _, subscription, items]:
-            # in portions it would not be all or nothing
+            # Never split, because it must be atomic.
             return max(1, sum(costs(subscription, first, last) for _, first, last in items))
         case [Command.DROP | Command.DEAD_LETTER, _, records, *_]:
-            return max(1, min(int(records), ENTRY_RANGES_MAX))  # each may be a piece of its own
+            return max(1, min(int(records), ENTRY_RANGES_MAX))  # each record may be a separate range
     if command[0] in WHOLE:
         return ENTRY_RANGES_MAX
     return int(command[-1]) if command[0] in STEPS else 1
 
 
 class _Together:
-    """What the portions of one command came to."""
+    """Combines the results of the chunks of one settle command."""
 
     __slots__ = ("_error", "_left", "_lost", "_records", "_waiter")
 
@@ -149,7 +140,7 @@ class _Together:
         self._error: PlaitError | None = None
 
     def told(self, result: Settled | PlaitError) -> None:
-        """Of one portion. An error of any is that of the whole: nobody knows, then, how much was done."""
+        """Add one chunk's result. If any chunk fails, the whole command fails, though it may be partly applied."""
         if isinstance(result, PlaitError):
             self._error = result
         else:
@@ -161,9 +152,9 @@ class _Together:
 
 
 def have(commands: list[Waiting], command: list[Any], waiter: Waiter, features: int) -> None:
-    """Have a command applied, in steps if it may take long; `waiter` is told once, when all is done.
+    """Append a command to `commands`, as steps if its work is unbounded and the feature level allows it.
 
-    `commands`: what is to be proposed next; further steps are put there, too. `features`: what all nodes know.
+    Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
     step = IN_STEPS.get(command[0])
     if step is None or features < DEPTH_FEATURE:
@@ -173,7 +164,7 @@ def have(commands: list[Waiting], command: list[Any], waiter: Waiter, features: 
 
 
 def have_all(commands: list[Waiting], some: Sequence[list[Any]], waiter: Waiter, features: int) -> None:
-    """The same with several; `waiter` is told once, when all are done. An error of any is that of the whole."""
+    """Enqueue several commands. `waiter` is called after the last one, with None or the error of any that failed."""
     left = len(some)
     error: PlaitError | None = None
 
@@ -202,8 +193,8 @@ def _go_on(commands: list[Waiting], step: list[Any], waiter: Waiter, runs: int, 
 
     together = min(together, STEPS_TOGETHER)
     commands.extend(([*step, runs], ignore_result) for _ in range(together - 1))
-    commands.append(([*step, runs], told))  # it is applied after the others
+    commands.append(([*step, runs], told))  # applied last, so its result says whether work remains
 
 
 def ignore_result(_: Any) -> None:
-    """Whoever waits is told of the last one."""
+    """Discard the result of a command that has no waiter."""

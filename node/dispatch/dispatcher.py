@@ -1,10 +1,7 @@
-"""Who consumes a partition's shared subscriptions, and what they are given.
+"""Assigns a partition's records to consumers with credit, and delivers them once they are leased.
 
-    credit and records ──choose──> lease commands ──(committed)──> leased ──> the consumer's `deliver`
-
-Soft state of the leader: a new leader starts with no consumers, and they attach again. What a consumer holds is
-the replicated lease alone, or a soft one (node/dispatch/soft_leases.py). One that attaches again under its id says how far it was
-delivered to: what it holds beyond that is delivered again, under the same lease.
+The dispatcher's state is not replicated: a new leader starts without consumers, and they reattach. A reattaching
+consumer reports the last record it received, and its later leased records are sent again under the same leases.
 """
 
 from __future__ import annotations
@@ -12,115 +9,45 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple
+from typing import Any
 
 import structlog
 
 from node.delivery.subscription import LeaseItem, SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
+from node.dispatch.consumer import NOTHING_DELIVERED, UNPLACED, Consumer, Delivered, Grant, LeasedRun
 from node.dispatch.lease_selector import LeaseChooser
-from node.dispatch.poison_isolation import Isolation, isolation_ms
+from node.dispatch.poison_isolation import isolation_ms
 from node.dispatch.soft_leases import SoftLeases
 from node.records.cache import RecordSource
-from plait.wire.batch import RecordRun
 from plait.wire.errors import NotFound, PlaitError
-from replication.machine.interface import Range
 from replication.runtime.environment import Tasks
 
 _logger = structlog.get_logger("plait.partition")
 
 ROOM_MAX = 1 << 62
-"""Records that may be leased where nothing limits them."""
+"""The number of records that may be leased when no rate limit applies."""
 UNREAD_BYTES_MAX = 4 << 20
 """Leased bytes (by mean record size) waiting for a disk read, above which a partition leases no more."""
 GRANT_BYTES = 1 << 20
-"""What one lease command grants one consumer at the most, by the mean size of the backlog's records."""
-
-
-class LeasedRun(NamedTuple):
-    """Records leased to a consumer: delivery number `deliveries`, settled by this lease id."""
-
-    lease_id: int
-    deliveries: int
-    run: RecordRun
-    isolation_ms: int = 0
-    """Of a suspect that is leased alone: how long the consumer should get nothing from other partitions."""
-
-
-UNPLACED = -1
-"""`since_ms` of a consumer that comes just now."""
-
-
-class Terms(NamedTuple):
-    """How a consumer wants to be served, beside others."""
-
-    priority: int = 0
-    """Those of a lower one are given messages while all of the higher ones have as many as they may hold."""
-    since_ms: int = 0
-    """When it came, by the stamps of the first partition's leader, and the same in all partitions: of a queue that
-    serves one, the first is served."""
-    exclusive: bool = False
-    """It wants to be the only one."""
-
-
-PLAIN_TERMS = Terms()
-
-
-@dataclass(slots=True)
-class Consumer:
-    """One consumer of one subscription, at one partition."""
-
-    consumer_id: str
-    """node.incarnation.number: unique for ever."""
-    subscription: str
-    prefetch: int
-    """Records that it may hold unacknowledged."""
-    lease_ms: int
-    deliver: Callable[[list[LeasedRun]], None]
-    """Called with an empty list when a lease of this consumer has timed out."""
-    gone: Callable[[PlaitError], None]
-    terms: Terms = PLAIN_TERMS
-    reserved: int = 0
-    """Records in lease commands that are proposed and not applied, and those that are leased softly."""
-    paused: bool = False
-    throttled: bool = False
-    """Its client's prefetch buffer is full: it gets no new leases."""
-    detached: bool = False
-    isolation: Isolation = field(default_factory=Isolation)
-
-    @property
-    def rank(self) -> tuple[int, int, list[int]]:
-        """The lowest is served where one is; the same order in all partitions."""
-        return -self.terms.priority, self.terms.since_ms, [int(part) for part in self.consumer_id.split(".")]
-
-
-Delivered = tuple[int, int]
-"""(lease id, offset) of the last record that a consumer was delivered."""
-NOTHING_DELIVERED: Delivered = (-1, -1)
-
-
-@dataclass(slots=True, eq=False)
-class Grant:
-    """A choice of the leader: these records for this consumer."""
-
-    consumer: Consumer
-    ranges: list[Range]
-    records: int
+"""Maximum bytes granted to one consumer per turn, estimated from the backlog's mean record size."""
 
 
 @dataclass(slots=True)
 class _Line:
-    """The consumers of one subscription, in turn."""
+    """The consumers of one subscription, in round-robin order."""
 
     shared: SharedSubscription
     chooser: LeaseChooser
     consumers: dict[str, Consumer] = field(default_factory=dict)
     ranked: bool = False
-    """Some have a priority."""
+    """Whether any consumer has attached with a non-zero priority."""
 
     def active(self) -> list[Consumer]:
-        """The one that is to be served, alone; nobody while others hold something or are about to: it would have
-        what comes behind that before it is known what becomes of it."""
+        """Return the single active consumer as a one-element list.
+
+        The list is empty while other consumers have leases or grants, since requeuing those would break the order.
+        """
         takers = [consumer for consumer in self.consumers.values() if consumer.prefetch]
         first = min(takers, key=lambda consumer: consumer.rank, default=None)
         if first is None or self.chooser.promised_count != first.reserved:
@@ -132,7 +59,7 @@ class _Line:
 
 @dataclass(slots=True)
 class _Parcel:
-    """Leased records on their way to a consumer; `first` moves on as they are read."""
+    """Leased records waiting to be delivered. `first` advances as they are read."""
 
     consumer_id: str
     subscription: str
@@ -143,7 +70,7 @@ class _Parcel:
 
 
 class Consumers:
-    """The consumers of one partition."""
+    """Tracks one partition's consumers and distributes records among them."""
 
     def __init__(self, name: str, source: RecordSource, tasks: Tasks) -> None:
         self._name = name
@@ -151,16 +78,16 @@ class Consumers:
         self._tasks = tasks
         self._lines: dict[str, _Line] = {}
         self._parcels: deque[_Parcel] = deque()  # waiting for a read from disk; bounded by the consumers' credit
-        self._held_back: dict[str, list[_Parcel]] = {}  # by consumer: those that are paused; no list is empty
+        self._held_back: dict[str, list[_Parcel]] = {}  # for paused consumers, by id; no list is empty
         self._reading = False
         self.unreadable: Callable[[str, LeaseItem], None] = lambda subscription, item: None
-        """Called with what was leased of a topic's subscription and cannot be opened: it is to be done."""
+        """Called with leased records of a topic subscription that cannot be decoded and must be dropped."""
         self.soft = SoftLeases(self.hand_out)
         self.caught_up: Callable[[], object] = lambda: None
         """Called when the disk reads that held back `choose` are done."""
         self._behind = False
-        self._under_way: dict[Grant, None] = {}  # chosen, and neither leased nor given up
-        self._ranges_left = 0  # that this turn may still lease
+        self._under_way: dict[Grant, None] = {}  # grants that have neither been leased nor failed
+        self._ranges_left = 0  # the remaining work budget of this turn
         self._last_came_ms = 0
         self._timed_out: dict[str, Consumer] = {}
         self.now_ms = 0
@@ -168,7 +95,7 @@ class Consumers:
         self.retry_ms: int | None = None
         """The log time at which isolation stops holding a consumer back."""
         self.redelivered_records = 0
-        """Records that were handed out not for the first time."""
+        """Deliveries of records that had been delivered before."""
 
     def __bool__(self) -> bool:
         return any(line.consumers for line in self._lines.values())
@@ -180,8 +107,8 @@ class Consumers:
         delivered: Delivered = NOTHING_DELIVERED,
         stamp_ms: int = 0,
     ) -> None:
-        """A consumer has attached now, perhaps again; it had what was leased to it up to `delivered`."""
-        if consumer.terms.since_ms == UNPLACED:  # behind all that are here, whatever the clocks say
+        """Attach or reattach a consumer, and resend the records leased to it after `delivered`."""
+        if consumer.terms.since_ms == UNPLACED:  # rank it after all attached consumers, despite clock skew
             consumer.terms = consumer.terms._replace(since_ms=max(stamp_ms, self._last_came_ms + 1))
         self._last_came_ms = max(self._last_came_ms, consumer.terms.since_ms)
         line = self._lines.get(consumer.subscription)
@@ -193,7 +120,7 @@ class Consumers:
         if before is not None:
             before.detached = True
         line.consumers[name] = consumer
-        for grant in self._under_way:  # it may hold no more than before
+        for grant in self._under_way:  # grants from before the reattach still count against the prefetch
             if grant.consumer.consumer_id == name and grant.consumer is not consumer:
                 grant.consumer = consumer
                 consumer.reserved += grant.records
@@ -206,7 +133,7 @@ class Consumers:
             self._deliver_soon()
 
     def remove(self, consumer: Consumer) -> None:
-        """A consumer is none here any more; what it holds comes back by a command, or is its own elsewhere."""
+        """Detach a consumer. Its leases remain until a command releases them."""
         consumer.detached = True
         line = self._lines.get(consumer.subscription)
         if line is not None and line.consumers.get(consumer.consumer_id) is consumer:
@@ -225,7 +152,7 @@ class Consumers:
                 consumer.deliver([])
 
     def go_on(self) -> None:
-        """Consumers that were paused may be so no more: they get what was leased to them meanwhile."""
+        """Deliver the records held back for consumers that are no longer paused."""
         ready = [name for name in self._held_back if (found := self.find(name)) is None or not found.paused]
         for name in ready:
             self._parcels.extendleft(reversed(self._taken_back(name)))
@@ -233,29 +160,31 @@ class Consumers:
             self._deliver_soon()
 
     def find(self, consumer_id: str) -> Consumer | None:
-        """The consumer of that id that is attached here."""
+        """Return the attached consumer with this id, or None."""
         found = (line.consumers.get(consumer_id) for line in self._lines.values())
         return next((consumer for consumer in found if consumer is not None), None)
 
     def ids(self) -> list[str]:
-        """Who consumes here now."""
+        """Return the ids of all attached consumers."""
         return [consumer_id for line in self._lines.values() for consumer_id in line.consumers]
 
     def rest(self) -> None:
-        """Give up the memory that deliveries have left behind, unless one is under way."""
+        """Free the cached batches, unless a delivery is pending."""
         if not self._parcels:
             self._source.forget()
 
     @property
     def chose_enough(self) -> bool:
-        """The last `choose` ended since that was enough for one turn: there may be more to lease."""
+        """Whether the last `choose` used its whole work budget, so more records may be available."""
         return self._ranges_left <= 0
 
     def choose(
         self, proposed_next: int, mean_record_bytes: int, room: int = ROOM_MAX, *, single: bool = False
     ) -> list[Grant]:
-        """What to lease to whom now, with the records up to `proposed_next` (some may not be committed yet); of
-        each subscription at most `room` records, and to one consumer if it is to be a `single` one."""
+        """Assign records below `proposed_next`, which may be uncommitted, to consumers with credit.
+
+        Each subscription gets at most `room` records. With `single`, only its active consumer gets any.
+        """
         grants: list[Grant] = []
         self._ranges_left = ENTRY_RANGES_MAX
         most = max(1, GRANT_BYTES // max(1, mean_record_bytes))
@@ -272,19 +201,19 @@ class Consumers:
         return grants
 
     def answered(self, grant: Grant, result: Any) -> None:
-        """What a lease command came to."""
+        """Handle the result of a LEASE command."""
         if isinstance(result, PlaitError):
             self.not_leased(grant)
         else:
             self.leased(grant, *result)
 
     def leased(self, grant: Grant, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
-        """A lease command was applied: deliver what it leased, (first, last, deliveries) each."""
+        """Deliver the (first, last, deliveries) runs of an applied LEASE command."""
         self._unreserve(grant, lease_id)
         self.hand_out(grant.consumer.consumer_id, grant.consumer.subscription, lease_id, runs)
 
     def hand_out(self, name: str, subscription: str, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
-        """Deliver to a consumer what is leased to it."""
+        """Queue leased (first, last, deliveries) runs for delivery to the consumer `name`."""
         for first, last, deliveries in runs:
             self._parcels.append(_Parcel(name, subscription, lease_id, first, last, deliveries))
             if deliveries > 1:
@@ -297,15 +226,15 @@ class Consumers:
             self._tasks.spawn(f"{self._name}/deliver", self._deliver_cold)
 
     def leased_softly(self, grant: Grant) -> None:
-        """What was chosen is counted by the soft lease from now on."""
+        """Stop tracking a grant that has become a soft lease, which takes over its reservation."""
         self._under_way.pop(grant, None)
 
     def not_leased(self, grant: Grant) -> None:
-        """A lease command was not proposed after all."""
+        """Release the records and credit of a grant that was not leased."""
         self._unreserve(grant)
 
     def fail(self, error: PlaitError) -> None:
-        """This replica serves no more: tell every consumer, and forget them."""
+        """Detach every consumer with `error`, because this replica has stopped leading."""
         lines, self._lines = self._lines, {}
         self.soft.clear()
         self._under_way.clear()
@@ -318,13 +247,13 @@ class Consumers:
                 self._end(consumer, error)
 
     def keep(self, there: Mapping[str, SharedSubscription]) -> None:
-        """These are the subscriptions that there are: the consumers of others are told that they are over."""
+        """Detach, with NotFound, the consumers of subscriptions that are not in `existing`."""
         for name in [name for name, line in self._lines.items() if there.get(name) is not line.shared]:
             for consumer in list(self._lines.pop(name).consumers.values()):
-                self._end(consumer, NotFound(f"subscription {name} was deleted; nothing more comes"))
+                self._end(consumer, NotFound(f"subscription {name} was deleted"))
 
     def attached(self, subscription: str) -> int:
-        """How many consumers a subscription has."""
+        """Return the number of consumers attached to a subscription."""
         line = self._lines.get(subscription)
         return len(line.consumers) if line is not None else 0
 
@@ -349,7 +278,7 @@ class Consumers:
             equals = [each for each in ready if each[0].terms.priority == priority]
             available = self._share_out(line, equals, proposed_next, most, available, grants)
             if available <= 0 or any(self._credit(line, consumer) > 0 for consumer, _ in equals):
-                return  # what is left is theirs, in the next turn
+                return  # this priority gets the rest in the next turn
 
     def _share_out(
         self,
@@ -360,7 +289,7 @@ class Consumers:
         available: int,
         grants: list[Grant],
     ) -> int:
-        """Share out what is available among consumers with that much credit each; how much is left."""
+        """Divide `available` records evenly among (consumer, credit) pairs, and return how many are left."""
         for place, (consumer, credit) in enumerate(ready):
             left = min(credit, -(-available // (len(ready) - place)), most)
             if left > 0 and line.shared.window.suspects and not (left := self._isolate(line, consumer, left)):
@@ -376,13 +305,13 @@ class Consumers:
                 given = True
             if not given:
                 break
-            # whoever was given something goes to the end of the line
+            # Round robin: move the consumer to the end.
             del line.consumers[consumer.consumer_id]
             line.consumers[consumer.consumer_id] = consumer
         return available
 
     def _isolate(self, line: _Line, consumer: Consumer, wanted: int) -> int:
-        """How many of `wanted` records the consumer may get while there are suspects."""
+        """Return how many of `wanted` records the consumer may get while poison messages are being isolated."""
         held = consumer.reserved + line.shared.leased_by(consumer.consumer_id)
         isolation = consumer.isolation
         allowed = isolation.limit(
@@ -410,10 +339,10 @@ class Consumers:
             line.chooser.release(grant.ranges, all_leased=all_leased)
 
     def _deliver(self) -> bool:
-        """Deliver parcels, in order, as far as their records are at hand; whether that was all."""
+        """Deliver pending records in order. Return False on reaching one that must be read from disk."""
         while self._parcels:
             consumer = self._consumer_of(self._parcels[0])
-            if consumer is None:  # it left: somebody else gets them, or it itself where it attaches again
+            if consumer is None:  # detached; the records are requeued, or resent when it reattaches
                 self._parcels.popleft()
                 continue
             # Records that are held back take no memory. A suspect goes through so that it is requeued uncounted.
@@ -422,13 +351,13 @@ class Consumers:
             ):
                 self._held_back.setdefault(consumer.consumer_id, []).append(self._parcels.popleft())
                 continue
-            if consumer.consumer_id in self._held_back:  # that comes first
+            if consumer.consumer_id in self._held_back:  # held-back records go first
                 self._parcels.extendleft(reversed(self._taken_back(consumer.consumer_id)))
                 continue
             ready: list[LeasedRun] = []
             try:
                 whole = self._open(consumer, ready)
-            except PlaitError as error:  # its records cannot be opened, and would be first in line for ever
+            except PlaitError as error:  # an undecodable batch must not block later deliveries
                 if not consumer.subscription:
                     self._end(consumer, error)
                     continue
@@ -436,14 +365,14 @@ class Consumers:
             if ready:
                 try:
                     consumer.deliver(ready)
-                except Exception as error:  # a gateway's defect: the others' records are still to be delivered
+                except Exception as error:  # a gateway bug must not affect other consumers
                     _logger.error("delivery not taken", partition=self._name, exc_info=error)
             if not whole:
                 return False
         return True
 
     def _taken_back(self, name: str) -> list[_Parcel]:
-        """What was held back of a consumer, as far as it is leased to it still."""
+        """Remove a consumer's held-back deliveries, and return the parts that are still leased to it."""
         left: list[_Parcel] = []
         for parcel in self._held_back.pop(name):
             line = self._lines.get(parcel.subscription)
@@ -458,7 +387,7 @@ class Consumers:
         return left
 
     def _open(self, consumer: Consumer, ready: list[LeasedRun]) -> bool:
-        """Take the consumer's parcels from the front, as far as they are at hand; whether they are all taken."""
+        """Decode the consumer's deliveries at the head of the queue into `ready`. Return False on a cache miss."""
         while self._parcels and (parcel := self._parcels[0]).consumer_id == consumer.consumer_id:
             alone_ms = self._isolation_ms(consumer, parcel.first)
             runs, parcel.first = self._source.runs(parcel.first, parcel.last)
@@ -469,7 +398,7 @@ class Consumers:
         return True
 
     def _pass_over(self, parcel: _Parcel, error: PlaitError) -> bool:
-        """A topic takes batches unopened: one that nobody can open must not stop its subscriptions."""
+        """Drop an undecodable batch so that it cannot block a subscription. Topics store batches without decoding."""
         last = min(parcel.last, self._source.end_of(parcel.first))
         _logger.warning(
             "records passed over",
@@ -490,7 +419,7 @@ class Consumers:
         return line.consumers.get(parcel.consumer_id) if line is not None else None
 
     async def _deliver_cold(self) -> None:
-        """Deliver parcels whose records are on disk only, in order, until none is left."""
+        """Deliver all pending records in order, reading them from disk as needed."""
         try:
             while not self._deliver():
                 parcel = self._parcels[0]
@@ -504,7 +433,7 @@ class Consumers:
             self.caught_up()
 
     def _still_leased(self, parcel: _Parcel) -> bool:
-        """Move `first` on to what the lease still holds: the rest is somebody else's now, or done and deleted."""
+        """Advance `first` to the next record that the lease still covers. Return False if there is none."""
         if self.soft.holds(parcel.lease_id):
             return True
         line = self._lines.get(parcel.subscription)
@@ -526,5 +455,5 @@ class Consumers:
         self.remove(consumer)
         try:
             consumer.gone(error)
-        except Exception as defect:  # a gateway's defect: the other consumers are still to be told
+        except Exception as defect:  # a gateway bug must not affect other consumers
             _logger.error("end not taken", partition=self._name, exc_info=defect)

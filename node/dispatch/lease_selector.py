@@ -1,11 +1,8 @@
-"""What the leader leases next: the lowest records that nobody has and nobody was promised.
+"""Selects the records to lease next: highest priority first, then lowest offset.
 
-    returned ──choose──> promised ──(the lease is applied, or given up)──release──> leased, or returned again
-    undelivered ─^
-
-Soft state of the leader. Between the choice and its commit the replicated state knows nothing of it; the chooser
-makes sure that nothing is chosen twice meanwhile. (It would do no harm: `SharedSubscription.lease` skips what is
-taken.)
+The replicated state knows nothing of a selection until its lease is applied, so the leader reserves the records in
+the meantime to avoid selecting them twice. A double selection would be wasteful but safe, because
+`SharedSubscription.lease` skips records that are already leased.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ from node.structures.ranges import Range
 
 
 class LeaseChooser:
-    """Chooses for one subscription, of which there is one chooser at a time."""
+    """Selects and reserves one subscription's records. A subscription has at most one selector at a time."""
 
     __slots__ = ("_shared",)
 
@@ -28,15 +25,15 @@ class LeaseChooser:
 
     @property
     def promised_count(self) -> int:
-        """Records that are chosen and not released."""
+        """The number of reserved records."""
         return self._shared.window.promised.count
 
     def reset(self) -> None:
-        """Nothing is promised any more: the role changed, and no proposal of before will be heard of."""
-        self.release(list(self._shared.window.promised))  # not all that waits is looked at: it may be millions
+        """Release all reservations, because leadership changed and pending proposals will not report back."""
+        self.release(list(self._shared.window.promised))  # avoids scanning the whole backlog
 
     def available(self, next_offset: int) -> int:
-        """How many records below `next_offset` could be chosen now."""
+        """Return how many records below `next_offset` can be selected now."""
         shared = self._shared
         next_offset = min(next_offset, shared.window.until)
         promised = sum(last - first + 1 for first, last in shared.window.promised.ranges_from(shared.window.end))
@@ -44,10 +41,10 @@ class LeaseChooser:
         return shared.window.ready.count + min(undelivered, self._room())
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
-        """Promise records that are available below `next_offset`, at most `limit` in so many ranges: tidy. Those
-        of the highest priority, and no others; of these the lowest.
+        """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.
 
-        `next_offset` may count batches that are proposed and not committed, as the lease goes behind them.
+        Only records of the highest available priority are selected, lowest offsets first. `next_offset` may
+        include uncommitted batches, because the lease follows them in the log.
         """
         shared = self._shared
         next_offset = min(next_offset, shared.window.until)
@@ -76,10 +73,9 @@ class LeaseChooser:
         return chosen
 
     def release(self, ranges: Iterable[Range], *, all_leased: bool = False) -> None:
-        """A choice was applied, or will never be: what it left returned can be chosen again. `all_leased`: that is
-        nothing.
+        """End a reservation after its lease was applied or failed, making unleased records available again.
 
-        May be said of ranges that are not promised (any more): then it changes nothing.
+        `all_leased` skips the search for unleased records. Releasing unreserved ranges is harmless.
         """
         shared = self._shared
         for first, last in ranges:
@@ -88,7 +84,7 @@ class LeaseChooser:
                 shared.window.offer(first, last)
 
     def _bearable(self, chosen: list[Range], most: int) -> list[Range]:
-        """As much of it as costs about `most` to lease."""
+        """Return the prefix of `chosen` that costs about `budget` to lease, and put the rest back."""
         shared = self._shared
         for place, (first, last) in enumerate(chosen):
             cost = shared.costs(first, last) + (shared.gaps.pieces(first, last) if shared.gaps else 0)
@@ -104,7 +100,7 @@ class LeaseChooser:
         return min(until, self._shared.gaps.stretch(first, most)) if self._shared.gaps else until
 
     def _room(self) -> int:
-        """Undelivered records that the window will have room for when everything promised is leased."""
+        """Return how many undelivered records fit in the in-flight window once all reservations are leased."""
         shared = self._shared
         if shared.window.range_room <= len(shared.window.promised):
             return 0

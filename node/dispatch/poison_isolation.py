@@ -1,8 +1,8 @@
-"""Find the message that crashes its consumers by delivering suspects one at a time.
+"""Finds a poison message, one that crashes its consumers, by delivering suspects one at a time.
 
-A suspect is a record whose lease was lost to a crash or a timeout (`Window._lose`). Isolation is soft state and
-has a time limit, because a consumer may wait for a full batch before it settles anything. Ending it early is safe:
-a loss of several leases counts against none of them, and raises the limit for the next attempt.
+A suspect is a record whose lease was lost to a crash or a timeout. Isolation is not replicated and has a time
+limit, because a consumer may wait for a full batch before it settles anything. Ending it early is safe: a loss of
+several leases counts against none of them, and raises the limit for the next attempt.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ ISOLATION_MS = 2_000
 
 
 def isolation_ms(suspicion: int) -> int:
-    """The time limit for a record that has lost this many leases in a row."""
+    """Return the isolation time for a record that has lost `suspicion` leases in a row."""
     return ISOLATION_MS << 2 * (min(suspicion, SUSPICION_MAX) - 1) if suspicion else 0
 
 
@@ -25,14 +25,14 @@ class Isolation:
     """Limits what the leader leases to one consumer while a subscription has suspects."""
 
     retry_ms: int = 0
-    """After `limit` returned 0: the log time at which to ask again."""
+    """The log time at which to call `limit` again after it returned 0."""
     _until_ms: int = 0
     _draining_since_ms: int | None = None
 
     def limit(self, now_ms: int, wanted: int, held: int, before: int, suspicion: int) -> int:
-        """How many of `wanted` records to lease to a consumer that holds `held`.
+        """Return how many of `wanted` records to lease to a consumer that already holds `held` records.
 
-        `before` ordinary records are next in line, followed by one with that `suspicion`.
+        `before` ordinary records are next in line, followed by a suspect with the given `suspicion`.
         """
         if held and now_ms < self._until_ms:
             self.retry_ms = self._until_ms

@@ -1,20 +1,15 @@
-"""Leases that the leader keeps to itself: those of queues with `leases="soft"`.
+"""Soft leases: leases kept only in the leader's memory, for queues with `leases="soft"`.
 
-    chosen ──(a majority: it still leads)──> with a consumer ──ack──> done: the log learns which offsets (ACK_SOFT)
-                                                   │
-                                                   └─ anything else ──> written into the log (MAKE_DURABLE):
-                                                                        a lease like all others
+An acknowledgement of a soft lease is logged by offset (ACK_SOFT). The replicated state sees the records as
+unleased, so any other command is preceded by MAKE_DURABLE for the soft leases that it may affect, in the order in
+which they were granted. No soft lease is granted while a command other than a lease or settlement is in flight. A
+lease held for SOFT_MS also becomes durable, so only the state machine handles timeouts.
 
-To the log, what is leased softly is free. So a soft lease lives among acknowledgements only: any other command of
-a turn stands behind those that write down what it may touch, and unless it is a lease, nothing is leased softly
-until it is applied. What is held for SOFT_MS is written down in any case, so deadlines, too, are the log's. Leases
-are written down in the order in which they were given.
+The leader confirms its leadership with ReadIndex, which needs no disk write, before delivering. Otherwise a
+deposed leader could deliver records that its successor's consumers have acknowledged.
 
-Without the majority's word, which costs no disk, a leader that does not know yet that it is none any more would
-hand out what its successor's consumers have acknowledged.
-
-A leader that is gone takes its soft leases along: what they held is free, and is delivered again. Their ids belong
-to entries that it had committed, so no other leader gives them, and whoever settles them late has lost them.
+A leader change loses the soft leases, and their records are redelivered. Lease ids derive from entries that the
+leader committed, so no other leader reuses them and a late settlement is reported as a lost lease.
 """
 
 from __future__ import annotations
@@ -24,110 +19,108 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX, SETTLING, Waiter, Waiting, ignore_result, together
+from node.dispatch.consumer import Grant
 from node.records.entries import LEASE_POSITIONS, Command
 from node.structures.ranges import Range
 from plait.wire.errors import PlaitError
 
-if TYPE_CHECKING:
-    from node.dispatch.dispatcher import Grant
-
 SOFT_MS = 1_000
-"""How long a lease stays soft at the most, in milliseconds."""
+"""Maximum time before a soft lease is written to the log."""
 SOFT_RANGES_MAX = 1_000
-"""Ranges that are leased softly in one partition at a time: they may all have to be written down in one turn."""
+"""Maximum ranges in a partition's soft leases, all of which may have to be written to the log in one turn."""
 
 HandOut = Callable[[str, str, int, list[tuple[int, int, int]]], None]
-"""Delivers to a consumer (its id, the subscription, the lease id) what is leased to it."""
+"""Delivers leased records, given (consumer id, subscription, lease id, runs)."""
 
 
 @dataclass(slots=True, eq=False)
 class SoftLease:
-    """One of them. Its records are promised (node/dispatch/lease_selector.py) and count as reserved until they are settled."""
+    """A lease that is not in the log. Its records stay reserved until they are acknowledged or it becomes durable."""
 
     grant: Grant
     shared: SharedSubscription
     lease_ms: int
     leased_ms: int
     left: int
-    """Records that are not acknowledged."""
+    """The number of unacknowledged records."""
     lease_id: int = 0
-    """0: it waits for the majority's word, and is none yet."""
+    """0 until leadership is confirmed and the lease begins."""
 
     @property
     def due_ms(self) -> int:
-        """The stamp at which it is to be written down."""
+        """The log time at which the lease must be made durable."""
         return self.leased_ms + min(self.lease_ms, SOFT_MS)
 
 
 class SoftLeases:
-    """Of one partition."""
+    """Tracks the soft leases of one partition."""
 
     def __init__(self, hand_out: HandOut) -> None:
         self._hand_out = hand_out
         self._held: dict[int, SoftLease] = {}  # by lease id
-        self._writing: dict[int, SoftLease] = {}  # likewise: those that are on their way into the log
-        self._asked: dict[int, list[SoftLease]] = {}  # by question to the majority: those that wait for its word
+        self._writing: dict[int, SoftLease] = {}  # by lease id; MAKE_DURABLE is in flight
+        self._asked: dict[int, list[SoftLease]] = {}  # by the id of the leadership check they wait for
         self._questions = 0
         self.clear()
 
     def clear(self) -> None:
-        """This replica leads no more."""
+        """Forget all soft leases when leadership ends."""
         self.entry = 0
-        """The last entry that this leader proposed and has applied; 0: there is none yet."""
+        """The index of the last applied entry that this leader proposed, or 0 if there is none."""
         self.due_ms: int | None = None
-        """The stamp at which some are to be written down."""
+        """The log time at which the next lease must be made durable."""
         self._held.clear()
         self._writing.clear()
         self._asked.clear()
-        self._ranges = 0  # that are in `_held`
+        self._ranges = 0  # total ranges in `_held`
         self._last_id = 0
-        self._others = 0  # commands under way, but for leases and settlements
-        self._now_ms = 0  # stamp of the last turn
+        self._others = 0  # commands in flight other than leases and settlements
+        self._now_ms = 0  # log time of the last turn
 
     def __bool__(self) -> bool:
         return bool(self._held or self._writing)
 
     @property
     def is_open(self) -> bool:
-        """Something can be leased softly in this turn."""
+        """Whether soft leases may be granted in this turn."""
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         return self.entry > 0 and not self._others and has_room
 
     def holders(self) -> list[str]:
-        """The consumers that have any."""
+        """Return the consumer id of each soft lease."""
         return [lease.grant.consumer.consumer_id for lease in (*self._held.values(), *self._writing.values())]
 
     def records(self, subscription: str) -> int:
-        """How many records of a subscription are held so."""
+        """Return the number of a subscription's records in soft leases."""
         leases = (*self._held.values(), *self._writing.values())
         return sum(lease.left for lease in leases if lease.grant.consumer.subscription == subscription)
 
     def holds(self, lease_id: int) -> bool:
-        """The log does not know this lease yet."""
+        """Return whether `lease_id` is a soft lease that has not become durable yet."""
         return lease_id in self._held or lease_id in self._writing
 
     def ask(self, leases: list[SoftLease]) -> int:
-        """These wait until a majority has confirmed that this replica leads; the question's number."""
+        """Hold leases until a leadership check completes. Return an id for `pop_unconfirmed`."""
         self._questions += 1
         self._asked[self._questions] = leases
         return self._questions
 
     def answered(self, question: int) -> list[SoftLease]:
-        """Those that waited for that answer; none, if this replica's time as leader has ended since."""
+        """Remove and return the leases that waited for a leadership check. There are none if the term has ended."""
         return self._asked.pop(question, [])
 
     def begin(self, lease: SoftLease) -> bool:
-        """Lease what was chosen for a consumer, and deliver it. False: nothing was done, the log has to decide."""
+        """Start a soft lease and deliver its records. Return False, changing nothing, if it needs a LEASE command."""
         grant = lease.grant
         runs = lease.shared.window.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
-            return False  # some of it has expired, or was purged meanwhile
-        # Ids rise in the order of deliveries, with those of the log: consumers go by that (node/routing/consumer_proxy.py).
+            return False  # for example, some records expired or were purged after selection
+        # The consumer proxy relies on soft and durable lease ids increasing together in delivery order.
         lease.lease_id = self._last_id = max(self._last_id + 1, self.entry * LEASE_POSITIONS + ENTRY_RANGES_MAX)
         self._hold(lease)
         self.due_ms = lease.due_ms if self.due_ms is None else min(lease.due_ms, self.due_ms)
@@ -135,7 +128,7 @@ class SoftLeases:
         return True
 
     def settling(self, command: list[Any], waiter: Waiter) -> Iterable[Waiting]:
-        """A command, or two: an acknowledgement of what is leased softly goes by offsets."""
+        """Split an ACK into ACK_SOFT for soft leases and ACK for the rest. Other commands pass through."""
         if command[0] != Command.ACK or not self._held:
             return ((command, waiter),)
         kind, subscription, items = command
@@ -150,7 +143,7 @@ class SoftLeases:
         return (acked, ([kind, subscription, others], told)) if others else (acked,)
 
     def in_order(self, commands: list[Waiting], stamp_ms: int) -> list[Waiting]:
-        """The commands of a turn, behind those that write down the soft leases that they may touch."""
+        """Return a turn's commands, with MAKE_DURABLE inserted for soft leases that are due or may be affected."""
         self._now_ms = stamp_ms
         last = self._due(stamp_ms)
         for at, (command, waiter) in enumerate(commands):
@@ -169,10 +162,8 @@ class SoftLeases:
         others = [each for each in commands if each[0][0] != Command.ACK_SOFT]
         return [*acks, *chain.from_iterable(map(self._write_down, leases)), *others]
 
-    # inside
-
     def _due(self, stamp_ms: int) -> int:
-        """The last one that was held for long, or soon will have been, to write seldom; 0: none was."""
+        """Return the highest lease id to make durable, or 0. Includes leases that are due soon, to batch writes."""
         if self.due_ms is None or stamp_ms < self.due_ms:
             return 0
         soon_ms = stamp_ms + SOFT_MS // 2
@@ -186,7 +177,7 @@ class SoftLeases:
         lease = self._held.get(lease_id)
         if lease is None or lease.grant.consumer.subscription != subscription:
             return False
-        at = bisect_left(lease.grant.ranges, (first + 1,)) - 1  # the last one that begins there or before
+        at = bisect_left(lease.grant.ranges, (first + 1,)) - 1  # the last range starting at or before `first`
         return at >= 0 and first <= last <= lease.grant.ranges[at][1]
 
     def _hold(self, lease: SoftLease) -> None:
@@ -203,7 +194,7 @@ class SoftLeases:
     def _acked(self, items: Iterable[LeaseItem], waiter: Waiter, result: Settled | PlaitError) -> None:
         for lease_id, first, last in items if isinstance(result, Settled) else ():
             lease = self._held.get(lease_id)
-            if lease is not None:  # otherwise it is on its way into the log, and lets go of all when it is there
+            if lease is not None:  # otherwise MAKE_DURABLE is in flight and will release the reservation
                 settled = lease.shared.window.promised.remove(first, last)
                 lease.grant.consumer.reserved -= settled
                 lease.left -= settled
@@ -216,13 +207,13 @@ class SoftLeases:
         consumer = lease.grant.consumer
         whose = [Command.MAKE_DURABLE, consumer.subscription, consumer.consumer_id, lease.lease_ms]
         commands = [[*whose, ranges, lease_id, lease.leased_ms] for ranges in _in_portions(lease)]
-        last = commands.pop()  # all are proposed, or none
+        last = commands.pop()  # the chunks are proposed together, so one result covers all
         return [*((command, ignore_result) for command in commands), (last, partial(self._written, lease))]
 
     def _written(self, lease: SoftLease, result: Any) -> None:
-        """It is the log's: what of it is free now, or was acknowledged before, is promised no more."""
+        """Release a lease's reservation once it is durable, or keep it soft if the proposal failed."""
         self._writing.pop(lease.lease_id, None)
-        if isinstance(result, PlaitError):  # it was not proposed, or this leader's time is over
+        if isinstance(result, PlaitError):  # not proposed, or the term ended
             self._hold(lease)
             self.due_ms = self._now_ms + SOFT_MS
             return
@@ -237,7 +228,7 @@ class SoftLeases:
 
 
 def _in_portions(lease: SoftLease) -> Iterator[list[Range]]:
-    """Its ranges, as many together as one entry may hold: acknowledgements may have left many pieces of each."""
+    """Split a lease's ranges, which acknowledgements may have fragmented, into chunks that fit one log entry."""
     shared, left = lease.shared, ENTRY_RANGES_MAX
     portion: list[Range] = []
     for first, last in lease.grant.ranges:

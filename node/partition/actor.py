@@ -1,13 +1,8 @@
-"""The partition actor: one replica of one partition, and, while its group leads, everything that its clients ask.
+"""The partition actor: one replica of one partition.
 
-    mailbox ──> publishing, readers, consumers ──one proposal a turn──> group ──> apply ──> answers
-
-A turn handles all that waits: what it leads to is proposed together, batches first, then one entry with every
-command, so that the leases of new records commit in the same round as the records.
-
-A replica that follows applies, and points whoever asks to the leader; a fetch may do with what is applied here.
-What is asked about the present (where the log ends, where something is) is answered when the group has confirmed
-that this replica still leads.
+Every replica applies committed entries, takes snapshots and serves follower reads. While it leads, it passes its
+mailbox to a `PartitionLeader`; otherwise it redirects clients to the leader. A "turn" is one call of `handle`,
+which processes every message in the mailbox.
 """
 
 from __future__ import annotations
@@ -59,7 +54,7 @@ from replication.storage.log import GroupLog
 
 
 class Partition(Actor):
-    """One partition's replica on this node."""
+    """This node's replica of a partition. Implements `StateMachine` for the partition's Raft group."""
 
     group: Group
 
@@ -68,11 +63,11 @@ class Partition(Actor):
         self.topic = topic
         self.number = number
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
-        self.settled = trio.Event()  # it is served, or it is known why not
+        self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
         self._context = context = context.of(self)
         self.leader: PartitionLeader | None = None
         self._follows = False
-        """It applies what a leader commits: whoever is content with that may read of it."""
+        """Whether this replica is a Raft follower, and so may serve follower reads."""
         self.log_clock = StampClock()
         self.state = PartitionState(topic.kind == "queue")
         self.admission = PartitionAdmission(
@@ -110,11 +105,11 @@ class Partition(Actor):
         self.retention = Retention(context, self.state, log)
 
     def driven_by(self, group: Group) -> None:
-        """See Groups."""
+        """Bind this replica to its Raft group."""
         self.group = group
 
     def change(self, topic: Topic) -> None:
-        """The topic has other settings: they hold from now on."""
+        """Apply a changed topic or queue definition."""
         self.topic = topic
         self.policy.go_by(topic.settings)
         self.lifecycle.go_by(topic.settings)
@@ -126,17 +121,17 @@ class Partition(Actor):
         self.post(SettingsChanged(), always=True)
 
     def look_at_limits(self) -> None:
-        """The cluster's settings may be others: whoever waits for admission may have to wait no longer."""
+        """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes."""
         limits = limits_of(self.topic.settings, self._context.shared())
         if limits != self.admission.limits:
             self.admission.set_limits(limits, self._context.clock.monotonic_ns())
             if self.admission.waiting:
                 self.post(Look(), always=True)
 
-    # the mailbox
+    # Requests
 
     def handle(self, messages: list[Any]) -> None:
-        """Act on everything that waits, and propose what it led to."""
+        """Pass the messages to the leader. A follower serves the fetches it can and rejects all other requests."""
         now_ns = self._context.clock.monotonic_ns()
         if self.failure is not None or self.leader is None:
             turn_away(self._read_here(messages, now_ns), self.refusal())
@@ -144,27 +139,31 @@ class Partition(Actor):
             return
         try:
             self.leader.handle(messages, now_ns)
-        except Exception:  # the host fences the replica for it, but nobody else knows these askers any more
-            turn_away(messages, InternalError(f"{self.name} failed at this; it may or may not be done"))
+        except Exception:  # the host fences the replica, but cannot reject requests that have left the mailbox
+            turn_away(
+                messages,
+                InternalError(f"internal error in {self.name}; the request may or may not have been applied"),
+            )
             raise
 
     @property
     def holds_leases(self) -> bool:
-        """It serves, and somebody holds records, or its place as a consumer."""
+        """Whether this replica leads and has leases or registered consumers."""
         state, soft = self.state, self.consumers.soft
         leased = (each.window.leased_count for each in state.shared.values())
         return self.leader is not None and any((soft, state.usage.consumers, *leased))
 
     def refusal(self) -> PlaitError:
-        """What somebody is told who asks a replica that does not serve."""
+        """Return the error for a request that this replica cannot serve, with a leader hint if one is known."""
         if self.failure is None or isinstance(self.failure, NotLeader):
             return self._context.whereabouts.refusal(self.name, self.group)
         return self.failure
 
     def confirmed(self) -> Promise[int]:
-        """Resolves when the state shows everything that was committed before this was asked.
+        """Start a linearizable read (ReadIndex).
 
-        Rejects with NotLeader, and what else a group says to reads.
+        The promise resolves once everything committed before this call is applied. It rejects with NotLeader or
+        another error from `Group.read_index`.
         """
         answer: Promise[int] = Promise()
         if self.failure is not None:
@@ -181,29 +180,28 @@ class Partition(Actor):
         return answer
 
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None:
-        """Answer when this replica is known to have led when it was asked."""
+        """Call `respond` once ReadIndex has confirmed this replica's leadership; otherwise reject `message`."""
 
         def heard(done: Promise[int]) -> None:
             if done.error is not None:
                 message.promise.reject(done.error)
-            elif (
-                self.failure is not None or (leader := self.leader) is None
-            ):  # it led then, but waits for nobody any more
+            elif self.failure is not None or (leader := self.leader) is None:  # stepped down since
                 message.promise.reject(self.refusal())
             else:
                 try:
                     respond()
                     leader.set_alarm(self._context.clock.monotonic_ns())
-                except Exception:  # it is logged where this returns to, and the asker needs an answer
-                    message.promise.reject(InternalError(f"{self.name} failed at this; nothing was read"))
+                except Exception:  # the promise's callback runner logs the exception
+                    message.promise.reject(InternalError(f"internal error in {self.name}; nothing was read"))
                     raise
 
         self.confirmed().then(heard)
 
     def _read_here(self, messages: list[Any], now_ns: int) -> list[Any]:
-        """Let those read of a replica that follows whom that is enough; the others' messages.
+        """Serve the fetches that allow follower reads, and return the remaining messages.
 
-        Not of one that hears of no leader: it may be cut off, and would stay behind for ever.
+        A follower without a known leader serves none: it may be partitioned from the cluster and stale
+        indefinitely.
         """
         for request in self.readers.expired(now_ns):
             self.readers.give_up(request)
@@ -221,7 +219,7 @@ class Partition(Actor):
 
     @property
     def traffic(self) -> Traffic:
-        """What went through it."""
+        """This partition's traffic counters."""
         traffic = self.publishing.traffic
         traffic.redelivered_records = self.consumers.redelivered_records
         return traffic
@@ -238,10 +236,10 @@ class Partition(Actor):
         self.post(message, always=True)
         return message.promise
 
-    # what became of proposals
+    # StateMachine interface
 
     def apply(self, entries: Iterable[Entry]) -> None:
-        """StateMachine."""
+        """Apply committed entries, then complete the requests that were waiting for them."""
         before = self.state.readable_next
         leader = self.leader
         completed: list[tuple[Waiter, Any]] = []
@@ -263,38 +261,31 @@ class Partition(Actor):
             now_ns = self._context.clock.monotonic_ns()
             self.host.alarm(max(now_ns, self.retention.next_release_ns), self, Alarm())
 
-    # time
-
-    # the state machine's other calls
-
     def snapshot(self) -> Steps[bytes]:
-        """StateMachine."""
         return self.state.frozen()
 
     def restore(self, state: bytes) -> Steps[Become]:
-        """StateMachine."""
         return partial(self._become, (yield from PartitionState.restored(state)))
 
     def _become(self, state: PartitionState) -> None:
-        assert self.leader is None, "a leader has everything: nobody sends it a snapshot"
+        assert self.leader is None, "a leader never receives a snapshot"
         remains = self.state.become(state)
-        discard(remains)  # it is little as a rule
+        discard(remains)  # usually frees everything at once
         if remains:
             self._context.tasks.spawn(f"{self.name}/discard", discard_all, remains, self._context.clock)
         self._read_gate.restored()
-        self.consumers.rest()  # what was opened of the former state may not be what is kept now
-        self.readers.fail(NotLeader(f"{self.name} is behind here; nothing was read; ask its leader"))
+        self.consumers.rest()  # cached batches may not match the restored state
+        self.readers.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
         self.retention.release_pending = True
 
     def live_entries(self) -> Sequence[Range]:
-        """StateMachine."""
         return self.state.live_entries()
 
     def role_changed(self, change: RoleChange) -> None:
-        """StateMachine: begin a term with empty soft state, or end all service."""
+        """End the current leadership, if any, and start a new one if this replica is now a ready leader."""
         change = self._settings_barrier.role_for_now(change, self.group, self.role_changed)
         now_ns = self._context.clock.monotonic_ns()
-        if (leader := self.leader) is not None:  # whatever came, that term is over
+        if (leader := self.leader) is not None:
             self.leader = None
             self.failure = self._why_not(change)
             leader.stop(self.refusal(), now_ns)
@@ -311,16 +302,15 @@ class Partition(Actor):
             self.settled.set()
 
     def _why_not(self, change: RoleChange) -> PlaitError:
-        """Why this replica does not serve."""
         if change.role is not Role.FENCED:
-            return NotLeader(f"{self.name} is not led here; nothing was done; try again")
+            return NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again")
         return self._context.whereabouts.refusal(self.name, self.group)
 
     def close(self, error: PlaitError) -> None:
-        """End the partition: everyone who waits is answered with the error."""
+        """Stop the replica and fail every pending request with `error`."""
         messages, self._mailbox = self._mailbox, []
         self.failure = error
-        self.stop()  # first: what those who are told now post in turn is refused, not left lying
+        self.stop()  # first, so that messages posted by the rejection callbacks are refused
         self._settings_barrier.close()
         turn_away(messages, error)
         if self.leader is not None:
@@ -331,7 +321,7 @@ class Partition(Actor):
         self.settled.set()
 
     def summary(self) -> dict[str, Any]:
-        """Facts for the log."""
+        """Return the fields to log if this actor fails."""
         proposed = len(self.leader.proposals.in_flight) if self.leader is not None else 0
         return {"start": self.state.start_offset, "next": self.state.next_offset, "proposed": proposed}
 

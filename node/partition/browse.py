@@ -1,12 +1,7 @@
-"""Looking at a partition's shared subscriptions without touching them: nothing is leased, counted or changed.
+"""Read-only browsing of a queue or shared subscription: peek, pending leases and message trace.
 
-    peek      place ──> next piece (node/partition/browse_cursor.py) ──> its batch, from memory or disk ──> what is sought ──┐
-                ^ └─────────── go on, until the page is full, nothing is left, or enough was looked at <─────┘
-    pending   exceptions, one after the other ──> those that somebody holds
-    trace     one message: what it is, and what is remembered of it (node/partition/trace.py)
-
-Who looks is answered by the leader, once it is certain that it still leads. A look takes place in small steps, and
-others work between them: what a page says of a message was true when it was written down, and may be over.
+The leader serves these requests after confirming its leadership. Nothing is leased, counted or changed. A scan
+yields to the event loop between steps, so a page is not a consistent snapshot.
 """
 
 from __future__ import annotations
@@ -45,33 +40,33 @@ from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
 
 LOOKS_MAX = 4
-"""Looks at one partition that are under way at a time; each may have a few MiB of the log in memory."""
+"""Maximum concurrent browse requests per partition. Each may hold a few MiB of the log in memory."""
 LOOKS_RETRY_MS = 100
-"""What is told to whoever meets that limit."""
+"""Retry delay suggested to clients that exceed the limit on concurrent browse requests."""
 
 
 class Held(NamedTuple):
-    """Which leases somebody wants to see."""
+    """Selects the leases to list."""
 
     subscription: str
     offset: int
-    """From there on."""
+    """The first offset to consider."""
     limit: int
     consumer: str
-    """Of that one; "": of all."""
+    """List only this consumer's leases; empty for all consumers."""
     idle_ms: int
-    """Only if they began so long ago."""
+    """List only leases at least this old."""
 
 
 class Traced(NamedTuple):
-    """Of which message somebody wants to know."""
+    """Identifies the message to trace."""
 
     subscription: str
     offset: int
 
 
 class Looking:
-    """Everybody who looks at one partition."""
+    """Serves the browse requests of one partition."""
 
     def __init__(
         self,
@@ -82,7 +77,7 @@ class Looking:
         stamp_ms: Callable[[], int],
         dead_letter: Callable[[str], str] = lambda subscription: "",
     ) -> None:
-        """`stamp_ms`: the leader's time. `dead_letter`: where what a subscription gives up goes now."""
+        """`log_time_ms` returns the leader's log time; `dead_letter` returns a subscription's dead-letter queue."""
         self._name = name
         self._state = state
         self._log = log
@@ -92,15 +87,15 @@ class Looking:
         self._under_way = 0
 
     def peek(self, sought: Sought, promise: Promise[dict[str, Any]]) -> None:
-        """A page of messages: `messages`, each a map, and `after`, the place to go on from (None: that is all)."""
+        """Resolve `promise` with a page of `messages` and the cursor `after`, which is None on the last page."""
         self._begin("peek", self._peek, sought, promise)
 
     def pending(self, held: Held, promise: Promise[dict[str, Any]]) -> None:
-        """A page of what is leased: `ranges`, each a map, and `after`, as for `peek`."""
+        """Resolve `promise` with a page of leased `ranges` and the cursor `after`, which is None on the last page."""
         self._begin("pending", self._pending, held, promise)
 
     def trace(self, traced: Traced, promise: Promise[dict[str, Any]]) -> None:
-        """Where one message is and what has happened to it: see `story`, with `published_ms`."""
+        """Resolve `promise` with a message's state and history (see `trace_record`), plus `published_ms`."""
         self._begin("trace", self._trace, traced, promise)
 
     def _begin(
@@ -109,7 +104,7 @@ class Looking:
         if self._under_way >= LOOKS_MAX:
             promise.reject(
                 Overloaded(
-                    f"{LOOKS_MAX} others look at {self._name} right now; nothing was looked at; try again",
+                    f"{self._name} is already serving {LOOKS_MAX} browse requests; try again",
                     reason="looks",
                     retry_after_ms=LOOKS_RETRY_MS,
                 )
@@ -125,20 +120,20 @@ class Looking:
             promise.resolve(await look(wanted))
         except PlaitError as error:
             promise.reject(error)
-        except Exception as error:  # a defect in looking must not end the node, and who looks needs an answer
+        except Exception as error:  # a bug here must not stop the node or leave the client waiting
             structlog.get_logger("plait.partition").error("look failed", partition=self._name, exc_info=error)
-            promise.reject(InternalError(f"{self._name} failed at this; nothing was changed"))
+            promise.reject(InternalError(f"internal error in {self._name}; nothing was changed"))
         finally:
             self._under_way -= 1
 
     def _shared(self, subscription: str) -> SharedSubscription:
-        """As it is now: a replica that fell behind has others by then."""
+        """Look up a subscription. Do not keep the result across an await: a snapshot may replace it."""
         shared = self._state.shared.get(subscription)
         if shared is None:
-            raise NotFound(f"{self._name} has no shared subscription {subscription!r}: there is nothing to see")
+            raise NotFound(f"{self._name} has no shared subscription {subscription!r}")
         return shared
 
-    # messages
+    # Peek
 
     async def _peek(self, sought: Sought) -> dict[str, Any]:
         source, page = RecordSource(self._log, self._tasks), Page(min(sought.limit, PEEK_MESSAGES_MAX))
@@ -162,7 +157,7 @@ class Looking:
         return {"messages": page.found, "after": place, "records_read": page.records_read}
 
     async def _load(self, source: RecordSource, subscription: str, offset: int) -> int:
-        """Read the stretch of the log with a record; where to go on: if it is done meanwhile, it may be gone."""
+        """Load a record from disk and return the offset to resume at, skipping the record if it has been removed."""
         try:
             await source.load(offset)
             return offset
@@ -175,7 +170,7 @@ class Looking:
     def _show(
         self, page: Page, sought: Sought, shared: SharedSubscription, state: RecordState, run: RecordRun
     ) -> int:
-        """Put into the page what is sought of records in one state; the offset behind the last one seen."""
+        """Add the matching records of `run` to the page, and return the offset to resume at."""
         page.read(run)
         now_ms = self._stamp_ms()
         for record in iterate_run(run):
@@ -191,7 +186,7 @@ class Looking:
                 page.add(described(shared, record, state, word), size_bytes)
         return run.last_offset + 1
 
-    # leases
+    # Pending leases
 
     async def _pending(self, held: Held) -> dict[str, Any]:
         page = Page(min(held.limit, PENDING_RANGES_MAX))
@@ -202,7 +197,7 @@ class Looking:
         return {"ranges": page.found, "after": None if offset is None else (0, offset)}
 
     def _list_held(self, page: Page, held: Held, offset: int) -> int | None:
-        """One step; the offset to go on from, or None."""
+        """Scan up to STEP_RUNS runs for matching leases. Return the offset to resume at, or None at the end."""
         now_ms, passed, behind = self._stamp_ms(), 0, offset
         for first, last, state in islice(self._shared(held.subscription).window.runs_from(offset), STEP_RUNS):
             if page.is_full:
@@ -216,7 +211,7 @@ class Looking:
         page.passed(passed)
         return behind if passed == STEP_RUNS else None
 
-    # one message
+    # Trace
 
     async def _trace(self, traced: Traced) -> dict[str, Any]:
         offset, next_offset = traced.offset, self._state.next_offset
@@ -228,7 +223,7 @@ class Looking:
         return {**found, "published_ms": published_ms}
 
     async def _published_ms(self, offset: int) -> int | None:
-        """When a record was stored; None: its batch is not kept any more."""
+        """Return the log time at which a record was stored, or None if its batch has been removed."""
         entries = self._log.cached_marks(offset, 1)
         try:
             found = entries if entries is not None else await self._log.read_marks(offset, 1)
@@ -238,7 +233,7 @@ class Looking:
 
 
 async def _rest(page: Page) -> None:
-    """Let others work, if it is time."""
+    """Yield to the event loop if the current step has used its work budget."""
     if page.step >= 1:
         page.step = 0.0
         await trio.lowlevel.checkpoint()

@@ -1,8 +1,6 @@
-"""What a shared subscription's records are to people who look, and where to look next. Pure.
+"""Cursor, paging and message formatting for peek requests. Does no I/O.
 
-    place ──by_offset, by_delivery──> piece: records of one state ──(read)──> word_of, described ──> page
-
-What is done is skipped, and so is what is in a state that nobody asked for, without reading it.
+Settled records, and records whose state does not match the query, are skipped without being read.
 """
 
 from __future__ import annotations
@@ -24,21 +22,21 @@ from node.delivery.subscription import SharedSubscription
 from plait.wire.batch import Record, RecordRun
 
 PAGE_BYTES = 1 << 20
-"""Bytes of messages from which a page is not filled up any more; one large message may exceed it."""
+"""Message bytes at which a page is full. The last message may exceed the limit."""
 LOOK_RECORDS = 10_000
-"""Records that one request reads at most; then it says where to go on."""
+"""Records that one browse request reads before it returns a cursor."""
 LOOK_BYTES = 8 << 20
-"""Bytes of records that one request reads, before it says where to go on."""
+"""Record bytes that one browse request reads before it returns a cursor."""
 LOOK_RUNS = 200_000
-"""Runs of equal state that one request passes at most."""
+"""Runs of records in the same state that one browse request scans before it returns a cursor."""
 STEP_RECORDS = 200
-"""Records that are looked at without letting others work."""
+"""Records that a browse request reads before yielding to the event loop."""
 STEP_BYTES = 1 << 20
-"""Bytes of records that are looked at without letting others work."""
+"""Record bytes that a browse request reads before yielding to the event loop."""
 STEP_RUNS = 2_000
-"""Runs of equal state that are passed without letting others work."""
+"""Runs of records in the same state that a browse request scans before yielding to the event loop."""
 BATCH_AS_RECORDS = 10
-"""Opening a batch takes about as long as looking at so many records."""
+"""The cost of decoding a batch, expressed as a number of records."""
 
 READY = "ready"
 WAITING = "waiting"
@@ -51,36 +49,37 @@ KINDS_OF = {
     "dead-letter": (DEAD_LETTER_PENDING,),
     "": (LEASED, RETURNED, DELAYED, HELD, DEAD_LETTER_PENDING),
 }
-"""The kinds of states (node/delivery/record_state.py) behind each word for them."""
+"""The `RecordState` kinds for each user-facing state name."""
 _WORDS = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_PENDING: "dead-letter"}
 
 Place = tuple[int, int]
-"""(priority, offset): where to look next. By offset, the priority means nothing."""
+"""The (priority, offset) at which a scan resumes. The priority is ignored in offset order."""
 
 
 class Sought(NamedTuple):
-    """Which messages somebody wants to see."""
+    """Selects the messages that a peek returns."""
 
     subscription: str
     order: str
-    """"offset", or "delivery": what can be delivered now, in the order in which it is."""
+    """Either "offset", or "delivery" for only the ready messages, in delivery order."""
     priority: int
     offset: int
-    """Where to begin: by offset there; in the order of delivery behind all of a higher priority."""
+    """The first offset to consider. In delivery order it applies within `priority`; higher priorities are skipped.
+    """
     limit: int
     state: str
-    """One of KINDS_OF."""
+    """A key of KINDS_BY_STATE_NAME."""
     header: str
-    """Only with a header of that name; "": any."""
+    """The name of a header that messages must have; empty for no filter."""
     value: bytes | None
-    """Only if that is its value; None: any."""
+    """The value that the header must have; None for any value."""
     since_ms: int
     until_ms: int
-    """Only with a timestamp from the one on and before the other."""
+    """Only messages with `since_ms <= timestamp < until_ms` match."""
 
 
 class Piece(NamedTuple):
-    """Consecutive records in one state; without a state there is nothing to see in them."""
+    """Consecutive records in the same state. A `state` of None marks records to skip."""
 
     first: int
     last: int
@@ -89,7 +88,7 @@ class Piece(NamedTuple):
 
 
 class Page:
-    """What one request has found, and what it took."""
+    """The results of one browse request, and the work spent on them."""
 
     __slots__ = ("_bytes_read", "_room", "_runs_passed", "_size_bytes", "found", "records_read", "step")
 
@@ -97,7 +96,7 @@ class Page:
         self.found: list[dict[str, Any]] = []
         self.records_read = 0
         self.step = 0.0
-        """What was done since others worked last; at 1 it is their turn."""
+        """The fraction of a step's work budget used since the last yield to the event loop."""
         self._room = limit
         self._size_bytes = 0
         self._bytes_read = 0
@@ -105,12 +104,12 @@ class Page:
 
     @property
     def is_full(self) -> bool:
-        """Nothing more may be added."""
+        """Whether the page has reached its item or size limit."""
         return self._room <= 0 or self._size_bytes >= PAGE_BYTES
 
     @property
     def is_over(self) -> bool:
-        """It is full, or was looked for long enough."""
+        """Whether the page is full or the request has used its scan budget."""
         return (
             self.is_full
             or self.records_read >= LOOK_RECORDS
@@ -119,18 +118,17 @@ class Page:
         )
 
     def add(self, item: dict[str, Any], size_bytes: int) -> None:
-        """Something that was sought."""
         self.found.append(item)
         self._room -= 1
         self._size_bytes += size_bytes
 
     def passed(self, runs: int) -> None:
-        """States were looked at."""
+        """Charge scanned runs to the work budget."""
         self._runs_passed += runs
         self.step += runs / STEP_RUNS
 
     def read(self, run: RecordRun) -> None:
-        """Records are about to be looked at."""
+        """Charge the records of `run` to the work budget."""
         self.records_read += run.count
         self._bytes_read += len(run.body)
         self.step += (run.count + BATCH_AS_RECORDS) / STEP_RECORDS + len(run.body) / STEP_BYTES
@@ -139,7 +137,7 @@ class Page:
 def next_piece(
     shared: SharedSubscription, sought: Sought, place: Place, next_offset: int, page: Page
 ) -> Piece | None:
-    """Where to look next; None: nowhere."""
+    """Return the next records to examine in the query's order, or None at the end."""
     if sought.order == "offset":
         return by_offset(shared, place[1], next_offset, KINDS_OF[sought.state], page)
     return by_delivery(shared, place, next_offset)
@@ -148,7 +146,7 @@ def next_piece(
 def by_offset(
     shared: SharedSubscription, offset: int, next_offset: int, kinds: tuple[int, ...], page: Page
 ) -> Piece | None:
-    """The next records from an offset on that are in a state of these kinds; None: there are none."""
+    """Return the first records at or after `offset` whose state is one of `kinds`, or None at the end."""
     passed, behind = 0, offset
     for first, last, state in islice(shared.window.runs_from(offset), STEP_RUNS):
         passed += 1
@@ -164,7 +162,7 @@ def by_offset(
 
 
 def by_delivery(shared: SharedSubscription, place: Place, next_offset: int) -> Piece | None:
-    """The next records from a place on that can be delivered; None: there are none."""
+    """Return the next ready records in delivery order, or None at the end."""
     priority, offset = place
     for level, lane in shared.window.ready.lanes():
         if level <= priority:
@@ -173,7 +171,7 @@ def by_delivery(shared: SharedSubscription, place: Place, next_offset: int) -> P
                 first, last, state = next(shared.window.runs_from(found[0]))
                 return Piece(max(first, found[0]), min(last, found[1]), state, level)
     first, last = max(offset if priority == 0 else 0, shared.window.end), next_offset - 1
-    for taken in shared.window.promised.ranges_from(first):  # they are on their way to somebody
+    for taken in shared.window.promised.ranges_from(first):  # skip records reserved for a consumer
         if taken[0] > first:
             last = min(last, taken[0] - 1)
             break
@@ -182,14 +180,14 @@ def by_delivery(shared: SharedSubscription, place: Place, next_offset: int) -> P
 
 
 def has_header(record: Record, name: str, value: bytes | None) -> bool:
-    """Whether a record has such a header; `value` None: any value."""
-    if name.encode() not in record.packed_headers:  # most have not, and need not be taken apart
+    """Return whether a record has the header `name` with `value`, or with any value if `value` is None."""
+    if name.encode() not in record.packed_headers:  # fast path that avoids parsing the headers
         return False
     return any(each == name and value in (None, held or b"") for each, held in record.headers)
 
 
 def word_of(shared: SharedSubscription, offset: int, state: RecordState, now_ms: int) -> str:
-    """The state of a record as people call it; "": it has expired, or its transaction was given up."""
+    """Return a record's user-facing state, or an empty string if it expired or its transaction aborted."""
     if state.kind != RETURNED:
         return _WORDS[state.kind]
     if shared.unseen is not None and any(offset in each for each in shared.unseen):
@@ -204,7 +202,7 @@ def word_of(shared: SharedSubscription, offset: int, state: RecordState, now_ms:
 
 
 def described(shared: SharedSubscription, record: Record, state: RecordState, word: str) -> dict[str, Any]:
-    """A message as a page has it. What does not apply to it is left out."""
+    """Format a message for a peek response, omitting fields that do not apply."""
     found = {
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
@@ -219,7 +217,7 @@ def described(shared: SharedSubscription, record: Record, state: RecordState, wo
     if state.kind == LEASED:
         found |= {"consumer": state.consumer, "lease_id": state.lease_id, "leased_ms": state.leased_ms}
     until_ms = state.until_ms
-    if state.kind == DELAYED and until_ms == NEVER_MS:  # never delivered: the schedule knows when it comes
+    if state.kind == DELAYED and until_ms == NEVER_MS:  # delayed at publish: the schedule has the time
         until_ms = shared.window.specials.schedule.at(record.offset) or NEVER_MS
     if until_ms < NEVER_MS:
         found["until_ms"] = until_ms

@@ -1,20 +1,19 @@
-"""The leader's stamps: milliseconds that agree with wall time in the long run and never jump.
+"""Log time: a leader's millisecond clock that tracks wall time without jumping.
 
-Everything replicated that depends on time (deadlines, delays, retention) is measured in stamps, so stamps must not
-go back, must not leap when somebody sets a clock, and must not stand still. A stamp advances by monotonic elapsed
-time and is slewed towards wall time, as adjtime(3) does it.
+Replicated deadlines, delays and retention use log time, so it must not go backwards, stand still, or jump when the
+system clock is set. It advances with monotonic time and is slewed towards wall time, like adjtime(3).
 """
 
 from __future__ import annotations
 
 SLEW_PERCENT = 5
-"""How much faster or slower than monotonic time stamps may run while they are being corrected."""
+"""Maximum percentage by which log time runs faster or slower than monotonic time while being corrected."""
 
 _NS_PER_MS = 1_000_000
 
 
 class StampClock:
-    """One leader's clock. Knows no real clock: every call is told what the clocks say."""
+    """Computes a leader's log time from clock readings supplied by the caller."""
 
     __slots__ = ("_monotonic_ns", "_stamp_ns", "_started")
 
@@ -24,10 +23,9 @@ class StampClock:
         self._stamp_ns = 0
 
     def stamp_ms(self, monotonic_ns: int, wall_ms: int, floor_ms: int) -> int:
-        """The stamp of now: never below `floor_ms` (the last applied stamp) or an earlier answer.
+        """Return the current log time, never below `floor_ms` (the last applied log time) or an earlier result.
 
-        The first one after `reset` is wall time, or the floor if that is ahead: a new leader may follow hours of
-        nobody leading, which must count. From then on elapsed time counts, and SLEW_PERCENT of it corrects.
+        The first call after `reset` starts from wall time, so that time without a leader counts too.
         """
         if not self._started:
             self._started = True
@@ -42,12 +40,12 @@ class StampClock:
         return self._stamp_ns // _NS_PER_MS
 
     def monotonic_ns_at(self, stamp_ms: int) -> int:
-        """When stamps will reach `stamp_ms`, as monotonic time, if they are not slewed until then.
+        """Estimate the monotonic time at which `log_time_ms` is reached, ignoring slew.
 
-        For timers: while stamps run slow a timer rings early by at most SLEW_PERCENT of its wait; ask again then.
+        A timer set from this may fire early by up to SLEW_PERCENT of its wait, and must then be set again.
         """
         return self._monotonic_ns + max(0, stamp_ms * _NS_PER_MS - self._stamp_ns)
 
     def reset(self) -> None:
-        """Forget everything: this replica became the leader anew."""
-        self.__init__()  # type: ignore[misc]  # one place says what new means
+        """Restart from wall time, at the beginning of a term."""
+        self.__init__()  # type: ignore[misc]

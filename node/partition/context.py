@@ -1,4 +1,4 @@
-"""What the partitions of a node share."""
+"""The node-wide dependencies of partitions."""
 
 from __future__ import annotations
 
@@ -31,59 +31,59 @@ async def _nothing_waits(_: Topic) -> bool:
 
 @dataclass(slots=True)
 class PartitionContext:
-    """What the partitions of a node share."""
+    """Services and catalogue lookups shared by all partitions of a node."""
 
     host: Host
     clock: Clock
     tasks: Tasks
     pressure: NodePressure
     alone: Callable[[], bool]
-    """Whether groups have no replicas but those of this node."""
+    """Returns whether this node hosts the only replicas."""
     whereabouts: Whereabouts
     send_dead_letters: Send
     topic: Callable[[str], Topic | None] = lambda name: None
-    """What the catalogue has of that name."""
+    """Looks up a topic or queue in the catalogue by name."""
     is_deleted: Callable[[int], bool] = lambda group: False
-    """Whether a group was given out, and its topic or queue is deleted."""
+    """Returns whether a Raft group belonged to a topic or queue that has been deleted."""
     shared: Callable[[], ClusterSettings] = ClusterSettings
-    """The cluster's settings, as they are now."""
+    """Returns the current cluster settings."""
     features: Callable[[], int] = lambda: FEATURES
-    """What may be written into their logs."""
+    """Returns the active feature level, which limits what may be written to the log."""
     catalogue_version: Callable[[], int] = lambda: 0
-    """Of the catalogue whose settings they go by."""
+    """Returns the version of the catalogue from which the partitions' settings come."""
     subscriptions: Callable[[int], tuple[int, dict[str, Subscription]]] = lambda topic_id: (0, {})
-    """The catalogue's version, and a topic's shared subscriptions by name."""
+    """Returns the catalogue version and a topic's shared subscriptions by name."""
     apply_elsewhere: Callable[[int, list[Any]], Promise[Any]] = lambda group, command: rejected(
         Unavailable("there are no other partitions")
     )
-    """Have a command applied by whoever leads that group; one that does no harm when it is applied twice."""
-    end_elsewhere: Callable[[int], Promise[Any]] = lambda group: rejected(Unavailable("there is nobody else"))
-    """Where a group's log ends (Located), as whoever leads it says."""
+    """Submits a command to a Raft group's leader. The command may be retried, so it must be idempotent."""
+    end_elsewhere: Callable[[int], Promise[Any]] = lambda group: rejected(Unavailable("there are no other nodes"))
+    """Requests a partition's end offset, as a `Located`, from the leader of its Raft group."""
     standing: Callable[[Group, bool], None] = lambda group, leads: None
-    """A group is led here, and served; or it is not."""
+    """Called after each role change with whether this node serves the Raft group as leader."""
     cleaning: trio.Lock = field(default_factory=trio.Lock)
-    """Held by the partition that is being compacted."""
+    """Limits compaction to one partition per node at a time."""
     delete: Callable[[Topic], Promise[Any]] = lambda topic: rejected(Unavailable("there is no catalogue"))
-    """Have the catalogue delete a topic, and not another one of its name."""
+    """Deletes exactly this topic from the catalogue, never a later one with the same name."""
     letters_wait: Callable[[Topic], Awaitable[bool]] = _nothing_waits
-    """Whether dead letters of a queue are on their way, or may be soon (node/broker/dead_letter_drain.py)."""
+    """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
     inspection: Inspection = field(init=False)
-    """Where batches are looked at before they are offered to a partition."""
+    """Validates batches before they are offered to a partition."""
     discard_log: DiscardLog = field(init=False)
     past: Traffic = field(default_factory=Traffic)
-    """What went through partitions that are closed by now."""
+    """The summed counters of closed partitions."""
 
     def __post_init__(self) -> None:
         self.inspection = Inspection(self.tasks)
         self.discard_log = DiscardLog(self.host)
 
     def of(self, partition: Actor) -> PartitionContext:
-        """The same for one partition, whose tasks are its own."""
+        """Return a copy whose background tasks belong to `partition`."""
         own = copy(self)
         own.tasks = OwnTasks(partition, self.tasks)
         return own
 
     def dead_letter_of(self, topic: Topic, subscription: str) -> str:
-        """Where dead letters of a queue, or of a topic's shared subscription, go now; "": nowhere."""
+        """Return the dead-letter queue of a queue or shared subscription, or an empty string if it has none."""
         _, subscriptions = self.subscriptions(topic.topic_id)
         return (subscriptions.get(subscription) or topic).settings.dead_letter or ""

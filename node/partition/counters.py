@@ -1,4 +1,4 @@
-"""What went through a partition since this node opened it, as plain integers that only ever rise."""
+"""Monotonic traffic counters, counted since this node opened the partition."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class Traffic:
-    """One partition's, or the sum of several."""
+    """The counters of one partition, or the sum over several."""
 
     batches: int = 0
-    """Batches that were committed for somebody who published them here."""
+    """Batches committed with this replica as leader."""
     records: int = 0
     size_bytes: int = 0
     redelivered_records: int = 0
-    """Records that were handed to a consumer not for the first time."""
+    """Deliveries of records that had been delivered before."""
     dead_lettered_records: int = 0
     """Records that were moved to a dead-letter queue."""
     discarded_records: Counter[str] = field(default_factory=Counter)
     """Records removed without an ack, by reason."""
 
     def add(self, other: Traffic) -> None:
-        """Sum up."""
+        """Add `other` to these counters."""
         self.batches += other.batches
         self.records += other.records
         self.size_bytes += other.size_bytes

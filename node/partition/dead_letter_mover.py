@@ -1,4 +1,4 @@
-"""Moves an outbox to its dead-letter queue, while this replica leads: a queue's, or a topic's subscription's."""
+"""Moves dead letters from the outbox of a queue or shared subscription to its dead-letter queue."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from replication.runtime.environment import Clock, Tasks
 _logger = structlog.get_logger("plait.partition")
 
 MOVE_RETRY_MS = 1_000
-"""How long a move that failed (the target is full, or is not there) waits before it is tried again."""
+"""Delay before retrying a dead-letter or redrive move, for example because the target is full or missing."""
 COMPLAIN_MS = 60_000
-"""How often it is logged that they wait, as long as that is for the same reason."""
+"""Minimum interval between warnings about dead letters that are blocked by the same error."""
 
 Send = Callable[[str, int, bytes], Promise[Published]]
-"""Publishes a batch to a queue for a group: (queue, group, batch)."""
+"""Publishes a batch to another queue. The arguments are the target queue, the source Raft group and the batch."""
 
 
 class GivesUp(Protocol):
-    """Whose dead letters they are: a queue's partition, or a subscription of a topic's."""
+    """The owner of an outbox: a queue partition or a topic's shared subscription."""
 
     @property
     def outbox(self) -> Outbox: ...
@@ -36,7 +36,7 @@ class GivesUp(Protocol):
 
 
 class DeadLetters:
-    """At most one move is under way; none while the outbox is empty."""
+    """Drains one outbox on the leader, one batch at a time."""
 
     def __init__(
         self,
@@ -50,10 +50,12 @@ class DeadLetters:
         moved: Callable[[Range], Promise[None]],
         dropped: Callable[[Range], Promise[Any]] | None = None,
     ) -> None:
-        """`moved`: note that these are there. `dropped`: that they go nowhere; a topic has no such ones."""
+        """`moved` commits that a range has reached the target. `dropped` commits that a range was discarded
+        instead, which happens only for queues.
+        """
         self._letter = letter
         self.target = target
-        """Where they go as long as nothing of that is in the replicated state; "": nowhere."""
+        """The dead-letter queue to use if the replicated state names none. May be empty."""
         self._state = state
         self._source = source
         self._tasks = tasks
@@ -64,18 +66,18 @@ class DeadLetters:
         self._term = 0
         self._moving = False
         self.problem = ""
-        """Why they wait; "": they go on, or there are none."""
+        """The error that is blocking the move, or an empty string."""
         self._complaint = ""
-        self._complain_ns = 0  # not before, if it is the same again
+        self._complain_ns = 0  # earliest time to repeat the same warning
 
     def begin(self, term: int) -> None:
-        """This replica leads a new term (0: it leads no more)."""
+        """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         self.problem = ""
         self.look()
 
     def look(self) -> None:
-        """There may be something to move."""
+        """Start the background task if there are dead letters to move."""
         if self._term and self._state.outbox and not self._moving and self._to:
             self._moving = True
             self._tasks.spawn(f"{self._letter.queue}/dead-letters", self._move_all)
@@ -91,10 +93,10 @@ class DeadLetters:
                 try:
                     batch, moved = await pack(self._source, self._state.outbox, self._letter, self._state.history)
                     if direction != self._state.outbox.direction:
-                        continue  # it was packed for another queue
+                        continue  # the target changed while the batch was being built
                     if term == self._term and batch:
                         await self._send(target, self._letter.group, batch).wait()
-                    # the answer came from the target's disk: whoever leads here now may say so, nobody else
+                    # The target has stored the batch. Record that only if the term has not changed.
                     if term == self._term:
                         await (self._moved if batch else self._dropped)(moved).wait()
                     self.problem = ""

@@ -1,9 +1,7 @@
-"""What a partition does by the settings of its queue or topic: whether and how fast it serves, what it keeps.
+"""Applies a queue's delivery settings: pause, rate limit, single active consumer and soft leases.
 
-    paused? ──> rate? ──> room: so many records may be leased now ──> node/dispatch/dispatcher.py chooses whom to give what
-                                                                       └──> LEASE, or softly (node/dispatch/soft_leases.py)
-
-Soft state of the leader: a new one begins with a full bucket.
+The policy decides how many records may be leased; the dispatcher decides which consumer gets them. The token
+bucket is not replicated, so a new leader starts with a full one.
 """
 
 from __future__ import annotations
@@ -22,23 +20,21 @@ from replication.runtime.environment import Clock
 
 
 class Serving:
-    """Of one partition."""
+    """The delivery settings and rate limiter of one partition."""
 
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._clock = clock
         self.paused = False
-        """Nothing is leased to anybody."""
         self.single = False
-        """One consumer is served, and no other."""
+        """Whether the queue has a single active consumer."""
         self.soft = False
-        """Leases are soft where they can be (node/dispatch/soft_leases.py)."""
+        """Whether to use soft leases where possible."""
         self._bucket: TokenBucket | None = None
         self.next_ns: int | None = None
-        """When more may be leased, if the rate was in the way."""
+        """When the rate limit allows the next lease; None if it is not blocking delivery."""
         self.go_by(settings)
 
     def go_by(self, settings: Settings) -> None:
-        """These are the settings from now on."""
         queue = settings if isinstance(settings, QueueSettings) else QueueSettings()
         self.paused, self.single = queue.paused, queue.single_active_consumer
         self.soft = queue.leases == "soft"
@@ -48,7 +44,7 @@ class Serving:
             self._bucket = TokenBucket(rate, self._clock.monotonic_ns()) if rate else None
 
     def room(self) -> int:
-        """How many records may be leased now."""
+        """Return how many records may be leased now."""
         if self.paused:
             return 0
         if self._bucket is None:
@@ -61,7 +57,7 @@ class Serving:
     def grant(
         self, consumers: Consumers, publishing: Publishing, state: PartitionState, settings: Settings
     ) -> tuple[list[Waiting], list[SoftLease]]:
-        """Choose what to lease now: the commands for it, or what needs none once this replica is known to lead."""
+        """Select records to lease. Return LEASE commands, or soft leases to deliver after a leadership check."""
         consumers.now_ms, consumers.retry_ms = publishing.stamp_ms, None
         if not consumers or not (room := self.room()):
             return [], []
@@ -82,8 +78,10 @@ class Serving:
         return ([], chosen) if softly else ([_in_the_log(consumers, each) for each in chosen], [])
 
     def lease_softly(self, consumers: Consumers, question: int, *, leads: bool) -> list[Waiting]:
-        """A majority has answered, or nobody has: deliver what waited for that. Returns the commands for what the
-        log has to decide after all."""
+        """Deliver the soft leases that waited for a leadership check.
+
+        Return LEASE commands for those that can no longer be soft, which is all of them if the check failed.
+        """
         commands: list[Waiting] = []
         for lease in consumers.soft.answered(question):
             if lease.grant.consumer.detached:
@@ -95,7 +93,7 @@ class Serving:
         return commands
 
     def took(self, records: int) -> None:
-        """So many of them are about to be leased."""
+        """Charge records that are about to be leased to the rate limit."""
         if self._bucket is not None and records:
             self._bucket.take(records, self._clock.monotonic_ns())
 

@@ -1,4 +1,4 @@
-"""Topics, queues and subscriptions as people see them: plain maps with the figures of this moment."""
+"""Builds the descriptions of topics, queues and subscriptions that clients see."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from replication.machine.interface import Role
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """One partition, as its replica knows it."""
+    """The statistics of one partition, as reported by one replica."""
 
     partition: dict[str, Any]
-    """As people see it."""
+    """The partition's entry in `partitions_detail`."""
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
-    """Of each shared subscription: backlog and leased records, and consumers."""
+    """(backlog records, leased records, consumers) for each shared subscription."""
 
     def letters(self, subscription: str) -> int:
-        """Dead letters that are on their way from a queue, or a topic's shared subscription."""
+        """Return how many dead letters of a queue or shared subscription have not been moved yet."""
         if subscription == QUEUE_SUBSCRIPTION:
             return int(self.partition.get("dead_letters", 0))
         return int(self.partition.get("subscription_dead_letters", {}).get(subscription, 0))
 
 
 def figures_of(partition: Partition) -> Figures:
-    """What this node's replica of a partition knows of it."""
+    """Collect the statistics of a local replica."""
     state = partition.state
     consumers = partition.consumers
     shared = {
@@ -82,7 +82,7 @@ def _discarded(partitions: Sequence[Figures], subscription: str) -> dict[str, in
 
 
 def _letters(partition: Partition) -> dict[str, Any]:
-    """Of a queue: how many dead letters are on their way, which its backlog does not count, and why they wait."""
+    """Describe a queue's pending dead letters, which its backlog excludes, and any error that blocks them."""
     return {
         "dead_letters": partition.state.outbox.records,
         "dead_letters_problem": partition.movers.letters_problem,
@@ -90,8 +90,7 @@ def _letters(partition: Partition) -> dict[str, Any]:
 
 
 def _subscribed(partition: Partition) -> dict[str, Any]:
-    """Of each shared subscription of a topic: where it is, how many records retention took from it, and how many
-    dead letters are on their way, if there are any."""
+    """Describe each shared subscription's offset, records lost to retention, and pending dead letters."""
     found = partition.state.subscribed
     return {
         "subscriptions": {name: [each.shared.window.floor, each.trimmed_records] for name, each in found.items()},
@@ -100,14 +99,14 @@ def _subscribed(partition: Partition) -> dict[str, Any]:
 
 
 def figures_unknown(number: int, leader: int) -> Figures:
-    """A partition that this node knows nothing of but perhaps its leader (0: not that either)."""
+    """Return empty statistics for an unavailable partition. `leader` is 0 if the leader is unknown."""
     nothing = dict.fromkeys(("start", "end", "backlog_records", "backlog_bytes", "leased", "consumers"), 0)
     unknown: dict[str, Any] = {"replicas": [], "caught_up": []}
     return Figures({"partition": number, **nothing, "leader": leader, **unknown, "failure": ""})
 
 
 def describe_topic(topic: Topic, partitions: Sequence[Figures]) -> dict[str, Any]:
-    """A topic or queue: what it is, its settings, and each partition's figures."""
+    """Describe a topic or queue with its settings and per-partition statistics."""
     return {
         "name": topic.name,
         "kind": topic.kind,
@@ -124,7 +123,7 @@ def describe_subscriptions(
     positions: Mapping[str, Mapping[int, int]],
     shared: Mapping[str, Subscription],
 ) -> list[dict[str, Any]]:
-    """A topic's stream subscriptions with their lag, and shared ones with their backlog and settings."""
+    """Describe stream subscriptions with their lag, and shared subscriptions with their backlog and settings."""
     found = [
         {
             "subscription": name,
@@ -135,7 +134,7 @@ def describe_subscriptions(
         for name, stored in sorted(positions.items())
     ]
     queues = {name for figures in partitions for name in figures.shared if name == QUEUE_SUBSCRIPTION}
-    for name in sorted({*queues, *shared}):  # a partition may still have one that is gone, or not yet a new one
+    for name in sorted({*queues, *shared}):  # use the catalogue's names: partitions may lag behind it
         held = [figures.shared[name] for figures in partitions if name in figures.shared]
         found.append(
             {
@@ -143,7 +142,8 @@ def describe_subscriptions(
                 "kind": "shared",
                 "backlog_records": sum(backlog for backlog, _, _ in held),
                 "leased": sum(leased for _, leased, _ in held),
-                "consumers": max((consumers for _, _, consumers in held), default=0),  # each is in all of them
+                # A consumer attaches to every partition, so the counts are not summed.
+                "consumers": max((consumers for _, _, consumers in held), default=0),
                 **_of_topic(partitions, shared.get(name)),
             }
         )
@@ -151,7 +151,7 @@ def describe_subscriptions(
 
 
 def _of_topic(partitions: Sequence[Figures], shared: Subscription | None) -> dict[str, Any]:
-    """What else there is to say of a topic's shared subscription; nothing of a queue's."""
+    """Return the fields that a topic's shared subscription has and a queue does not."""
     if shared is None:
         return {}
     at = [
@@ -179,7 +179,7 @@ def _failure(partition: Partition) -> str:
 
 
 def _caught_up(partition: Partition) -> list[int]:
-    """The nodes whose replicas have what is committed, the leader's own included; only the leader knows."""
+    """Return the nodes with in-sync replicas, including the leader. The list is empty on a follower."""
     group = partition.group
     if group.role is not Role.LEADER:
         return []

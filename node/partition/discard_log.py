@@ -21,7 +21,7 @@ _REQUESTED = frozenset({PURGED, SEEK, COMPACTED, DELETED})  # logged as info, no
 
 
 class DiscardLog(Actor):
-    """One per node. Logs the first discard at once, and later ones as sums when the interval ends."""
+    """Rate-limits a node's discard log lines: the first is written at once, later ones are summed per interval."""
 
     def __init__(self, host: Host) -> None:
         super().__init__(host, "discard log")
@@ -41,7 +41,7 @@ class DiscardLog(Actor):
         counts.unreported.clear()
 
     def handle(self, messages: list[Any]) -> None:
-        """End the interval."""
+        """Log the summed discards when the interval ends."""
         self._logged.clear()
         for key, records in self._pending.items():
             self._log(key, records)

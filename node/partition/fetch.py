@@ -1,17 +1,6 @@
-"""Reading a topic's partition: fetches that wait for records, and offsets found by time.
+"""Reads from a topic partition: long-poll fetches, follower reads and offset lookup by timestamp.
 
-Only committed records are given out: an entry that is in the log but not on a majority's disks does not exist yet.
-Nor does what a transaction has published that has not ended, and what comes behind that; what was given up never
-does.
-A replica that follows gives out what it has applied, to those who say that this is enough.
-
-Whether a replica that follows can be read of a topic that is compacted.
-
-What it has of the log may be newer than its state: files and snapshots come without the records that compaction
-has taken, and the newer ones of their keys may still be to be applied. So before anybody reads here the leader is
-asked where the log ends; from there on this replica has every key.
-
-    begins, or restored ──somebody wants to read──> where does it end? ──(applied as far as that)──> whole
+Fetches return only committed records below the last stable offset, and omit aborted transactions.
 """
 
 from __future__ import annotations
@@ -35,33 +24,33 @@ from replication.runtime.environment import Buffer, Tasks
 from replication.storage.log import GroupLog
 
 WAITING_FETCHES = 20_000
-"""Fetches that may wait for records at one partition."""
+"""Maximum long-poll fetches waiting at one partition."""
 FETCH_BYTES_MAX = 8 << 20
-"""What one fetch gives at the most, unless its first batch alone is larger."""
+"""Maximum bytes that one fetch returns, unless its first batch alone is larger."""
 SCAN_BYTES = 1 << 20
-"""What one step of a search by time reads."""
+"""Bytes read per step of an offset lookup by timestamp."""
 STRIP_BYTES = 1 << 20
-"""What one fetch reads where compaction has taken records."""
+"""Maximum bytes that one fetch reads from the compacted part of a log."""
 LANE = "readers"
 NONE = -1
-"""No record has the timestamp that is looked for, or a later one."""
+"""Search result for a batch with no record at or after the timestamp."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fetched:
-    """Batches from a partition; the first may begin before the offset that was asked for."""
+    """The result of a fetch. The first batch may begin before the requested offset."""
 
     start_offset: int
     end_offset: int
-    """The high watermark: the offset behind the last committed record."""
+    """The last stable offset: one past the last readable record."""
     next_offset: int
-    """Where the next fetch goes on."""
+    """The offset for the next fetch."""
     batches: Sequence[Buffer]
 
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """An offset that was looked for, within a partition that has the records from start to end - 1."""
+    """The result of an offset lookup, with the partition's readable range (`end` is exclusive)."""
 
     offset: int
     start: int
@@ -70,27 +59,27 @@ class Located:
 
 @dataclass(slots=True)
 class Fetch:
-    """A request for records from `offset` on, waiting up to `wait_ms` for the first."""
+    """A request for records starting at `offset`, waiting up to `wait_ms` if there are none yet."""
 
     offset: int
     max_bytes: int
-    """But one batch at least. 0: none, it is only asked whether there is one, which `end_offset` then says."""
+    """At least one batch is returned even if it is larger. With 0, only the offsets are returned."""
     wait_ms: int
     nearest: bool = False
-    """A replica that only follows may answer."""
+    """Whether a follower may serve the fetch."""
     promise: Promise[Fetched] = field(default_factory=Promise)
 
 
 @dataclass(slots=True)
 class Locate:
-    """A request for the start, the end, or the first record whose timestamp is at least `at` (ms)."""
+    """An offset lookup. `at` is "start", "end", or a timestamp (ms) for the first record at or after it."""
 
     at: str | int
     promise: Promise[Located] = field(default_factory=Promise)
 
 
 class Readers:
-    """The fetches of one partition, answered at once, later, or empty when their time is over."""
+    """Serves the fetches and offset lookups of one partition."""
 
     def __init__(self, name: str, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
         self._name = name
@@ -101,15 +90,17 @@ class Readers:
         self._number = 0
 
     def is_certain(self, request: Fetch) -> bool:
-        """Whether what `fetch` does now is right even if another replica leads by now: records that are committed
-        stay, and who waits is told nothing. That there is no such record must be confirmed by the group."""
+        """Return whether a fetch is safe without a leadership check.
+
+        Even a deposed leader may return committed records or wait. Reporting that there are none needs ReadIndex.
+        """
         state = self._state
         if request.offset == state.readable_next:
             return request.wait_ms > 0
         return state.start_offset <= request.offset < state.readable_next
 
     def fetch(self, request: Fetch, now_ns: int) -> None:
-        """Answer a fetch, or let it wait."""
+        """Serve a fetch, or hold it until records arrive or it times out."""
         state, offset = self._state, request.offset
         if not state.start_offset <= offset <= state.next_offset:
             request.promise.reject(self._out_of_range(offset))
@@ -128,7 +119,7 @@ class Readers:
             heapq.heappush(self._waiting, (now_ns + request.wait_ms * 1_000_000, self._number, request))
 
     def wake(self) -> None:
-        """There are new records: give them to everyone who waits."""
+        """Serve the waiting fetches that now have records."""
         waiting, self._waiting = self._waiting, []
         for deadline_ns, number, request in waiting:
             if request.promise.abandoned:
@@ -139,7 +130,7 @@ class Readers:
                 heapq.heappush(self._waiting, (deadline_ns, number, request))
 
     def expired(self, now_ns: int) -> list[Fetch]:
-        """Those whose time is over, which do not wait any more: `give_up` answers them."""
+        """Remove and return the fetches whose wait has ended. The caller must pass each to `time_out`."""
         over: list[Fetch] = []
         while self._waiting and self._waiting[0][0] <= now_ns:
             request = heapq.heappop(self._waiting)[2]
@@ -148,7 +139,7 @@ class Readers:
         return over
 
     def give_up(self, request: Fetch) -> None:
-        """Answer one whose time is over, with nothing unless something has come after all."""
+        """Complete an expired fetch, with no records unless some have just arrived."""
         if request.offset < self._state.readable_next:
             self._give(request)
         else:
@@ -156,17 +147,17 @@ class Readers:
 
     @property
     def next_deadline_ns(self) -> int | None:
-        """When `expired` has something to say."""
+        """When the next waiting fetch times out."""
         return self._waiting[0][0] if self._waiting else None
 
     def fail(self, error: PlaitError) -> None:
-        """Answer everyone who waits with an error."""
+        """Reject all waiting fetches with `error`."""
         waiting, self._waiting = self._waiting, []
         for _, _, request in waiting:
             request.promise.reject(error)
 
     def locate(self, request: Locate) -> None:
-        """Answer where something is."""
+        """Serve an offset lookup. A search by timestamp runs in a background task."""
         start, end = self._state.start_offset, self._state.readable_next
         if request.at == "start":
             request.promise.resolve(Located(start, start, end))
@@ -177,7 +168,7 @@ class Readers:
             self._tasks.spawn(f"{self._name}/locate", self._search, request.at, request.promise)
 
     def _has_room(self) -> bool:
-        """Whether one more may wait; those whose askers are gone do not count."""
+        """Return whether another fetch may wait, dropping abandoned fetches if the limit is reached."""
         if len(self._waiting) >= WAITING_FETCHES:
             self._waiting = [waiting for waiting in self._waiting if not waiting[2].promise.abandoned]
             heapq.heapify(self._waiting)
@@ -191,7 +182,7 @@ class Readers:
         compacted = request.offset < self._state.compacted.end
         entries = None if compacted else self._log.cached_marks(request.offset, max_bytes)
         if entries is None:
-            # what is not committed yet may be another entry by the time that it is
+            # Fix the end offset now: an uncommitted entry may be overwritten during the read.
             self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, self._state.readable_next)
         else:
             request.promise.resolve(self._fetched(request.offset, entries))
@@ -205,15 +196,15 @@ class Readers:
         except PlaitError as error:
             request.promise.reject(error)
             return
-        if entries and request.offset < self._state.compacted.end:  # perhaps only since the log was asked
+        if entries and request.offset < self._state.compacted.end:  # compaction may have advanced during the read
             entries = await self._kept(entries)
-        if request.offset < self._state.start_offset:  # trimmed meanwhile: what came back may have a gap
+        if request.offset < self._state.start_offset:  # trimmed during the read, so entries may be missing
             request.promise.reject(self._out_of_range(request.offset))
         else:
             request.promise.resolve(self._fetched(request.offset, entries, committed))
 
     async def _kept(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """The entries without what compaction has taken, whether or not the files have it still."""
+        """Strip records that compaction has removed but the log files may still contain."""
         kept = self._state.compacted.kept(entries[0].mark, entries[-1].mark + entries[-1].span - 1)
         return await self._tasks.offload(LANE, lambda: [stripped(entry, kept) for entry in entries])
 
@@ -223,15 +214,17 @@ class Readers:
         batches: list[Buffer] = []
         for entry in entries:
             if entry.mark + entry.span > (end if committed is None else committed):
-                break  # proposed and not committed, or of a transaction that may be given up
-            if entry.payload and not self._is_gone(entry):  # without one, compaction has taken all of it
+                break  # uncommitted, or beyond the start of an open transaction
+            if entry.payload and not self._is_gone(entry):  # an empty payload was compacted away
                 batches.append(batch_of(entry.payload))
             offset = entry.mark + entry.span
         return Fetched(state.start_offset, end, offset, batches)
 
     def _is_gone(self, entry: Entry) -> bool:
-        """Whether nobody may see it: a transaction has given it up, and compaction may have taken it since it was
-        read, which is how that is forgotten."""
+        """Return whether a batch was aborted or completely compacted away.
+
+        Both are checked because compacting an aborted batch also removes it from the aborted set.
+        """
         first, compacted = entry.mark, self._state.compacted
         if first in self._state.transactions.aborted:
             return True
@@ -240,14 +233,14 @@ class Readers:
     def _out_of_range(self, offset: int) -> OffsetOutOfRange:
         start, end = self._state.start_offset, self._state.readable_next
         return OffsetOutOfRange(
-            f"{self._name} has the records from offset {start} to {end - 1}, not {offset}; nothing was read; "
-            "begin at the start, the end or a time",
+            f"offset {offset} is out of range: {self._name} has offsets {start} to {end - 1}; "
+            "fetch from the start, the end or a timestamp",
             start=start,
             end=end,
         )
 
     async def _search(self, timestamp_ms: int, promise: Promise[Located]) -> None:
-        """Scan forward from the milestone before it: the first record with at least this timestamp."""
+        """Find the first record at or after a timestamp, scanning forward from the sparse time index."""
         try:
             offset = await self._first_at(timestamp_ms)
         except PlaitError as error:
@@ -271,7 +264,7 @@ class Readers:
                     if found != NONE:
                         return min(
                             max(found, offset), entry.mark + entry.span - 1
-                        )  # it may claim another's offset
+                        )  # a malformed record may claim an offset outside its batch
                 offset = entry.mark + entry.span
             if not entries:
                 return end
@@ -279,42 +272,46 @@ class Readers:
         return end
 
     async def _first_in(self, batch: Buffer, timestamp_ms: int) -> int:
-        """The offset of a batch's first record with at least that timestamp.
+        """Return the offset of the batch's first record at or after a timestamp, or NOT_FOUND.
 
-        NONE if there is none: the header of a compressed batch says what its producer liked.
+        The maximum timestamp in a compressed batch's header is not validated, so there may be no such record.
         """
         work, header = partial(_first_record_at, batch, timestamp_ms), read_header(batch)
         found = open_here(work, header.count)
         try:
             return found if found is not None else await open_aside(self._tasks, work)
-        except BatchInvalid:  # not opened when it was taken; its readers are the ones to judge it
+        except BatchInvalid:  # stored without being decoded; leave the error to the consumer
             return header.base_offset
 
 
 def _first_record_at(batch: Buffer, timestamp_ms: int, max_bytes: int) -> int:
-    """As above. Raises BatchInvalid, also for a batch that would have more bytes when it is opened."""
+    """Search one batch by timestamp. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
     records = iterate(batch, max_bytes)
     return next((record.offset for record in records if record.timestamp_ms >= timestamp_ms), NONE)
 
 
 class Wholeness:
-    """Of one replica."""
+    """Blocks follower reads of a compacted topic until the follower has a record for every key.
+
+    A follower may receive files and snapshots that lack compacted records before it applies the records that
+    superseded them. After a start or restore it therefore asks the leader for the end offset, and serves reads
+    only once it has applied that far.
+    """
 
     def __init__(self, state: PartitionState, ask_end: Callable[[], Promise[Located]]) -> None:
-        """`ask_end`: has the leader say where the log ends."""
+        """`request_end` requests the end offset from the leader."""
         self._state = state
         self._ask_end = ask_end
         self._from: int | None = None
-        """The end that it must have reached; None: nobody knows."""
+        """The offset that this replica must reach; None until the leader has responded."""
         self._asked: Promise[Located] | None = None
 
     def restored(self) -> None:
-        """The state is that of a snapshot."""
+        """Block reads again after a snapshot has been restored."""
         self._from = self._asked = None
 
     def look(self, compacted: bool) -> bool:
-        """Whether it has all that there was when it was asked for the first time. If it is not known where that
-        ends, the leader is asked. A topic that is not `compacted` always has."""
+        """Return whether follower reads are safe, requesting the leader's end offset if it is needed."""
         if not compacted:
             return True
         if self._from is None and self._asked is None:
@@ -323,6 +320,6 @@ class Wholeness:
         return self._from is not None and self._state.readable_next >= self._from
 
     def _heard(self, asked: Promise[Located]) -> None:
-        if asked is self._asked:  # else there was another snapshot meanwhile
+        if asked is self._asked:  # otherwise a snapshot was restored after the request
             self._asked = None
             self._from = asked.result().offset if asked.error is None else None

@@ -1,11 +1,7 @@
-"""Holds a topic's records against the filter of a shared subscription, a little ahead of its consumers.
+"""Applies a shared subscription's filter to a topic's records, slightly ahead of its consumers.
 
-    sifted so far ──read──> which do not match ──SIFT──> done, on every replica ──> the others can be leased
-         ^                                                     │
-         └──────────── while there is room ahead ──────────────┘
-
-Only the leader looks, and only while somebody consumes; what it finds is written down, so a new one goes on from
-there.
+The leader scans while consumers are attached, and proposes commands that settle the non-matching records. The
+remaining records can then be leased. Progress is replicated, so a new leader resumes the scan.
 """
 
 from __future__ import annotations
@@ -25,17 +21,17 @@ from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
 
 SIFT_BYTES = 1 << 20
-"""Bytes of the log that one step looks at, unless one batch alone is larger."""
+"""Log bytes that a filter scan reads per step, unless one batch alone is larger."""
 SIFT_RANGES = 500
-"""Ranges of records that one SIFT names at the most."""
+"""Maximum record ranges in one filter command."""
 SIFT_AHEAD_RECORDS = 10_000
-"""Records that match and that nobody has, with which a subscription has enough for now."""
+"""Number of matching, unleased records at which a filter scan pauses."""
 SIFT_AGAIN_MS = 1_000
-"""Wait before it goes on after the log could not be read."""
+"""Delay before a filter scan retries after an error."""
 
 
 class Sifting:
-    """Of one subscription of one partition, while this replica leads."""
+    """Runs the filter scan of one subscription on a partition's leader."""
 
     def __init__(
         self,
@@ -48,8 +44,9 @@ class Sifting:
         end: Callable[[], int],
         submit: Callable[[list[Any]], Promise[Any]],
     ) -> None:
-        """`end`: the offset behind the last record that is decided. `submit`: has a command applied, given what
-        stands in SIFT behind the subscription's id."""
+        """`end` returns the last stable offset. `submit` proposes the filter command, given the arguments that
+        follow the subscription id.
+        """
         self._name = name
         self._subscribed = subscribed
         self._matcher = matcher
@@ -62,7 +59,7 @@ class Sifting:
         self._running = False
 
     def look(self, active: bool) -> None:
-        """There may be something to do. `active`: this replica leads, and somebody consumes."""
+        """Start scanning if there is work. `active` means that this replica leads and consumers are attached."""
         self._active = active
         if not self._running and self._has_work():
             self._running = True
@@ -84,30 +81,30 @@ class Sifting:
             while self._has_work():
                 try:
                     await self._step(self._subscribed.sifted)
-                except PlaitError:  # the log cannot be read now, or leadership went: then nobody is active soon
+                except PlaitError:  # the read failed, or leadership was lost and the scan is about to stop
                     await self._clock.sleep_until(self._clock.monotonic_ns() + SIFT_AGAIN_MS * 1_000_000)
         finally:
             self._running = False
 
     async def _step(self, first: int) -> None:
-        """Look at what comes next, and have it written down. Raises PlaitError."""
+        """Scan one chunk starting at `first` and commit the result. Raises PlaitError."""
         behind, unwanted = await self._sift(first, self._end())
         while first < behind and self._has_work():
             part, unwanted = unwanted[:SIFT_RANGES], unwanted[SIFT_RANGES:]
             until = part[-1][1] + 1 if unwanted else behind
             if not await self._submit([first, until, [list(each) for each in part]]).wait():
-                return  # it was sought, or trimmed, meanwhile
+                return  # a seek or trim moved the subscription
             first = until
 
     async def _sift(self, first: int, end: int) -> tuple[int, list[Range]]:
-        """(offset behind what was looked at, the records of that which are not wanted)."""
+        """Return the offset after the scanned records, and the ranges that do not match the filter."""
         entries = self._log.cached_marks(first, SIFT_BYTES)
         if entries is None:
             entries = await self._log.read_marks(first, SIFT_BYTES)
         at, unwanted, turns = first, list[Range](), Turns(self._tasks)
         for entry in entries:
             if entry.mark + entry.span > end:
-                break  # proposed and not committed, or of an open transaction
+                break  # uncommitted, or beyond the start of an open transaction
             for low, high in await unwanted_of(batch_of(entry.payload), self._matcher, turns):
                 if high >= first:
                     extend(unwanted, max(low, first), high)

@@ -13,7 +13,8 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, FIRST_FEATURE, check_features
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ignore_result
-from node.dispatch.dispatcher import UNPLACED, Consumers
+from node.dispatch.consumer import UNPLACED
+from node.dispatch.dispatcher import Consumers
 from node.partition.clock import StampClock
 from node.partition.context import PartitionContext
 from node.partition.delivery_policy import Serving

@@ -1,12 +1,8 @@
-"""Compaction by key: the leader of a topic's partition finds out which records a newer one has replaced.
+"""Log compaction: the leader finds records that a newer record with the same key supersedes.
 
-    start ............... until ........................ next
-      │    one of each key  │ learn: newest offset of each key, as many as fit into memory
-      │ sweep: what is not the newest of its key is gone, piece by piece, each a command │
-
-As Kafka's log cleaner does it, but that the outcome is replicated instead of being worked out on every replica:
-whoever leads next goes on at `until`. The work is done in a thread, with long rests, for one partition of a node
-at a time.
+As in Kafka's log cleaner, a pass builds a map of each key's newest offset from the uncompacted part of the log,
+then sweeps the log from its start. Unlike in Kafka, the result is replicated as commands, so a new leader resumes
+where the last pass ended. The work is throttled and runs in a thread, for one partition per node at a time.
 """
 
 from __future__ import annotations
@@ -37,39 +33,39 @@ _logger = structlog.get_logger("plait.compaction")
 
 LANE = "cleaning"
 KEYS_MAX = 100_000
-"""Keys that one pass learns, about 200 bytes each; what is behind them is for the next pass."""
+"""Maximum keys in a compaction pass's offset map, about 200 bytes each. Later records wait for the next pass."""
 PIECE_BYTES = 256 * 1024
-"""Bytes of the log that are looked at in one go."""
+"""Log bytes that compaction reads per step."""
 WORK_PERCENT = 25
-"""Share of its time that a pass works; it rests for the others."""
+"""Percentage of time that a compaction pass works; it sleeps for the rest."""
 DIRTY_PERCENT = 30
-"""Share of a partition's records that are new since the last pass, from which on another one is worth it."""
+"""Percentage of uncompacted records in a partition that triggers a compaction pass."""
 PASS_INTERVAL_MS = 1_000
-"""Shortest time between two passes over a partition."""
+"""Minimum interval between compaction passes over a partition."""
 PASS_REST_MS = 3_600_000
-"""Time after which a pass is worth it however little was published, and wait after one that could not do all."""
+"""Interval after which any new record triggers a compaction pass; also the delay after an incomplete pass."""
 KEY_BYTES = 16
-"""Keys from this length on are known by a hash of that length."""
+"""Keys of at least this length are stored in the offset map as a hash of this length."""
 
 
 class Piece(NamedTuple):
-    """What is looked at in one go."""
+    """The log entries read in one compaction step."""
 
     entries: Sequence[Entry]
     kept: Ranges
-    """What of it no gap holds."""
+    """The offsets in the chunk that have not been compacted away."""
     behind: int
-    """The offset behind it."""
+    """The offset after the chunk."""
     aborted: list[Range]
-    """Batches of transactions that were given up; they are not among the entries."""
+    """Batches of aborted transactions, which are left out of `entries`."""
 
 
 class Swept(NamedTuple):
-    """What was found in a piece of the log."""
+    """The removable records found in one chunk."""
 
     gone: list[Range]
     tombstones: int
-    """Those that stay."""
+    """The number of tombstones that are kept."""
 
 
 class Keys:
@@ -81,7 +77,7 @@ class Keys:
         self.full = False
 
     def learn(self, piece: Piece, before: int) -> int:
-        """Take in what the piece has before that offset; the offset up to which all was (blocking)."""
+        """Index the chunk's keys below offset `before`, and return the first offset not indexed. Blocking."""
         newest, limit = self._newest, self._limit
         for record in _records(piece, before):
             key = _short(record.key)
@@ -94,7 +90,7 @@ class Keys:
         return min(piece.behind, before)
 
     def sweep(self, piece: Piece, before: int, ripe: int) -> Swept:
-        """What of it is replaced by something newer, and tombstones before `ripe` (blocking)."""
+        """Find superseded records below `before` and tombstones below `expired_before`. Blocking."""
         gone: list[Range] = []
         tombstones = 0
         for record in _records(piece, before):
@@ -113,7 +109,7 @@ def _short(key: bytes | None) -> bytes | None:
 
 
 def _records(piece: Piece, before: int) -> Iterator[Record]:
-    """Its records before that offset that are in no gap."""
+    """Yield the chunk's records below offset `before` that have not been compacted away."""
     kept = piece.kept
     at = 0
     for entry in piece.entries:
@@ -123,7 +119,7 @@ def _records(piece: Piece, before: int) -> Iterator[Record]:
             continue
         try:
             records = list(placed_records(open_body(batch, header, BATCH_OPEN_BYTES), header))
-        except BatchInvalid:  # whoever reads it is the one to judge it: it stays
+        except BatchInvalid:  # keep an undecodable batch; leave the error to the consumer
             continue
         for record in records:
             if record.offset >= before:
@@ -135,7 +131,7 @@ def _records(piece: Piece, before: int) -> Iterator[Record]:
 
 
 class Cleaner:
-    """Compacts one partition while it is led here."""
+    """Compacts one partition while this replica leads."""
 
     def __init__(
         self,
@@ -146,7 +142,9 @@ class Cleaner:
         post: Callable[[Submit], None],
         done: Callable[[], None],
     ) -> None:
-        """`post`: into the partition's mailbox. `done` is called when `due_ms` may say something else."""
+        """`post` sends to the partition's mailbox. `done` is called after each pass, when `due_ms` may have
+        changed.
+        """
         self._name = name
         self._settings = TopicSettings()
         self._state = state
@@ -159,11 +157,11 @@ class Cleaner:
         self._term = 0
         self._running = False
         self._not_before_ms = 0
-        self._ripened = 0  # tombstones before this offset were taken
-        self._asked: Promise[Any] | None = None  # the last command
+        self._ripened = 0  # tombstones below this offset have been removed
+        self._asked: Promise[Any] | None = None  # the result of the last submitted command
 
     def go_by(self, settings: Settings) -> bool:
-        """These are the settings from now on; whether the partition is compacted."""
+        """Apply the topic's settings, and return whether compaction is enabled."""
         before = self._compacts
         self._settings = settings if isinstance(settings, TopicSettings) else TopicSettings()
         if self._compacts and not before:
@@ -175,21 +173,21 @@ class Cleaner:
         return self._settings.cleanup != "delete"
 
     def begin(self, term: int) -> None:
-        """It is led here from now on, in that term; 0: no more."""
+        """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         self._ripened = self._not_before_ms = 0
         if self._asked is not None:
-            self._asked.reject(NotLeader(f"{self._name} is not led here any more"))
+            self._asked.reject(NotLeader(f"this node is no longer the leader of {self._name}"))
 
     def look(self, stamp_ms: int) -> None:
-        """Begin a pass if there is one to do."""
+        """Start a compaction pass if one is due."""
         due_ms = self.due_ms(stamp_ms)
         if due_ms is not None and due_ms <= stamp_ms:
             self._running = True
             self._tasks.spawn(f"{self._name}/compaction", self._run, self._term, stamp_ms)
 
     def due_ms(self, stamp_ms: int) -> int | None:
-        """The stamp from which there is something to do; None: nothing, unless more is published."""
+        """Return the log time at which a pass is next due, or None if one is running or there is no work."""
         if self._running or not self._compacts:
             return None
         state, compacted = self._state, self._state.compacted
@@ -211,7 +209,7 @@ class Cleaner:
         return max(min(times), self._not_before_ms) if times else None
 
     def _old_enough(self, stamp_ms: int) -> int:
-        """The offset before which all records may be compacted."""
+        """Return the offset below which records are stable and older than the compaction lag."""
         lag_ms = self._settings.compact_lag_ms
         state = self._state
         if not lag_ms:
@@ -224,9 +222,7 @@ class Cleaner:
             async with self._turns:
                 if await self._pass(term, stamp_ms):
                     rest_ms = PASS_INTERVAL_MS
-        except (
-            PlaitError
-        ) as error:  # it is led elsewhere by now, or the log is damaged: then more than this is said
+        except PlaitError as error:  # leadership or settings changed, or storage failed (reported separately)
             _logger.info("compaction ended", partition=self._name, reason=str(error))
         finally:
             self._running = False
@@ -234,11 +230,11 @@ class Cleaner:
             self._done()
 
     async def _pass(self, term: int, stamp_ms: int) -> bool:
-        """Learn, sweep, and say how far it is done; whether that was all. Raises PlaitError."""
+        """Run one pass. Return False if the gap limit left it incomplete. Raises PlaitError."""
         state, began = self._state, self._settings
         ripe_ms = stamp_ms - began.tombstone_ms
         ripe = state.compacted.ripe(ripe_ms)
-        # the last record stays, whatever it is: readers who wait behind it must find where the log ends
+        # Always keep the last record, so that readers can reach the end of the log.
         last = state.readable_next - 1
         keys, until = await self._learn(term, self._old_enough(stamp_ms))
         offset, tombstones, left = state.start_offset, 0, 0
@@ -259,7 +255,7 @@ class Cleaner:
         return True
 
     async def _learn(self, term: int, until: int) -> tuple[Keys, int]:
-        """The keys of what is not compacted, and the offset up to which they fit."""
+        """Build the offset map of the uncompacted records. Also return the offset up to which it is complete."""
         keys = Keys(KEYS_MAX)
         offset = max(self._state.compacted.until, self._state.start_offset)
         until = max(until, offset)
@@ -268,7 +264,7 @@ class Cleaner:
         return keys, offset if keys.full else until
 
     async def _read(self, term: int, offset: int, until: int) -> Piece | None:
-        """What comes next between two offsets; None: nothing, or it is not led here any more."""
+        """Read the next chunk from `offset`. Return None at `until` or if the term has ended."""
         if offset >= until or self._term != term:
             return None
         entries = await self._log.read_marks(offset, PIECE_BYTES)
@@ -282,23 +278,25 @@ class Cleaner:
         return Piece(entries, kept, behind, aborted)
 
     async def _have(self, term: int, began: TopicSettings, command: list[Any]) -> None:
-        """Have a command applied, of a pass that `began` with those settings. Raises PlaitError."""
+        """Commit a command. Raises PlaitError if the term ended or the settings now keep more than
+        `pass_settings`.
+        """
         if self._term != term:
-            raise NotLeader(f"{self._name} is not led here any more")
-        if not self._compacts:  # what was published since is to stay
-            raise Unavailable(f"{self._name} is not to be compacted any more")
+            raise NotLeader(f"this node is no longer the leader of {self._name}")
+        if not self._compacts:  # records published since then must be kept
+            raise Unavailable(f"compaction was disabled for {self._name}")
         if (
             self._settings.compact_lag_ms > began.compact_lag_ms
             or self._settings.tombstone_ms > began.tombstone_ms
         ):
-            raise Unavailable(f"{self._name} is to keep more than when this pass began")
+            raise Unavailable(f"compact_lag_ms or tombstone_ms of {self._name} was raised during the pass")
         message = Submit(command)
         self._asked = message.promise
         self._post(message)
         await message.promise.wait()
 
     async def _work(self, work: Callable[..., Any], *args: Any) -> Any:
-        """Have a thread do it, and rest."""
+        """Run `work` in a thread, then sleep long enough to stay within WORK_PERCENT."""
         began_ns = self._clock.monotonic_ns()
         result = await self._tasks.offload(LANE, partial(work, *args))
         now_ns = self._clock.monotonic_ns()
@@ -306,7 +304,7 @@ class Cleaner:
         return result
 
     def _fitting(self, gone: list[Range], kept: Ranges) -> list[Range]:
-        """Those of the ranges for which there is room: the longest, and those that make an old gap longer."""
+        """Select the ranges that fit within GAPS_MAX: those that extend an existing gap, then the longest."""
         found = intersect(gone, list(kept))
         room = GAPS_MAX - self._state.compacted.gaps
         if len(found) <= room:

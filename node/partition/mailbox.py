@@ -1,4 +1,4 @@
-"""What a partition is asked and told: the messages of its mailbox, beside those of publishing and of readers."""
+"""Messages for the partition actor. `Publish`, `Fetch` and `Locate` are defined beside their handlers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from node.delivery.record_state import CRASHED, Loss
-from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer, Delivered
+from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Delivered
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise
@@ -14,7 +14,7 @@ from replication.runtime.actor import Promise
 
 @dataclass(slots=True)
 class Attach:
-    """A consumer comes, perhaps again: it has had what was leased to it up to `delivered`."""
+    """Attach or reattach a consumer. Records leased to it after `delivered` are sent again."""
 
     consumer: Consumer
     delivered: Delivered = NOTHING_DELIVERED
@@ -23,14 +23,14 @@ class Attach:
 
 @dataclass(slots=True)
 class Leave:
-    """These consumers are none here any more; what they hold stays theirs until somebody says more of them."""
+    """Detach consumers without releasing their leases."""
 
     consumers: list[str]
 
 
 @dataclass(slots=True)
 class Submit:
-    """Somebody has one command (node/records/entries.py) applied; the answer is its result."""
+    """Propose one command (see node/records/entries.py). The promise resolves with its result."""
 
     command: list[Any]
     promise: Promise[Any] = field(default_factory=Promise)
@@ -38,21 +38,21 @@ class Submit:
 
 @dataclass(slots=True)
 class ClientGone:
-    """A connection has ended: what waits for it is dropped."""
+    """A client disconnected: drop its publishes that are waiting for admission."""
 
     client: str
 
 
 @dataclass(slots=True)
 class ClientsGone:
-    """A node is gone with all its clients, whose names begin so."""
+    """A node disconnected: drop the waiting publishes of all clients whose names start with `prefix`."""
 
     prefix: str
 
 
 @dataclass(slots=True)
 class DeadLettered:
-    """These records of the outbox are in the dead-letter queue."""
+    """Remove records from the outbox, now that the dead-letter queue has stored them."""
 
     moved: Range
     promise: Promise[None] = field(default_factory=Promise)
@@ -60,41 +60,41 @@ class DeadLettered:
 
 @dataclass(slots=True)
 class ConsumersGone:
-    """Consumers are gone, and what they hold comes back: the node that they were clients of says so."""
+    """Detach consumers and requeue their leased records. Sent by the node that they were connected to."""
 
     consumers: list[str]
     promise: Promise[None] = field(default_factory=Promise)
     cancelled: bool = False
-    """Their clients have said so: they do not come back."""
+    """Whether the clients cancelled explicitly, and so are not expected to reconnect."""
     loss: Loss = CRASHED
 
 
 @dataclass(slots=True)
 class NodesChanged:
-    """Nodes have started anew, are dead or were removed: consumers of their earlier lives are gone."""
+    """A node restarted, died or was removed: release the leases of its former consumers."""
 
 
 @dataclass(slots=True)
 class SettingsChanged:
-    """The topic or queue has other settings now."""
+    """The settings of the topic or queue changed."""
 
 
 class SubscriptionsChanged:
-    """The catalogue has other shared subscriptions of the topic."""
+    """The topic's shared subscriptions changed in the catalogue."""
 
 
 @dataclass(slots=True)
 class Look:
-    """Something may be possible now that was not before: grant, or retry what waits."""
+    """Run a turn to grant leases and resume paused deliveries."""
 
 
 @dataclass(slots=True)
 class Alarm:
-    """The time has come that the partition asked to be woken at."""
+    """The partition's timer fired."""
 
 
 def turn_away(messages: list[Any], error: PlaitError) -> None:
-    """Answer those of them that somebody waits for."""
+    """Reject the promise of every message that has one."""
     for message in messages:
         promise = getattr(message, "promise", None)
         if promise is not None:

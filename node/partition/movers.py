@@ -1,4 +1,4 @@
-"""Those who take records of a queue to other queues, while this replica leads: dead letters and redrives."""
+"""Owns the background tasks that move a queue's records to other queues: dead-lettering and redrive."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from replication.storage.log import GroupLog
 
 
 class Movers:
-    """Of one partition; a topic's has none."""
+    """The dead-letter and redrive movers of one queue partition. Does nothing for a topic."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Movers:
         dead_lettered: Callable[[Range], Promise[None]],
         post: Callable[[Submit], None],
     ) -> None:
-        """`dead_lettered`: note that these are in the dead-letter queue. `post`: into the partition's mailbox."""
+        """`dead_lettered` commits that a range has been moved. `post` sends to the partition's mailbox."""
         self.redriving: Redriving | None = None
         self._dead_letters: DeadLetters | None = None
         self._term = 0
@@ -56,7 +56,7 @@ class Movers:
         self.go_by(topic.settings)
 
     def go_by(self, settings: Settings) -> None:
-        """Dead letters go where these settings say from now on."""
+        """Update the dead-letter target, creating the mover when one is first configured."""
         target = settings.dead_letter
         if self._dead_letters is not None:
             self._dead_letters.target = target or ""
@@ -65,7 +65,7 @@ class Movers:
             self._dead_letters.begin(self._term)
 
     def begin(self, term: int) -> None:
-        """This replica leads a new term (0: it leads no more)."""
+        """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         for mover in (self._dead_letters, self.redriving):
             if mover is not None:
@@ -73,11 +73,11 @@ class Movers:
 
     @property
     def letters_problem(self) -> str:
-        """Why dead letters wait; "": they go on, or there are none, or this replica does not lead."""
+        """The error that is blocking dead letters on the leader, or an empty string."""
         return self._dead_letters.problem if self._dead_letters is not None else ""
 
     def look(self) -> None:
-        """There may be something to move."""
+        """Start each mover that has work."""
         if self._dead_letters is not None:
             self._dead_letters.look()
         if self.redriving is not None:

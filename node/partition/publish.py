@@ -1,8 +1,6 @@
-"""The leader's side of publishing: duplicates, admission, offsets.
+"""The leader's publish path: deduplication, validation, admission and offset assignment.
 
-    batch ──duplicate?──> answered    ──admission──> refused | waits | admitted ──offset──> proposed ──> committed
-
-Soft state: what is proposed and not committed. It begins empty with every term.
+The state here covers publishes that are not committed yet. It is not replicated and starts empty in each term.
 """
 
 from __future__ import annotations
@@ -35,35 +33,34 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 
 PUBLISH_WAIT_MS = 25_000
-"""How long a publish may wait for admission before it is refused, at the most and where nothing else is said."""
+"""Default and maximum time that a publish waits for admission before it is rejected."""
 SPECIALS_MAX = 2_000_000
-"""Records of one partition that ask for something and are not done; publishes of further ones are refused."""
+"""Maximum unsettled records with delivery options per partition. Further such publishes are rejected."""
 WISHES_MAX = 5_000
-"""Records of one batch that ask for something else than the one before them: all replicas note them in one go."""
+"""Maximum changes of delivery options between consecutive records of a batch, which replicas apply in one step."""
 SPECIALS_RETRY_MS = 1_000
-"""What their producers are told to wait."""
+"""Retry delay suggested when a partition has too many records with delivery options or deduplication ids."""
 
 LETTERS_RECORDS_MIN = 10_000
-"""Dead letters of a queue with a limit that may wait for their queue, if the limit is lower. Beyond it and the
-limit publishes are refused."""
+"""A bounded queue rejects publishes once its pending dead letters reach both this count and its record limit."""
 LETTERS_BYTES_MIN = 64 << 20
-"""The same in bytes."""
+"""A bounded queue rejects publishes once its pending dead letters reach both this size and its byte limit."""
 LETTERS_RETRY_MS = 500
-"""What their producers are told to wait."""
+"""Retry delay suggested when a queue has too many pending dead letters."""
 
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """A batch that is on disk on a majority."""
+    """The result of a publish that a majority of replicas has synced."""
 
     partition: int
     base_offset: int
     timestamp_ms: int
-    """When the leader took it."""
+    """The log time at which the leader accepted the batch."""
     throttle_ms: int
-    """How long the producer should keep quiet now."""
+    """How long the producer should wait before publishing again."""
     duplicate: bool
-    """It was stored by an earlier request of the same producer; this one stored nothing."""
+    """Whether an earlier request from the same producer had already stored the batch."""
 
 
 @dataclass(slots=True)
@@ -73,28 +70,28 @@ class Publish:
     batch: Buffer
     header: BatchHeader
     client: str
-    """Whose fair share and whose permits: the connection, with its node if that is another one."""
+    """The connection that admission charges, prefixed with its node if the publish was forwarded."""
     origin: Origin = NO_ORIGIN
-    """Of a publish that may be sent again: it is stored once."""
+    """The forwarded request id, which deduplicates retries between nodes."""
     promise: Promise[Published] = field(default_factory=Promise)
     through: int = 0
-    """The node that it came by way of; 0: it is a client's of this one."""
+    """The id of the forwarding node, or 0 for a local client."""
     wait_ms: int = PUBLISH_WAIT_MS
-    """How long it may wait for admission."""
+    """Maximum wait for admission."""
     permit: Permit | None = None
     throttle_ms: int = 0
     followers: list[tuple[Promise[Published], bool]] = field(default_factory=list)
-    """Repetitions of it that came while it was under way; whether they are to be told that they are some."""
+    """Retries that arrived while this publish was in flight, each with the `duplicate` flag for its result."""
     asked: list[Wish] | None = None
-    """What its records ask for themselves, where somebody has looked (see `question`); None: nobody has."""
+    """The delivery options in the records' headers, or None if the batch was not inspected (see `validator`)."""
     refusal: Exception | None = None
-    """Why it is not stored, as whoever looked says; unless it is stored already."""
+    """A validation error to reject the publish with, unless it is a retry of an accepted batch."""
     wishes: Sequence[Wish] = ()
-    """What they ask for, with the queue's settings."""
+    """The records' delivery options combined with the queue's settings."""
 
 
 class Publishing:
-    """The publishes of one partition that are under way."""
+    """Tracks a partition's publishes from arrival to commit."""
 
     def __init__(
         self,
@@ -105,27 +102,27 @@ class Publishing:
         settings: QueueSettings | None = None,
     ) -> None:
         self.settings = settings
-        """Of a queue, whose records may ask for something."""
+        """The queue's settings, or None for a topic, which has no delivery options."""
         self.features: Callable[[], int] = lambda: FEATURES
         self.needs_keys = False
-        """The topic is compacted."""
+        """Whether records must have keys because the topic is compacted."""
         self._name = name
         self._partition = partition
         self._state = state
         self._admission = admission
         self._producers = SpeculativeProducers(state.producers)
-        self._waiting: dict[int, Publish] = {}  # by admission's ticket
+        self._waiting: dict[int, Publish] = {}  # by admission ticket
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
-        self._by_origin: dict[Origin, Publish] = {}  # of those that wait or are proposed
+        self._by_origin: dict[Origin, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
-        self.proposed_next = state.next_offset  # the offset behind everything proposed; >= state.next_offset
-        self._unplaced: deque[int] = deque()  # first offsets of what cannot be leased before it is applied
+        self.proposed_next = state.next_offset  # the offset after the last proposed record
+        self._unplaced: deque[int] = deque()  # base offsets of batches that cannot be leased until applied
         self.proposals: list[tuple[Proposal, Publish]] = []
         self.stamp_ms = 0
         self.traffic = Traffic()
 
     def begin(self, stamp_ms: int) -> None:
-        """A term begins: everything that is in the log is applied."""
+        """Reset for a new term. The whole log must have been applied."""
         self.stamp_ms = stamp_ms
         self._producers = SpeculativeProducers(self._state.producers)
         self.proposed_next = self._state.next_offset
@@ -133,11 +130,11 @@ class Publishing:
 
     @property
     def leasable_next(self) -> int:
-        """The offset behind everything that can be leased in the order of offsets, applied or not."""
+        """The offset below which records can be leased in offset order, even if they are not applied yet."""
         return self._unplaced[0] if self._unplaced else self.proposed_next
 
     def offer(self, publish: Publish, now_ns: int) -> None:
-        """Take up one publish: answered, waiting, or among `proposals` when this returns."""
+        """Process a publish. On return it is completed, waiting, or queued in `proposals`."""
         if self._was_taken(publish) or self._is_repetition(publish):
             return
         if publish.refusal is not None:
@@ -171,8 +168,10 @@ class Publishing:
                 self._by_origin[publish.origin] = publish
 
     def question(self, publish: Publish) -> Callable[[int], list[Wish] | None] | None:
-        """What is to be found out about a batch, for its `asked`, before it is offered, as it may take long (see
-        Inspection); None: nothing."""
+        """Return the potentially slow check to run before `offer`, or None if the batch needs none.
+
+        The caller stores the check's result in `publish.header_options`.
+        """
         if self.settings is not None:
             return partial(asked_of, publish.batch, publish.header)
         if self.needs_keys and publish.header.producer_id < OUTBOX_PRODUCERS:
@@ -180,11 +179,11 @@ class Publishing:
         return None
 
     def tick(self, now_ns: int) -> None:
-        """Take up what waited and may go on now, or has waited long enough."""
+        """Admit waiting publishes that now fit, and reject those that have timed out."""
         self._answer(self._admission.tick(now_ns, self.backlog()), now_ns)
 
     def committed(self, publish: Publish, base_offset: int, stamp_ms: int, now_ns: int) -> None:
-        """The batch is on disk on a majority and applied. `tick` when all that were applied with it are told."""
+        """Acknowledge an applied batch. Call `tick` after the last of the batches that were applied together."""
         traffic = self.traffic
         traffic.batches += 1
         traffic.records += publish.header.count
@@ -198,20 +197,20 @@ class Publishing:
         self._give_back(publish, now_ns)
 
     def release_client(self, client: str) -> None:
-        """A connection is gone: what waits for it is dropped; what is proposed goes on to be committed."""
+        """Drop a disconnected client's waiting publishes. Those already proposed still commit."""
         self._admission.cancel_owner(client)
-        gone = Closed("the client is gone; its publish was not stored")
+        gone = Closed("the client disconnected; its publish was not stored")
         for ticket in [ticket for ticket, publish in self._waiting.items() if publish.client == client]:
             self._drop(self._waiting.pop(ticket), gone)
 
     def release_clients(self, prefix: str) -> None:
-        """As `release_client` for everyone whose name begins so: a node is gone with its clients."""
+        """Drop the waiting publishes of all clients whose names start with `prefix`."""
         for client in dict.fromkeys(publish.client for publish in self._waiting.values()):
             if client.startswith(prefix):
                 self.release_client(client)
 
     def reset(self, error: PlaitError, now_ns: int) -> None:
-        """This replica leads no more: what waited, or was about to be proposed, is answered with the error."""
+        """Reject every publish that has not been proposed, because leadership has ended."""
         waiting, self._waiting = self._waiting, {}
         for ticket, publish in waiting.items():
             self._admission.cancel(ticket)
@@ -221,7 +220,7 @@ class Publishing:
             self.lost(publish, error, now_ns)
 
     def withdraw(self) -> None:
-        """What is among `proposals` will not be proposed: the offsets and sequences that it was given are free."""
+        """Discard `proposals` and roll back the offsets and sequence numbers assigned to them."""
         for _, publish in reversed(self.proposals):
             self.proposed_next -= publish.header.count
             if self._unplaced and self._unplaced[-1] == self.proposed_next:
@@ -231,18 +230,18 @@ class Publishing:
         self.proposals.clear()
 
     def lost(self, publish: Publish, error: PlaitError, now_ns: int) -> None:
-        """An admitted batch will not be heard of again."""
+        """Reject an admitted publish and release its permit."""
         self._drop(publish, error)
         self._give_back(publish, now_ns)
 
     def backlog(self) -> Backlog:
-        """What the limits of a queue are about; not counted where there are none."""
+        """Return the backlog to check against the queue's limits, or NO_BACKLOG if it has no limits."""
         if not self._admission.limits_backlog:
             return NO_BACKLOG
         return Backlog(self._state.backlog_records(), self._state.backlog_bytes())
 
     def _was_taken(self, publish: Publish) -> bool:
-        """Whether its node sends it again, and the first one was taken: then that one's answer is for both."""
+        """Give a forwarded retry the result of the original request. Return False if `publish` is not a retry."""
         origin = publish.origin
         if origin == NO_ORIGIN:
             return False
@@ -257,8 +256,9 @@ class Publishing:
         elif isinstance(found, Forgotten):
             publish.promise.reject(
                 OutcomeUnknown(
-                    f"{self._name} was sent a publish again so late that it does not know any more whether the "
-                    "first one was stored; this one was not: an idempotent producer may send it again",
+                    f"a forwarded publish was retried too late for {self._name} to know whether the "
+                    "first attempt was stored; the retry was not stored, and an idempotent producer can "
+                    "send it again safely",
                     forgotten=True,
                 )
             )
@@ -280,7 +280,7 @@ class Publishing:
         return False
 
     def _give_back(self, publish: Publish, now_ns: int) -> None:
-        """Its permit ends; whoever waits is served by the next `tick`, which admission asks for."""
+        """Release the admission permit. The next `tick`, which admission schedules, serves waiting publishes."""
         if publish.permit is not None:
             self._admission.give_back(now_ns, publish.permit)
 
@@ -294,7 +294,7 @@ class Publishing:
             return
         publish.permit, publish.throttle_ms = outcome.permit, outcome.throttle_ms
         if publish.promise.abandoned and not publish.followers:
-            self._drop(publish, Closed("nobody waits for the publish any more; it was not stored"))
+            self._drop(publish, Closed("the publish was cancelled and not stored"))
             self._give_back(publish, now_ns)
             return
         if not self._begin_sequence(publish):
@@ -305,10 +305,10 @@ class Publishing:
         self._propose(publish)
 
     def _begin_sequence(self, publish: Publish) -> bool:
-        """Whether the batch follows its producer's last one; if not, it is answered."""
+        """Register the batch's producer sequence. If it is a duplicate or invalid, handle it and return False."""
         if publish.header.producer_id < 0:
             return True
-        if self._is_repetition(publish):  # it waited, and the first of the two went ahead meanwhile
+        if self._is_repetition(publish):  # the original was admitted while this retry waited
             self._forget(publish)
             for follower, _ in publish.followers:
                 publish.promise.then(follower.take)
@@ -334,7 +334,7 @@ class Publishing:
         self.proposed_next += header.count
 
     def _look_at_keys(self, publish: Publish) -> PlaitError | None:
-        """Why a compacted topic does not take it. Dead letters are taken without keys: who could give them any?"""
+        """Return an error if a record for a compacted topic has no key. Dead letters are exempt."""
         if publish.header.producer_id >= OUTBOX_PRODUCERS or publish.asked is not None:
             return None
         try:
@@ -344,9 +344,10 @@ class Publishing:
         return None
 
     def _look_at_letters(self, publish: Publish) -> PlaitError | None:
-        """Why a queue with a limit takes nothing: as much as it may hold waits for its dead-letter queue.
+        """Return Overloaded if a bounded queue has too many pending dead letters.
 
-        Dead letters of others it takes: two queues that are each other's would wait for each other for ever."""
+        Incoming dead letters are exempt, or two queues that dead-letter to each other would deadlock.
+        """
         if not self._admission.limits_backlog or publish.header.producer_id >= OUTBOX_PRODUCERS:
             return None
         limits, records = self._admission.limits, self._state.outbox.records
@@ -356,14 +357,15 @@ class Publishing:
         ):
             return None
         return Overloaded(
-            f"{records:,} messages that {self._name} has given up wait for its dead-letter queue, which does not "
-            "take them; nothing was stored: see to it that it is there and has room, or name another one",
+            f"{records:,} dead letters from {self._name} are waiting for its dead-letter queue; nothing "
+            "was stored: make sure that the dead-letter queue exists and has room, or configure another "
+            "one",
             reason="dead-letters",
             retry_after_ms=LETTERS_RETRY_MS,
         )
 
     def _look_at_wishes(self, publish: Publish, settings: QueueSettings) -> PlaitError | None:
-        """Note what the records ask for; why that cannot be."""
+        """Set `publish.options`. Return an error if the delivery options are invalid or exceed a limit."""
         try:
             publish.wishes = wishes_of(publish.batch, publish.header, settings, publish.asked)
             if publish.wishes:
@@ -375,14 +377,16 @@ class Publishing:
             return None
         if len(publish.wishes) > WISHES_MAX:
             return BadRequest(
-                f"{len(publish.wishes):,} messages of the batch ask for something else than the one before them, "
-                f"{WISHES_MAX:,} is the limit; nothing was stored: publish them in smaller batches"
+                f"the batch changes delivery options {len(publish.wishes):,} times between consecutive "
+                f"messages, and {WISHES_MAX:,} is the limit; nothing was stored: publish them in smaller "
+                "batches"
             )
         names = state.dedup.is_full(self.stamp_ms) and any(wish.delivery.dedup for wish in publish.wishes)
         if names or state.specials >= SPECIALS_MAX:
             return Overloaded(
-                f"{self._name} has {state.specials:,} messages that wait for their time or turn and "
-                f"{len(state.dedup):,} deduplication ids, and takes no more of these now; nothing was stored",
+                f"{self._name} has reached its limit for messages with delivery options "
+                f"({state.specials:,} now) or deduplication ids ({len(state.dedup):,} now); nothing was "
+                "stored; try again later",
                 reason="specials",
                 retry_after_ms=SPECIALS_RETRY_MS,
             )
@@ -399,13 +403,13 @@ class Publishing:
         return specials
 
     def _placed(self, publish: Publish) -> None:
-        """Its records are where they belong in the order of leasing."""
+        """Let `leasable_next` advance past a batch that has been applied."""
         if publish.wishes or publish.header.is_transactional:
             while self._unplaced and self._unplaced[0] < self._state.next_offset:
                 self._unplaced.popleft()
 
     def _drop(self, publish: Publish, error: PlaitError) -> None:
-        """It ends with an error, for everyone who waits for it."""
+        """Reject a publish and the retries that are waiting for it."""
         self._forget(publish)
         for promise in (publish.promise, *(follower for follower, _ in publish.followers)):
             promise.reject(error)
@@ -422,7 +426,10 @@ def _key(header: BatchHeader) -> tuple[int, int, int]:
 
 
 def _with_keys(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish] | None:
-    """Nothing, if all records have a key; None: with less than BATCH_OPEN_BYTES that takes long to say."""
+    """Check that every record has a key, and return an empty list of delivery options.
+
+    Return None if the batch has too many records to check on the event loop. Raises PlaitError.
+    """
     if header.count > LOOK_HERE_RECORDS and open_bytes < BATCH_OPEN_BYTES:
         return None
     check_keys(batch, header, open_bytes)

@@ -1,13 +1,10 @@
-"""Who may consume a queue, and when it goes since nobody does: the leader's side of node/state/queue_usage.py.
+"""Exclusive consumers, auto-delete and queue expiry: the leader's side of node/state/queue_usage.py.
 
-    Attach ──may it?──> at once, or ATTEND ──> in the replicated state ──> served
-    nobody there ──every quarter of the queue's time──> UNUSED ──over──> the catalogue is asked to delete it
-    the last one has cancelled ──at once──────────────────┤
-    the last one was cut off ──CUT_OFF_MS without one─────┘
-
-Decided by whoever leads the queue's first partition; in the others a consumer is let in when it was let in there.
-While dead letters are on their way from any partition there is no UNUSED: the queue is not over, and who comes is
-served.
+The leader of a queue's first partition decides; the other partitions accept any consumer that it accepted. It
+registers consumers in the replicated state when these features need them, records idle time with UNUSED commands,
+and deletes the queue from the catalogue once it has expired. An auto-delete queue expires as soon as its last
+consumer cancels, or RECONNECT_GRACE_MS after that consumer disconnects. A queue does not expire while any of its
+partitions has pending dead letters.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ import structlog
 
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings, Settings
-from node.dispatch.dispatcher import Consumer
+from node.dispatch.consumer import Consumer
 from node.partition.context import PartitionContext
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -30,20 +27,21 @@ from replication.runtime.actor import Promise
 _logger = structlog.get_logger("plait.partition")
 
 COUNTS = 4
-"""Parts in which the time of an unused queue is counted: a change of leaders forgets the last one."""
+"""Number of steps in which an unused queue's idle time is replicated. A leader change loses at most one step."""
 RETURN_MS = 3_000
-"""How long a new leader waits for the consumers of the former one before another may be the only one."""
+"""How long a new leader waits for existing consumers to reattach before it accepts an exclusive consumer."""
 CUT_OFF_MS = 60_000
-"""How long a queue with `auto_delete` stays when its last consumer was cut off, and any when its leader is new:
-who uses it may be back in a moment. A node that has 10,000 queues takes a quarter of that to start."""
+"""How long an `auto_delete` queue outlives its last consumer's connection, and how long a new leader waits before
+expiring any queue. A node with 10,000 queues takes about a quarter of this time to start.
+"""
 DELETE_AGAIN_MS = 500
-"""Wait before the catalogue is asked again to delete a queue."""
+"""Delay before retrying the deletion of an expired queue."""
 LETTERS_AGAIN_MS = 250
-"""Wait before a queue that nobody uses is asked again whether its dead letters are out."""
+"""Interval at which an unused queue checks whether its dead letters have been moved."""
 
 
 class Tenure:
-    """Of one partition."""
+    """Enforces consumer exclusivity and deletes an unused queue. Active only on a queue's first partition."""
 
     def __init__(
         self,
@@ -53,7 +51,7 @@ class Tenure:
         context: PartitionContext,
         due: Callable[[], None],
     ) -> None:
-        """`due`: have somebody ask `next_ms` again."""
+        """`reschedule` is called when the result of `next_ms` may have changed."""
         self._topic = topic
         self._decides = number == 0 and topic.kind == "queue"
         self._state = state
@@ -62,32 +60,31 @@ class Tenure:
         self._due = due
         self._term = 0
         self._served_ms = 0
-        """The stamp with which this leader's term began."""
+        """The log time at which this term began."""
         self._stays_ms = 0
-        """The stamp before which the queue does not expire: its users may be about to come back."""
+        """The log time before which the queue must not expire, so that clients can reconnect."""
         self._returned_ns = 0
-        """When the consumers of the former leader are back, those that come back."""
+        """When the previous leader's consumers are assumed to have reattached."""
         self._coming: dict[str, Consumer] = {}
-        """Consumers whose ATTEND is under way."""
+        """Consumers whose attach is waiting for a command to be applied."""
         self._counting = False
         self._deleting = False
         self._cancelled_ms = -1
-        """The stamp with which a consumer has gone last whose client has said so."""
+        """The log time at which a consumer last cancelled explicitly."""
         self._auto_delete = False
         self._expires_ms: int | None = None
         self._has_letters = False
         self._letters_out_ms = -1
-        """The stamp up to which its time was counted when its dead letters were found to be out."""
+        """The value of `usage.counted_ms` when the queue was last found to have no pending dead letters."""
         self.go_by(topic.settings)
 
     def go_by(self, settings: Settings) -> None:
-        """These are the settings from now on."""
         if isinstance(settings, QueueSettings) and self._decides:
             self._auto_delete, self._expires_ms = settings.auto_delete, settings.expires_ms
             self._has_letters = settings.dead_letter is not None
 
     def begin(self, term: int, stamp_ms: int, *, alone: bool) -> None:
-        """This replica leads a new term (0: it leads no more); `alone`: there are no other nodes."""
+        """Start working as the leader of `term`, or stop if `term` is 0. `alone` means a single-node cluster."""
         self._term = term
         self._served_ms = stamp_ms
         self._stays_ms = stamp_ms + CUT_OFF_MS if self._state.log_time_ms else 0
@@ -97,16 +94,18 @@ class Tenure:
         was_led = self._state.log_time_ms > 0 and not alone
         self._returned_ns = self._clock.monotonic_ns() + RETURN_MS * 1_000_000 if was_led else 0
 
-    # consumers
+    # Consumers
 
     @property
     def notes(self) -> bool:
-        """Whether every consumer of the queue is in the replicated state."""
+        """Whether every consumer must be registered in the replicated state."""
         return self._auto_delete or self._expires_ms is not None
 
     def attach(self, consumer: Consumer, here: list[str]) -> list[Any] | None:
-        """A consumer comes, beside those that are `here`: the command that must be applied before it is served, if
-        there is one. Raises PlaitError when it may not consume."""
+        """Check that a consumer may attach, and return the command to apply first, if any.
+
+        Raises NotFound if the queue has expired, and InUse or Unavailable on an exclusivity conflict.
+        """
         if not self._decides:
             return None
         name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.terms.exclusive
@@ -115,9 +114,7 @@ class Tenure:
         if usage.exclusive not in ("", name):
             raise self._refusal(HAS_ONE)
         if any(other != name and coming.terms.exclusive for other, coming in self._coming.items()):
-            raise Unavailable(
-                f"{self._topic.name} is about to have a consumer of its own; nothing was done; try again"
-            )
+            raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
         if exclusive and usage.exclusive != name:
             self._check_alone(name, here)
         if usage.exclusive == name if exclusive else not self.notes or name in usage.consumers:
@@ -126,17 +123,17 @@ class Tenure:
         return [Command.ATTEND, name, exclusive]
 
     def expect(self, consumer: Consumer) -> None:
-        """It is served when a command is applied, unless it has left by then."""
+        """Mark a consumer as attaching until `finish_attach` or `leave` is called."""
         self._coming[consumer.consumer_id] = consumer
 
     def missing(self, here: list[str]) -> list[list[Any]]:
-        """Commands for those that are `here` and should be in the replicated state, since the settings changed."""
+        """Build commands that register attached consumers after auto-delete or expiry has been enabled."""
         if not self.notes:
             return []
         return [[Command.ATTEND, name, False] for name in here if name not in self._state.usage.consumers]
 
     def attended(self, consumer: Consumer, result: Any) -> PlaitError | None:
-        """What came of the command; why the consumer may not be served."""
+        """Handle the result of an attach command. Return an error if the consumer must be rejected."""
         came = self._coming.get(consumer.consumer_id) is consumer
         if came:
             del self._coming[consumer.consumer_id]
@@ -144,27 +141,27 @@ class Tenure:
             return result
         if result:
             return self._refusal(result)
-        return None if came else Unavailable("the consumer has left meanwhile; nothing was attached")
+        return None if came else Unavailable("the consumer left before it was attached")
 
     def leave(self, name: str) -> None:
-        """A consumer is none here any more, though it may be about to come."""
+        """Cancel a consumer's pending attach, if it has one."""
         self._coming.pop(name, None)
 
     def cancelled(self, consumers: Sequence[str], gone: Promise[None]) -> None:
-        """Consumers are about to be gone because their clients have said so: nobody waits for them."""
+        """Record an explicit cancel once `gone` completes, so that auto-delete skips the reconnect grace period."""
 
         def noted(_: Promise[None]) -> None:
-            if self._state.usage.left in consumers:  # else another one has left since, and may come back
+            if self._state.usage.left in consumers:  # otherwise another consumer left later and may reconnect
                 self._cancelled_ms = self._state.usage.counted_ms
 
         gone.then(noted)
 
     def _check_alone(self, name: str, here: list[str]) -> None:
-        """Whether a consumer can be the only one. Raises PlaitError."""
+        """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
         if self._clock.monotonic_ns() < self._returned_ns:
             raise Unavailable(
-                f"the leader of {self._topic.name} is new, and consumers of the former one may come back; nothing "
-                "was done; try again"
+                f"the leader of {self._topic.name} is new and is waiting for existing consumers to "
+                "reattach; try again"
             )
         holders = self._state.shared[QUEUE_SUBSCRIPTION].consumers()
         if any(other != name for other in (*here, *self._coming, *holders, *self._state.usage.consumers)):
@@ -173,17 +170,15 @@ class Tenure:
     def _refusal(self, why: int) -> PlaitError:
         queue = self._topic.name
         if why == IS_OVER:
-            return NotFound(
-                f"{queue} is being deleted, since nobody used it; nothing was attached: create it again"
-            )
+            return NotFound(f"{queue} is being deleted because it was unused; create it again")
         if why == HAS_OTHERS:
-            return InUse(f"{queue} has consumers, and this one wants to be the only one; it was not attached")
-        return InUse(f"{queue} has a consumer that is the only one; no other was attached")
+            return InUse(f"{queue} has consumers, so an exclusive consumer cannot attach")
+        return InUse(f"{queue} has an exclusive consumer, so no other consumer can attach")
 
-    # the end of the queue
+    # Expiry and auto-delete
 
     def next_ms(self) -> int | None:
-        """The stamp at which `count` has something to say; None: never, as things are."""
+        """Return the log time at which `idle_command` is next due, or None if nothing is scheduled."""
         usage = self._state.usage
         if not self.notes or usage.consumers or usage.over or self._counting:
             return None
@@ -198,8 +193,11 @@ class Tenure:
         return max(counted_ms + part_ms, self._stays_ms)
 
     def count(self, stamp_ms: int, here: Callable[[], list[str]]) -> list[Any] | None:
-        """The command that counts the time for which nobody has used the queue, when it is due. Should there be
-        somebody `here` after all, the one that says so: the node of a consumer may have been taken for dead."""
+        """Return the UNUSED command that records the queue's idle time, if it is due.
+
+        If a consumer is still attached, its node was wrongly declared dead; return a command that registers it
+        again.
+        """
         due_ms = self.next_ms()
         if due_ms is None or due_ms > stamp_ms:
             return None
@@ -215,11 +213,11 @@ class Tenure:
         return [Command.UNUSED, self._served_ms, 0 if ends_now else self._expires_ms]
 
     def counted(self, _: Any) -> None:
-        """The command was applied, or will never be."""
+        """Allow the next `idle_command`, whether the last one was applied or failed."""
         self._counting = False
 
     async def _let_letters_out(self, term: int, counted_ms: int) -> None:
-        """Wait until none is on its way any more, or somebody has used the queue since its time was counted."""
+        """Wait until no partition has pending dead letters, the queue is used again, or the term ends."""
         while term == self._term and counted_ms == self._state.usage.counted_ms:
             if not self._state.outbox and not await self._context.letters_wait(self._topic):
                 self._letters_out_ms = counted_ms
@@ -230,7 +228,7 @@ class Tenure:
             self._due()
 
     def look(self) -> None:
-        """The queue may be over: then have it deleted, until it is."""
+        """Start deleting the queue if it has expired."""
         if self._state.usage.over and self._term and not self._deleting:
             self._deleting = True
             self._context.tasks.spawn(f"{self._topic.name}/delete", self._delete)
@@ -238,7 +236,7 @@ class Tenure:
     async def _delete(self) -> None:
         _logger.info("queue is deleted, nobody uses it", queue=self._topic.name)
         try:
-            while self._term:  # it ends with the partition
+            while self._term:  # a successful deletion closes the partition, which ends the term
                 try:
                     await self._context.delete(self._topic).wait()
                 except NotFound:

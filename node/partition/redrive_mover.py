@@ -1,4 +1,4 @@
-"""The leader's side of a redrive: reads whence dead letters came, and moves them there, one batch at a time."""
+"""The leader's side of a redrive: moves dead letters back to their source queues, or to a given target."""
 
 from __future__ import annotations
 
@@ -29,18 +29,21 @@ from replication.storage.log import GroupLog
 _logger = structlog.get_logger("plait.partition")
 
 WAITING_RECORDS_MAX = 4 * MOVE_RECORDS
-"""Records of one redrive that are taken and have not arrived, from which on no more are taken."""
+"""Number of selected but not yet moved records at which a redrive stops selecting more."""
 TAKE_RANGES_MAX = 64
-"""Pieces that are taken in one step: where neighbours go to different queues, each is one."""
+"""Maximum record ranges that one redrive step selects. Adjacent records with different targets count separately.
+"""
 NO_DEATH = "no dead letter"
 NO_QUEUE = "its queue is gone"
 OF_A_TOPIC = "it comes from a topic"
 NOT_OURS = "its queue has other dead letters"
-"""Why records stay where they are."""
+"""Reasons for skipping a record. These texts are stored in the log and returned to clients, so they must not
+change.
+"""
 
 
 class Redriving:
-    """At most one task; none while no redrive is under way."""
+    """Runs a partition's redrive in one background task, one batch at a time."""
 
     def __init__(
         self,
@@ -50,9 +53,9 @@ class Redriving:
         context: PartitionContext,
         submit: Callable[[list[Any]], Promise[Any]],
     ) -> None:
-        """`submit`: have a command applied."""
+        """`submit` proposes a command and resolves with its result."""
         self.problem = ""
-        """Why it does not go on now."""
+        """The error that is blocking the redrive, or an empty string."""
         self._letter = letter
         self._state = state
         self._log = log
@@ -62,12 +65,12 @@ class Redriving:
         self._running = False
 
     def begin(self, term: int) -> None:
-        """This replica leads a new term (0: it leads no more)."""
+        """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         self.look()
 
     def look(self) -> None:
-        """There may be something to do."""
+        """Start the background task if a redrive is unfinished."""
         if self._term and not self._running and not self._state.redrive.is_over:
             self._running = True
             self._context.tasks.spawn(
@@ -75,7 +78,7 @@ class Redriving:
             )
 
     def status(self) -> dict[str, Any]:
-        """How far it is, for people; `problem` says why it does not go on."""
+        """Return the latest redrive's progress and any blocking `problem`, or an empty dict if there was none."""
         redrive = self._state.redrive
         return {**redrive.status(), "problem": self.problem} if redrive.number else {}
 
@@ -98,7 +101,7 @@ class Redriving:
         return redrive.number, redrive.at, redrive.moved, redrive.passed_on
 
     async def _take_and_move(self, source: RecordSource, term: int) -> str:
-        """Take some more, and move a batch to each target; what kept that from being done, as far as it did."""
+        """Select more records and move one batch to each target. Return the last error message, if any."""
         problem = ""
         try:
             await self._take(source, term)
@@ -107,7 +110,7 @@ class Redriving:
         for target in list(self._state.redrive.outboxes):
             try:
                 await self._move(source, term, target)
-            except PlaitError as error:  # the others are not held up by it
+            except PlaitError as error:  # one failing target must not block the others
                 problem = f"{target}: {error.message}"
         if self._state.redrive.is_to_pass_on and term == self._term:
             try:
@@ -117,7 +120,7 @@ class Redriving:
         return problem
 
     async def _pass_on(self, term: int) -> None:
-        """Have the next partition begin with what is left of the limit. Raises PlaitError."""
+        """Start the redrive on the next partition with the remaining limit. Raises PlaitError."""
         redrive, topic = self._state.redrive, self._context.topic(self._letter.queue)
         groups = topic.groups if topic is not None else ()
         if self._letter.group in groups[:-1]:
@@ -129,12 +132,15 @@ class Redriving:
             await self._submit([Command.REDRIVE_PASSED, QUEUE_SUBSCRIPTION, redrive.number]).wait()
 
     async def _take(self, source: RecordSource, term: int) -> None:
-        """Look at the next records, and have those taken that go somewhere, each to its key's partition."""
+        """Read the next records and commit each one's target queue and partition, which is chosen by key."""
         redrive, shared = self._state.redrive, self._state.shared[QUEUE_SUBSCRIPTION]
         if not redrive.is_looking or redrive.waiting >= WAITING_RECORDS_MAX:
             return
         if shared.window.range_room < MOVE_RECORDS:
-            raise Overloaded("what stays is in too many pieces: consume or purge some of it", reason="ranges")
+            raise Overloaded(
+                "the skipped messages form too many separate ranges: consume or purge some of them",
+                reason="ranges",
+            )
         number, at, order, left = redrive.number, redrive.at, redrive.order, redrive.left
         first = max(at, shared.window.floor)
         until = min(redrive.before, first + MOVE_RECORDS)
@@ -165,14 +171,15 @@ class Redriving:
             await self._submit(command).wait()
 
     def _whither(self, order: Order, origins: Sequence[str]) -> tuple[Topic | None, str]:
-        """Where a message goes that says where it died, the last time first; or why it stays. Raises NotFound.
+        """Return a message's target queue, or None and the reason to skip it.
 
-        It died here, too, if it has come back from this queue's own dead letters: it goes to where it was before.
+        `origins` lists the queues that dead-lettered the message, newest first. If this queue is among them, the
+        preceding queue is a candidate too. Raises NotFound if an explicit target has been deleted.
         """
         if order.target:
             target = self._context.topic(order.target)
             if target is None:
-                raise NotFound(f"there is no {order.target} any more")
+                raise NotFound(f"the redrive target {order.target} no longer exists")
             return target, ""
         refused = ""
         before = [former for later, former in pairwise(origins) if later == self._letter.queue]
@@ -184,15 +191,15 @@ class Redriving:
         return None, refused or NO_DEATH
 
     def _home(self, order: Order, origin: str) -> tuple[Topic | None, str]:
-        """The queue of that name, or why nothing goes there.
+        """Return the queue named `origin`, or None and the reason why it is not a valid target.
 
-        Anybody can write it into a message: it goes there only if that queue's dead letters come here, and if it
-        is one of whoever asks.
+        A producer can forge the origin header, so the queue must be in the requester's namespace and must use this
+        queue as its dead-letter queue.
         """
         queue = self._context.topic(origin) if origin.startswith(order.namespace) else None
         if queue is None:
             return None, NO_QUEUE
-        if queue.kind != "queue":  # all its subscriptions would get it, not the one that gave it up
+        if queue.kind != "queue":  # every subscription would get the message again
             return None, OF_A_TOPIC
         return (queue, "") if queue.settings.dead_letter == self._letter.queue else (None, NOT_OURS)
 
@@ -210,13 +217,13 @@ class Redriving:
         batch, moved = await pack_head(source, outbox, redrive.producer_id(group), kept)
         if term == self._term:
             await self._context.send_dead_letters(target, group, batch).wait()
-        # the answer came from the target's disk: whoever leads here now may say so, nobody else
+        # The target has stored the batch. Record that only if the term has not changed.
         if term == self._term:
             await self._submit([Command.REDRIVEN, QUEUE_SUBSCRIPTION, number, target, *moved]).wait()
 
 
 async def _read(source: RecordSource, ranges: list[Range]) -> list[tuple[int, list[str], bytes | None]]:
-    """(offset, the queues where it died, the last one first, key or group) of each of these."""
+    """Read each record's offset, dead-letter origins (newest first), and key or message group."""
     found: list[tuple[int, list[str], bytes | None]] = []
     for first, last in ranges:
         while first <= last:

@@ -1,8 +1,7 @@
-"""Settings that a partition has confirmed hold under every later leader, however far its catalogue is behind.
+"""Replicates queue settings, and keeps a leader with a stale catalogue from serving under old settings.
 
-    Heed(17) ──> HEED 17 in the partition's log ──> a new leader whose node knows 16 serves when that knows 17
-
-By the former settings it would deliver from a paused queue, or remove what a topic is to keep by now.
+A partition confirms a settings change by writing the catalogue version to its log. A later leader serves only once
+its node has that version. Otherwise it could deliver from a paused queue, or trim records that must now be kept.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ from replication.group.driver import Group
 from replication.machine.interface import RoleChange
 
 CATALOGUE_LOOK_MS = 20
-"""How often a leader that waits for its node's catalogue looks whether that has caught up."""
+"""Interval at which a new leader checks whether its node's catalogue has caught up."""
 CATALOGUE_LOOKS_MAX = 25
-"""Looks in vain after which it asks another replica to lead."""
+"""Number of failed catalogue checks after which a new leader tries to transfer its leadership."""
 
 
 class Heeding:
-    """Of one replica: stands between the role that its group gives it, and the one that it takes."""
+    """Delays a replica's leadership until the local catalogue has the version that the partition requires."""
 
     __slots__ = ("_context", "_state", "_waiting")
 
@@ -41,7 +40,10 @@ class Heeding:
         self._waiting: RoleChange | None = None
 
     def role_for_now(self, change: RoleChange, group: Group, later: Callable[[RoleChange], None]) -> RoleChange:
-        """That one; or a leader that is not ready, and `later` is told when it is, if it still leads."""
+        """Return `change`, marked as not ready if the catalogue is behind.
+
+        In that case `on_ready` is called once the catalogue catches up, unless the role changes first.
+        """
         self._waiting = change if change.ready and self._is_behind() else None
         if self._waiting is None:
             return change
@@ -49,7 +51,7 @@ class Heeding:
         return replace(change, ready=False)
 
     def close(self) -> None:
-        """The replica takes no role any more."""
+        """Cancel any delayed role change."""
         self._waiting = None
 
     def _is_behind(self) -> bool:
@@ -61,7 +63,7 @@ class Heeding:
             looks += 1
             if looks % CATALOGUE_LOOKS_MAX == 0 and (heir := choose_heir(group, lambda node: True, asked)):
                 asked[heir.node] += 1
-                group.transfer(heir.replica)  # whether it works shows in the next role
+                group.transfer(heir.replica)  # success arrives as a role change
             await clock.sleep_until(clock.monotonic_ns() + CATALOGUE_LOOK_MS * NS_PER_MS)
         if self._waiting is change:
             later(change)

@@ -1,10 +1,7 @@
-"""A topic's partition follows the catalogue: its state has the shared subscriptions that are there, and no others.
+"""Keeps a topic partition's shared subscriptions in sync with the catalogue.
 
-    catalogue ──missing here──> where does it start? ──> SHARE ──(applied)──> its consumers, its dead letters
-              └─not there any more─────────────────────> UNSHARE ──(applied)──> its consumers are told
-
-Only the leader acts: when it begins to lead, when the catalogue changes, and when it is asked to
-(node/rpc/partition.py). It may know less than others: what is younger than its catalogue it leaves alone.
+The leader proposes SHARE for missing subscriptions and UNSHARE for deleted ones: when its term starts, when the
+catalogue changes, and on request. Its catalogue may be stale, so it leaves newer subscriptions alone.
 """
 
 from __future__ import annotations
@@ -40,12 +37,13 @@ from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
 LETTERS_SHIFT = 32
-"""Dead letters of a subscription are numbered as those of a group that no queue has: its id, shifted by so many
-bits, and its group's number behind it."""
+"""A subscription publishes dead letters under the pseudo group number `(subscription id << shift) + Raft group`,
+which cannot collide with a queue's.
+"""
 
 
 class Subscribing:
-    """Of one partition. Soft: a new leader begins without anything."""
+    """Creates and deletes one partition's shared subscriptions, and runs their filters and dead-letter movers."""
 
     def __init__(
         self,
@@ -68,26 +66,26 @@ class Subscribing:
         self._context = context
         self._log = log
         self._term = 0
-        self._letters: dict[int, DeadLetters] = {}  # by the subscription's id
-        self._sifting: dict[int, Sifting] = {}  # likewise, of those with a filter
+        self._letters: dict[int, DeadLetters] = {}  # by subscription id
+        self._sifting: dict[int, Sifting] = {}  # by subscription id
         consumers.unreadable = self._pass_over
-        self._under_way: dict[int, Promise[bool]] = {}  # likewise
+        self._under_way: dict[int, Promise[bool]] = {}  # pending SHARE commands, by subscription id
 
     def begin(self, term: int) -> None:
-        """This replica leads a new term (0: it leads no more)."""
+        """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         for letters in self._letters.values():
             letters.begin(0)
         for sifting in self._sifting.values():
             sifting.look(False)
-        self._letters.clear()  # they know the state as it was: by the next term a snapshot may have replaced it
+        self._letters.clear()  # they refer to state that a snapshot may replace before the next term
         self._sifting.clear()
         if term:
             self._state.resubscribed = False
             self.look()
 
     def look(self) -> None:
-        """The catalogue may say something else, or the replica has begun to lead."""
+        """Create and delete subscriptions to match the catalogue. Does nothing on a follower."""
         if not self._term:
             return
         version, there = self._context.subscriptions(self._topic.topic_id)
@@ -101,7 +99,10 @@ class Subscribing:
                 self._unshare(name, subscribed.subscription_id)
 
     def subscribe(self, wanted: Subscription) -> Promise[bool]:
-        """Have the state have it. Rejects with NotLeader, and what else looking for a time may come to."""
+        """Create a subscription on this partition unless it exists.
+
+        Rejects with NotLeader, NotFound if it has been deleted, or an error from looking up its start time.
+        """
         number = wanted.subscription_id
         found = self._state.subscribed.get(wanted.name)
         if found is not None and found.subscription_id >= number:
@@ -111,7 +112,7 @@ class Subscribing:
             return done
         promise = self._under_way.get(number)
         if promise is None and self._is_over(wanted):
-            promise = rejected(NotFound(f"subscription {wanted.name} was deleted meanwhile; nothing was done"))
+            promise = rejected(NotFound(f"subscription {wanted.name} was deleted; nothing was done"))
         if promise is None:
             settings = wanted.settings
             rules = Rules(settings.max_deliveries or 0, settings.dead_letter is not None)
@@ -121,14 +122,14 @@ class Subscribing:
         return promise
 
     def seek(self, name: str, subscription_id: int, start: str | int, start_ms: int | None) -> Promise[int]:
-        """Have a subscription begin anew; resolves with the offset. Rejects with NotFound where there is none."""
+        """Move a subscription to an offset or timestamp. Resolves with the new offset, or rejects with NotFound."""
         sought: Promise[int] = Promise()
 
         def answered(done: Promise[Any]) -> None:
             if done.error is not None:
                 sought.reject(done.error)
             elif done.value is None:
-                sought.reject(NotFound(f"subscription {name!r} is not there (any more); nothing was changed"))
+                sought.reject(NotFound(f"subscription {name!r} does not exist; nothing was changed"))
             else:
                 sought.resolve(done.value)
 
@@ -136,7 +137,7 @@ class Subscribing:
         return sought
 
     def act(self) -> None:
-        """Something was applied while this replica leads, or somebody has attached."""
+        """Clean up deleted subscriptions and start background work, after an apply or a consumer's attach."""
         state = self._state
         if state.resubscribed:
             state.resubscribed = False
@@ -154,17 +155,17 @@ class Subscribing:
                     consumed = self._consumers.attached(name) > 0
                     self._sifting[subscribed.subscription_id].look(consumed)
 
-    # inside
-
     def _start_of(self, wanted: Subscription) -> tuple[int, int | None]:
-        """The offset to begin at, or the time, if there is one."""
+        """Return a subscription's start offset, and its start timestamp, which takes precedence if set."""
         if self._number >= wanted.partitions:
-            return 0, None  # nothing of this partition is older than the subscription
+            return 0, None  # the partition was added after the subscription
         return _offset_of(wanted.settings.start), wanted.settings.start_ms
 
     def _placed(self, command: list[Any], offset: int, start_ms: int | None) -> Promise[Any]:
-        """Have a command applied whose fourth part is an offset, or that of a time if there is one. An offset that
-        the log does not have becomes the nearest one that it has."""
+        """Submit a command with `command[3]` set to `offset`, or to the offset at `start_ms` if that is given.
+
+        The state machine clamps the offset to the log's range.
+        """
         if start_ms is None:
             command[3] = offset
             return self._submit(command)
@@ -184,18 +185,18 @@ class Subscribing:
 
     def _subscribed(self, wanted: Subscription, done: Promise[bool]) -> None:
         self._under_way.pop(wanted.subscription_id, None)
-        if done.error is None and self._is_over(wanted):  # since it was asked for: nobody else would look again
+        if done.error is None and self._is_over(wanted):  # deleted while SHARE was in flight
             self._unshare(wanted.name, wanted.subscription_id)
         elif done.error is None:
             self._keep(wanted)
 
     def _unshare(self, name: str, subscription_id: int) -> None:
-        """It goes, and no later leader whose catalogue has it still begins it anew (node/partition/settings_barrier.py)."""
+        """Delete a subscription, after a settings barrier that keeps a stale leader from recreating it."""
         self._submit([Command.HEED, self._context.catalogue_version()])
         self._submit([Command.UNSHARE, name, subscription_id])
 
     def _is_over(self, wanted: Subscription) -> bool:
-        """Whether the catalogue has had it, and has it no more."""
+        """Return whether the local catalogue shows that the subscription has been deleted."""
         version, there = self._context.subscriptions(self._topic.topic_id)
         found = there.get(wanted.name)
         return wanted.subscription_id <= version and (
@@ -203,7 +204,7 @@ class Subscribing:
         )
 
     def _keep(self, wanted: Subscription) -> None:
-        """The state has it: from now on what it gives up is moved, and what it does not want is found."""
+        """Start an existing subscription's filter scanner and dead-letter mover, if it needs them."""
         state, number = self._state, wanted.subscription_id
         subscribed = state.subscribed.get(wanted.name)
         if subscribed is None or subscribed.subscription_id != number:
@@ -220,7 +221,7 @@ class Subscribing:
                 lambda: state.readable_next,
                 lambda found: self._submit([Command.SIFT, wanted.name, number, *found]),
             )
-            # consumers may have come before this node's catalogue knew of it
+            # Consumers may have attached before the local catalogue had the subscription.
             self._sifting[number].look(self._consumers.attached(wanted.name) > 0)
         if target is not None and number not in self._letters:
             group = (number << LETTERS_SHIFT) + topic.groups[self._number]
@@ -242,7 +243,7 @@ class Subscribing:
 
     def _pass_over(self, name: str, item: LeaseItem) -> None:
         command = Command.DROP_UNDECODABLE if self._context.features() >= ACCOUNTING_FEATURE else Command.ACK
-        self._submit([command, name, [list(item)]])  # should it get lost, its lease ends, and it is met again
+        self._submit([command, name, [list(item)]])  # if this fails, the lease expires and the drop is retried
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

@@ -1,4 +1,4 @@
-"""The story of one message: what it is now, and the events that led to it, as far as the trail remembers. Pure."""
+"""Builds a message trace from the record's current state and the subscription's history. Does no I/O."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from node.delivery.subscription import SharedSubscription
 from node.partition.browse_cursor import word_of
 
 GONE = "gone"
-"""How it ended is forgotten."""
+"""The state of a settled record whose outcome is no longer in the history."""
 
 
 def story(shared: SharedSubscription, offset: int, now_ms: int, dead_letter: str = "") -> dict[str, Any]:
-    """Of a record that was stored: `state` and `events`, the oldest first. `dead_letter`: the queue for what is
-    given up, where the trail does not say which one it was.
+    """Return a stored record's `state` and its `events`, oldest first.
 
-    `state` is a word of node/partition/browse_cursor.py, or says how it ended. Of what happened from `known_since_ms` on no event
-    is forgotten, and from `acks_since_ms` on no acknowledgement either.
+    `state` is a result of `state_name`, or the record's final outcome. Events are complete from `known_since_ms`
+    on, and acknowledgements from `acks_since_ms` on. `dead_letter` is the queue to report for a dead-letter event
+    that names none.
     """
     acks_since_ms, known_since_ms = shared.trail.known_since(now_ms)
     events = shared.trail.of(offset, now_ms)

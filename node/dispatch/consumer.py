@@ -1,0 +1,85 @@
+"""A consumer as the partition leader sees it, and the records granted and delivered to it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from node.dispatch.poison_isolation import Isolation
+from plait.wire.batch import RecordRun
+from plait.wire.errors import PlaitError
+from replication.machine.interface import Range
+
+
+class LeasedRun(NamedTuple):
+    """Consecutive records leased to a consumer, with their lease id and delivery count."""
+
+    lease_id: int
+    deliveries: int
+    run: RecordRun
+    isolation_ms: int = 0
+    """For a suspected poison message leased alone, how long the consumer should get nothing from other partitions.
+    """
+
+
+UNPLACED = -1
+"""The `since_ms` of a new consumer, which the leader replaces with the current log time."""
+
+
+class Terms(NamedTuple):
+    """Options that determine how a consumer competes with the queue's other consumers."""
+
+    priority: int = 0
+    """A consumer gets messages only while no consumer with a higher priority can take more."""
+    since_ms: int = 0
+    """The log time of the first attach to partition 0, used by all partitions. Among consumers of equal priority,
+    the oldest becomes the single active consumer.
+    """
+    exclusive: bool = False
+    """Whether this must be the queue's only consumer."""
+
+
+PLAIN_TERMS = Terms()
+
+
+@dataclass(slots=True)
+class Consumer:
+    """One consumer of one subscription, at one partition."""
+
+    consumer_id: str
+    """An id of the form `node.incarnation.number`, never reused."""
+    subscription: str
+    prefetch: int
+    """Maximum unacknowledged records."""
+    lease_ms: int
+    deliver: Callable[[list[LeasedRun]], None]
+    """Receives leased records, or an empty list when one of this consumer's leases has timed out."""
+    gone: Callable[[PlaitError], None]
+    terms: Terms = PLAIN_TERMS
+    reserved: int = 0
+    """Records in soft leases, or in lease commands that have not been applied yet."""
+    paused: bool = False
+    throttled: bool = False
+    """Whether new leases are withheld because the client's prefetch buffer is full."""
+    detached: bool = False
+    isolation: Isolation = field(default_factory=Isolation)
+
+    @property
+    def rank(self) -> tuple[int, int, list[int]]:
+        """The sort key whose minimum is the single active consumer. It is the same in all partitions."""
+        return -self.terms.priority, self.terms.since_ms, [int(part) for part in self.consumer_id.split(".")]
+
+
+Delivered = tuple[int, int]
+"""The (lease id, offset) of the last record delivered to a consumer."""
+NOTHING_DELIVERED: Delivered = (-1, -1)
+
+
+@dataclass(slots=True, eq=False)
+class Grant:
+    """Records that the leader has selected to lease to a consumer."""
+
+    consumer: Consumer
+    ranges: list[Range]
+    records: int
