@@ -66,7 +66,7 @@ def together(commands: int, waiter: Waiter) -> Waiter:
 
 
 def in_entries(
-    commands: Iterable[Waiting], costs: Costs, cut: Cut = lambda subscription, item, most: (item,)
+    commands: Iterable[Waiting], costs: Costs, cut: Cut = lambda subscription, item, budget: (item,)
 ) -> Iterator[list[Waiting]]:
     """Pack commands, in order, into log entries that fit the work budget, splitting large settle commands."""
     part: list[Waiting] = []
@@ -140,7 +140,7 @@ class _Together:
         self._error: PlaitError | None = None
 
     def told(self, result: Settled | PlaitError) -> None:
-        """Add one chunk's result. If any chunk fails, the whole command fails, though it may be partly applied."""
+        """Add one chunk's result. If any chunk fails, the command fails, but may be partly applied."""
         if isinstance(result, PlaitError):
             self._error = result
         else:

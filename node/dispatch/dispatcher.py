@@ -398,7 +398,7 @@ class Consumers:
         return True
 
     def _pass_over(self, parcel: _Parcel, error: PlaitError) -> bool:
-        """Drop an undecodable batch so that it cannot block a subscription. Topics store batches without decoding."""
+        """Drop an undecodable batch, which a topic may have stored, so that it cannot block a subscription."""
         last = min(parcel.last, self._source.end_of(parcel.first))
         _logger.warning(
             "records passed over",

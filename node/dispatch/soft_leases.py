@@ -39,7 +39,7 @@ HandOut = Callable[[str, str, int, list[tuple[int, int, int]]], None]
 
 @dataclass(slots=True, eq=False)
 class SoftLease:
-    """A lease that is not in the log. Its records stay reserved until they are acknowledged or it becomes durable."""
+    """A lease that is not in the log. Its records stay reserved until acknowledged or leased durably."""
 
     grant: Grant
     shared: SharedSubscription
@@ -111,11 +111,11 @@ class SoftLeases:
         return self._questions
 
     def answered(self, question: int) -> list[SoftLease]:
-        """Remove and return the leases that waited for a leadership check. There are none if the term has ended."""
+        """Remove and return the leases that waited for a leadership check, unless the term has ended."""
         return self._asked.pop(question, [])
 
     def begin(self, lease: SoftLease) -> bool:
-        """Start a soft lease and deliver its records. Return False, changing nothing, if it needs a LEASE command."""
+        """Start and deliver a soft lease. Return False, changing nothing, if it needs a LEASE command."""
         grant = lease.grant
         runs = lease.shared.window.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
@@ -163,7 +163,7 @@ class SoftLeases:
         return [*acks, *chain.from_iterable(map(self._write_down, leases)), *others]
 
     def _due(self, stamp_ms: int) -> int:
-        """Return the highest lease id to make durable, or 0. Includes leases that are due soon, to batch writes."""
+        """Return the highest lease id to make durable, or 0. Includes leases due soon, to batch writes."""
         if self.due_ms is None or stamp_ms < self.due_ms:
             return 0
         soon_ms = stamp_ms + SOFT_MS // 2

@@ -77,7 +77,7 @@ class Looking:
         stamp_ms: Callable[[], int],
         dead_letter: Callable[[str], str] = lambda subscription: "",
     ) -> None:
-        """`log_time_ms` returns the leader's log time; `dead_letter` returns a subscription's dead-letter queue."""
+        """`log_time_ms` returns the log time; `dead_letter` returns a subscription's dead-letter queue."""
         self._name = name
         self._state = state
         self._log = log
@@ -87,11 +87,11 @@ class Looking:
         self._under_way = 0
 
     def peek(self, sought: Sought, promise: Promise[dict[str, Any]]) -> None:
-        """Resolve `promise` with a page of `messages` and the cursor `after`, which is None on the last page."""
+        """Resolve `promise` with a page of `messages` and the cursor `after` (None on the last page)."""
         self._begin("peek", self._peek, sought, promise)
 
     def pending(self, held: Held, promise: Promise[dict[str, Any]]) -> None:
-        """Resolve `promise` with a page of leased `ranges` and the cursor `after`, which is None on the last page."""
+        """Resolve `promise` with a page of leased `ranges` and the cursor `after` (None on the last page)."""
         self._begin("pending", self._pending, held, promise)
 
     def trace(self, traced: Traced, promise: Promise[dict[str, Any]]) -> None:
@@ -157,7 +157,7 @@ class Looking:
         return {"messages": page.found, "after": place, "records_read": page.records_read}
 
     async def _load(self, source: RecordSource, subscription: str, offset: int) -> int:
-        """Load a record from disk and return the offset to resume at, skipping the record if it has been removed."""
+        """Load a record from disk and return the offset to resume at, skipping a record that was removed."""
         try:
             await source.load(offset)
             return offset

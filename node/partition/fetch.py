@@ -262,9 +262,8 @@ class Readers:
                 if read_header(batch).max_timestamp_ms >= timestamp_ms:
                     found = await self._first_in(batch, timestamp_ms)
                     if found != NONE:
-                        return min(
-                            max(found, offset), entry.mark + entry.span - 1
-                        )  # a malformed record may claim an offset outside its batch
+                        # A malformed record may claim an offset outside its batch.
+                        return min(max(found, offset), entry.mark + entry.span - 1)
                 offset = entry.mark + entry.span
             if not entries:
                 return end

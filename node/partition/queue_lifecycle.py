@@ -148,7 +148,7 @@ class Tenure:
         self._coming.pop(name, None)
 
     def cancelled(self, consumers: Sequence[str], gone: Promise[None]) -> None:
-        """Record an explicit cancel once `gone` completes, so that auto-delete skips the reconnect grace period."""
+        """Record an explicit cancel once `gone` completes, so that auto-delete skips its grace period."""
 
         def noted(_: Promise[None]) -> None:
             if self._state.usage.left in consumers:  # otherwise another consumer left later and may reconnect

@@ -122,7 +122,7 @@ class Subscribing:
         return promise
 
     def seek(self, name: str, subscription_id: int, start: str | int, start_ms: int | None) -> Promise[int]:
-        """Move a subscription to an offset or timestamp. Resolves with the new offset, or rejects with NotFound."""
+        """Seek to an offset or timestamp. Resolves with the new offset, or rejects with NotFound."""
         sought: Promise[int] = Promise()
 
         def answered(done: Promise[Any]) -> None:
