@@ -16,7 +16,7 @@ from cluster.model.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, check_feat
 from cluster.model.topic_settings import LEASE_MS_MAX
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import Settled
-from node.dispatch.dispatcher import NOTHING_DELIVERED, Delivered, LeasedRun
+from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.records.entries import Command
 from node.routing.consumer_proxy import Attending
 from node.routing.rpc_client import Routes

@@ -18,7 +18,7 @@ from node.broker.exclusive_queues import Exclusives
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
-from node.dispatch.dispatcher import PLAIN_TERMS, UNPLACED, LeasedRun, Terms
+from node.dispatch.consumer import PLAIN_TERMS, UNPLACED, LeasedRun, Terms
 from node.metadata.service import Metadata
 from node.routing.consumer_proxy import Attendance, Attending
 from node.routing.rpc_client import Routes

@@ -12,7 +12,7 @@ from typing import Any
 
 from cluster.placement.leader_lookup import SEARCH_MS, Rest, Search
 from node.delivery.record_state import CRASHED, Loss
-from node.dispatch.dispatcher import NOTHING_DELIVERED, PLAIN_TERMS, Consumer, Delivered, LeasedRun, Terms
+from node.dispatch.consumer import NOTHING_DELIVERED, PLAIN_TERMS, Consumer, Delivered, LeasedRun, Terms
 from node.partition.mailbox import Attach, Look
 from node.replicas import Replicas
 from node.routing.remote_consumers import ATTACH, CHANNEL, DELIVERIES, EVER_MS, OPEN, PAUSE, THROTTLE

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from node.dispatch.dispatcher import Consumer, LeasedRun, Terms
+from node.dispatch.consumer import Consumer, LeasedRun, Terms
 from node.partition.mailbox import Attach, Leave, Look
 from node.replicas import Replicas
 from node.rpc.base import post

@@ -10,7 +10,7 @@ import trio
 
 from node.broker import Broker, ConsumerOptions
 from node.broker.consumer import Attachment
-from node.dispatch.dispatcher import LeasedRun
+from node.dispatch.consumer import LeasedRun
 from node.node import Node, NodeSettings
 from plait.wire.batch import BatchBuilder, encode_batch, iterate_run
 from plait.wire.errors import PlaitError

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from node.broker import Broker, ConsumerOptions, PartitionInfo
-from node.dispatch.dispatcher import LeasedRun
+from node.dispatch.consumer import LeasedRun
 from node.partition.actor import Partition
 from node.records.entries import KIND_COMMANDS, Command, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION

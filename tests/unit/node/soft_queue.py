@@ -17,7 +17,7 @@ from cluster.model.topic_settings import Leases, QueueSettings
 from node.delivery.record_state import LEASED
 from node.delivery.subscription import Settled
 from node.dispatch import soft_leases as soft_module
-from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer, Delivered, LeasedRun
+from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Delivered, LeasedRun
 from node.groups.leader_hints import Whereabouts
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext

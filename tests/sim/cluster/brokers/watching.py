@@ -28,7 +28,8 @@ from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
-from node.dispatch.dispatcher import NOTHING_DELIVERED, ROOM_MAX, UNPLACED, Consumer, Consumers, Delivered, Grant
+from node.dispatch.consumer import NOTHING_DELIVERED, UNPLACED, Consumer, Delivered, Grant
+from node.dispatch.dispatcher import ROOM_MAX, Consumers
 from node.dispatch.lease_selector import LeaseChooser
 from node.groups.command_replica import CommandedReplica
 from node.groups.registry import Groups, Machine

@@ -10,7 +10,8 @@ import trio.testing
 
 from node.delivery.subscription import SharedSubscription
 from node.dispatch import dispatcher as consumers_module
-from node.dispatch.dispatcher import Consumer, Consumers, Grant, LeasedRun
+from node.dispatch.consumer import Consumer, Grant, LeasedRun
+from node.dispatch.dispatcher import Consumers
 from node.records.cache import RecordSource
 from node.records.entries import KIND_BATCH, Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState

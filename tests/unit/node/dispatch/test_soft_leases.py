@@ -18,7 +18,7 @@ from node.delivery.record_state import UNDELIVERED
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch import soft_leases as soft_module
-from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer, Terms
+from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Terms
 from node.partition.browse_cursor import Piece, by_delivery
 from node.partition.mailbox import Attach
 from node.records.entries import Command

@@ -7,7 +7,7 @@ from node.delivery import overflow
 from node.delivery.attributes import Special
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.dispatcher import Consumer, LeasedRun
+from node.dispatch.consumer import Consumer, LeasedRun
 from node.partition.mailbox import Alarm
 from node.partition.publish import Publish
 from node.state.machine import QUEUE_SUBSCRIPTION

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 
 from cluster.admission.rates import NS_PER_S
 from cluster.model.topic_settings import QueueSettings
-from node.dispatch.dispatcher import ROOM_MAX, UNPLACED, Consumer, Consumers, Grant, Terms
+from node.dispatch.consumer import UNPLACED, Consumer, Grant, Terms
+from node.dispatch.dispatcher import ROOM_MAX, Consumers
 from node.partition.delivery_policy import Serving
 from node.records.cache import RecordSource
 from node.records.entries import Command

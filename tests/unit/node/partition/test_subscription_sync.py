@@ -10,7 +10,7 @@ from cluster.catalogue.topics import Topic
 from cluster.model.subscription_settings import SubscriptionSettings
 from cluster.model.topic_settings import QueueSettings, TopicSettings
 from node.delivery.record_state import Rules
-from node.dispatch.dispatcher import NOTHING_DELIVERED, Consumer
+from node.dispatch.consumer import NOTHING_DELIVERED, Consumer
 from node.partition.mailbox import Attach, Submit, SubscriptionsChanged
 from node.partition.publish import Publish
 from node.records.entries import Command

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from node.dispatch.dispatcher import Consumer
+from node.dispatch.consumer import Consumer
 from node.partition.mailbox import Attach
 from node.replicas import Replicas
 from node.routing import remote_consumers
