@@ -140,7 +140,7 @@ class _Together:
         self._error: PlaitError | None = None
 
     def told(self, result: Settled | PlaitError) -> None:
-        """Add one chunk's result. If any chunk fails, the command fails, but may be partly applied."""
+        """Add one chunk's result. One failed chunk fails the command, which may be partly applied."""
         if isinstance(result, PlaitError):
             self._error = result
         else:
