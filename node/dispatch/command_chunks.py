@@ -164,7 +164,7 @@ def have(commands: list[Waiting], command: list[Any], waiter: Waiter, features: 
 
 
 def have_all(commands: list[Waiting], some: Sequence[list[Any]], waiter: Waiter, features: int) -> None:
-    """Enqueue several commands. `waiter` is called after the last one, with None or the error of any that failed."""
+    """Enqueue several commands. `waiter` is called after the last one, with None or a PlaitError."""
     left = len(some)
     error: PlaitError | None = None
 
