@@ -1,11 +1,7 @@
-"""Records that ask for something: to come later, not too late, sooner than others, or one of a group at a time.
+"""Per-record delivery attributes: delay, TTL, priority and message group.
 
-    placed ──deliver at──> scheduled ──due──> undelivered
-      │ expires at ──────> expiry ──due──> done, or a dead letter, unless somebody holds it
-      └ priority, group ─> traits ──> what of it can be leased, and in which lane
-
-What one shared subscription knows of them beside their states (node/delivery/inflight_window.py), from when they are stored until
-they are done. Ordinary records cost nothing here. Every replica keeps it, so a new leader serves at once.
+A subscription indexes a record's attributes from when it is stored until it is done. Records without attributes
+cost nothing here. Every replica keeps the index, so a new leader can serve immediately.
 """
 
 from __future__ import annotations
@@ -23,75 +19,75 @@ from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 GROUPED_RECORDS_MAX = 10_000
-"""Records in which there may be some of groups, of those that are purged in one go: each of them costs."""
+"""Maximum records changed in one step while message groups are in use, because groups track each record."""
 
 
 class Special(NamedTuple):
-    """What consecutive records of a batch ask for, all the same."""
+    """The delivery attributes shared by consecutive records of a batch. The field order is stored on disk."""
 
     first: int
-    """Offset; in an entry, the place in its batch."""
+    """The first offset. In a log entry, this is the index within the batch."""
     last: int
     deliver_at_ms: int = 0
-    """Stamp before which they are not delivered; 0: at once."""
+    """The earliest log time for delivery, or 0 for no delay."""
     expires_at_ms: int = 0
-    """Stamp from which they are not delivered any more; 0: never."""
+    """The log time at which the records expire, or 0 for no TTL."""
     priority: int = 0
-    """0 to 9; the highest first."""
+    """From 0 to 9. Higher priorities are delivered first."""
     group: str = ""
-    """Of its records one is out at a time, in order; "": of none."""
+    """The message group, if any. A group's records are leased one at a time, in order."""
     dedup: str = ""
-    """A record that names the same one as another not long ago is not delivered; "": it names none."""
+    """The deduplication id, if any. A record that repeats a recent id is not delivered."""
     dedup_until_ms: int = 0
-    """Until when it is remembered."""
+    """The log time at which the deduplication id is forgotten."""
 
     @property
     def is_plain(self) -> bool:
-        """They are leased in the order of offsets, and at once."""
+        """Whether the records are leased immediately and in offset order."""
         return not (self.deliver_at_ms or self.priority or self.group or self.dedup)
 
 
 class Traits(NamedTuple):
-    """How a record is leased."""
+    """The attributes that determine a record's delivery order."""
 
     priority: int
     group: str
 
 
 UNGROUPED = tuple(Traits(priority, "") for priority in range(PRIORITY_MAX + 1))
-"""Those of all records without a group, by priority: a million of them need not have one each."""
+"""Shared instances for ungrouped records, indexed by priority, to save memory."""
 
 
 class Specials:
-    """Those of one subscription that are not done."""
+    """The attributes of one subscription's unsettled records."""
 
     __slots__ = ("_traits", "expiry", "groups", "records", "schedule")
 
     def __init__(self) -> None:
         self._traits: RunMap[Traits] = RunMap()
         self.schedule = Timetable()
-        """Undelivered, and not before then."""
+        """Delivery times of records published with a delay."""
         self.expiry = Timetable()
-        """All that expire; hidden are those that somebody has."""
+        """Expiry times of records with a TTL. Leased and locked records are suspended."""
         self.groups = MessageGroups()
         self.records = 0
-        """Records with traits."""
+        """The number of records with a priority or a message group."""
 
     def __bool__(self) -> bool:
         return bool(self.records or self.schedule.records or self.expiry.records)
 
     @property
     def ranges(self) -> int:
-        """Runs that records have of their own since they are special, at the most."""
+        """An upper bound on the window runs caused by attributes."""
         return 2 * (len(self._traits) + len(self.schedule) + len(self.expiry))
 
     @property
     def waiting(self) -> int:
-        """Records that may be undelivered for a reason of their own, at the most."""
+        """An upper bound on the records held back by a delay, priority or message group."""
         return self.records + self.schedule.records
 
     def place(self, special: Special) -> None:
-        """Records are stored; offsets ascend. Those that come later are not scheduled by this."""
+        """Index newly stored records, in ascending offset order. The caller adds delayed ones to `schedule`."""
         first, last = special.first, special.last
         if special.priority or special.group:
             traits = Traits(special.priority, special.group) if special.group else UNGROUPED[special.priority]
@@ -100,7 +96,7 @@ class Specials:
             self.expiry.add(first, last, special.expires_at_ms)
 
     def done(self, first: int, last: int) -> list[int]:
-        """Records are done; which others are first of their groups by that."""
+        """Forget settled records, and return the offsets that became the head of their message group."""
         heads: list[int] = []
         self.schedule.remove(first, last)
         self.expiry.forget(first, last)
@@ -114,7 +110,7 @@ class Specials:
         return heads
 
     def lanes(self, first: int, last: int) -> Iterator[tuple[int, int, int]]:
-        """(first, last, priority) of what could be leased of records that are undelivered or returned."""
+        """Split a range into (first, last, priority) runs, omitting records blocked by their message group."""
         for low, high, traits in self._traits.within(first, last):
             if first < low:
                 yield first, low - 1, 0
@@ -127,7 +123,7 @@ class Specials:
             yield first, last, 0
 
     def leasable(self, stamp_ms: int, first: int, last: int) -> list[Range]:
-        """The same at a time, without what has expired, tidy."""
+        """Return the sorted ranges in first..last that have not expired and are not blocked by a message group."""
         if not self.expiry.records and not len(self.groups):
             return [(first, last)]
         late = [(low, high) for low, high, when_ms in self.expiry.within(first, last) if when_ms <= stamp_ms]
@@ -143,12 +139,14 @@ class Specials:
         return found
 
     def plain_from(self, first: int, last: int) -> int:
-        """The lowest offset of a range from which on nothing in it has traits or a time; last + 1: none."""
+        """Return where the range's suffix without priority, group or TTL starts, or `last` + 1 if it is empty."""
         return max(first, self._traits.none_from(last), self.expiry.none_from(last))
 
     def of(self, ranges: Iterable[Range], most: int) -> Specials | None:
-        """What is known of these records alone, if that is at most so many runs, or records that have a group. The
-        ranges are in order, and apart."""
+        """Copy the attributes of sorted, disjoint `ranges`, or return None if that costs more than `budget`.
+
+        Each run costs 1, and so does each record in a message group.
+        """
         left = Specials()
         for first, last in ranges if self else ():
             if self.stretch(first, most) <= last:
@@ -168,19 +166,21 @@ class Specials:
         return left
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""
         tables = (self._traits, self.schedule, self.expiry, self.groups)
         return [remains for table in tables for remains in table.remains()]
 
     def stretch(self, first: int, runs: int) -> int:
-        """An offset up to which, from `first` on, each table has at most so many runs and one more, and groups
-        have GROUPED_RECORDS_MAX records: what `done` takes with ease."""
+        """Return the exclusive end of a range from `first` that is cheap to remove.
+
+        The range has at most `runs` + 1 runs per table and GROUPED_RECORDS_MAX grouped records.
+        """
         tables = (self._traits, self.schedule, self.expiry)
         until = min(table.stretch(first, runs) for table in tables)
         return min(until, first + GROUPED_RECORDS_MAX) if len(self.groups) else until
 
     def changes(self, first: int, last: int) -> int:
-        """How often records ask for something else, within first..last."""
+        """Count how often the attributes change within first..last."""
         return sum(table.changes(first, last) for table in (self._traits, self.schedule, self.expiry))
 
     def _add(self, first: int, last: int, traits: Traits) -> None:
@@ -190,7 +190,6 @@ class Specials:
             self.groups.add(traits.group, first, last)
 
     def clear(self) -> None:
-        """Forget all of them."""
         self._traits.clear()
         self.schedule.clear()
         self.expiry.clear()
@@ -198,12 +197,12 @@ class Specials:
         self.records = 0
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Canonical plain values, as of now: [[traits, ...], runs of their numbers, schedule, expiry]."""
+        """Encode the current state in steps as [[ordering, ...], runs of ordering numbers, schedule, expiry]."""
         return _snapshot(self._traits.freeze(), self.schedule.snapshot(), self.expiry.snapshot())
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Steps[Specials]:
-        """What `snapshot` described. Whoever knows which of them somebody has hides these from `expiry`."""
+        """Rebuild the index from a snapshot. The caller must suspend the expiry of leased and locked records."""
         table, numbered, schedule, expiry = snapshot
         specials = cls()
         specials.schedule = yield from Timetable.restored(schedule)

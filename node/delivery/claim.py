@@ -11,7 +11,7 @@ from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, subtract, tidy
 
 CLAIM_RUNS_MAX = 100
-"""Runs that one `claim` takes from others, for the same reason."""
+"""Maximum runs that one claim takes, to stay well below 5 ms."""
 
 
 def claim(
@@ -25,10 +25,11 @@ def claim(
     limit: int,
     counts: bool,
 ) -> list[tuple[int, int, int]]:
-    """Lease to a consumer what others have held for at least `idle_ms`: of `ranges`, or of everything what was
-    leased first; at most `limit` records. Returns what it got, as `lease`.
+    """Lease to `consumer` up to `limit` records that other consumers have held for at least `idle_ms`.
 
-    `counts`: it is another delivery. What was delivered often enough, or has expired, comes back instead.
+    If `ranges` is empty, the oldest leases are taken first. `count_delivery` makes the claim a new delivery.
+    Records that have expired or would exceed `max_deliveries` go through `requeue` instead. Returns the leased
+    (first, last, deliveries) runs.
     """
     window = shared.window
     if lease_id in window.leases.by_id:
@@ -59,7 +60,7 @@ def claim(
 def _idle(
     shared: SharedSubscription, since_ms: int, consumer: str, ranges: Iterable[Sequence[int]], limit: int
 ) -> list[Run]:
-    """What others than that consumer have held since then, at most `limit` records in CLAIM_RUNS_MAX runs."""
+    """Find up to `limit` records, in at most CLAIM_RUNS_MAX runs, leased to others at or before `since_ms`."""
     found: list[Run] = []
     places = tidy((first, last) for first, last in ranges)
     for first, last, state in _held_within(shared, places) if places else _held_since(shared, since_ms, consumer):
@@ -77,7 +78,7 @@ def _held_within(shared: SharedSubscription, ranges: list[Range]) -> Iterator[Ru
 
 
 def _held_since(shared: SharedSubscription, since_ms: int, consumer: str) -> Iterator[Run]:
-    """By lease. Leases are numbered as time goes: behind the first one that is younger all are."""
+    """Yield other consumers' runs in lease order. Lease ids grow with time, so stop at the first newer lease."""
     for lease in shared.window.leases.by_id.values():
         if lease.consumer != consumer:
             for first, last in lease.ranges:

@@ -60,7 +60,7 @@ class DiscardCounts:
         self._totals.pop(name, None)
 
     def snapshot(self) -> dict[str, dict[str, int]]:
-        """Totals by subscription and reason, in canonical order."""
+        """Return the totals by subscription and reason, in canonical order."""
         return {name: dict(sorted(self._totals[name].items())) for name in sorted(self._totals)}
 
 

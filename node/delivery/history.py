@@ -1,12 +1,10 @@
-"""What has happened to a subscription's records lately, for those who ask where a message has gone.
+"""Recent delivery events of a subscription's records, for message tracing.
 
-    command ──> the state changes ──> one event for each run of records that changed together
-                                      acked     acknowledged at the first delivery, as nearly all are
-                                      others    what went another way, and is remembered for longer by that
+One event covers a run of records that changed together. First-delivery acks are by far the most common, so they
+have their own buffer and cannot push out the rarer events.
 
-Every replica writes its own trail as it applies, so a new leader knows what the former one knew. It is not part of
-the state: no command reads it, and no snapshot has it. A replica that starts from a snapshot, or has forgotten the
-oldest events, says since when it knows.
+Every replica writes its own history while applying commands, so the history survives a leader change. No command
+reads it and no snapshot contains it. `known_since` reports how far back it is complete.
 """
 
 from __future__ import annotations
@@ -17,35 +15,35 @@ from typing import Any, NamedTuple
 from node.delivery.record_state import REASONS, UNDELIVERED, RecordState
 
 TRAIL_EVENTS_MAX = 1_000
-"""Events of each of the two kinds that one subscription of a partition remembers."""
+"""Capacity of each of the two event buffers, per subscription and partition."""
 TRAIL_MS = 86_400_000
-"""How long it remembers them, in milliseconds."""
+"""How long an event remains visible."""
 TOGETHER_MS = 1_000
-"""Neighbours to whom the same happens within this time share an event, which has the time of the last one."""
+"""Equal events on adjacent records within this interval are merged and take the latest time."""
 
 ACKED = 101
 SENT_BACK = 102
-"""By its consumer."""
+"""The consumer returned the record."""
 LEASE_ENDED = 103
 CONSUMER_GONE = 104
 DROPPED = 105
-"""For want of room, or because somebody said so."""
+"""The record was discarded, for example by overflow or a purge."""
 MOVED = 106
-"""It is in the dead-letter queue; or behind TAKEN_BACK, where that has sent it."""
+"""The record reached the dead-letter queue or, after REDRIVE_STARTED, the redrive's target."""
 DUPLICATE = 107
-"""It had the deduplication id of another one."""
+"""The record repeated an earlier deduplication id."""
 SOUGHT = 108
-"""The subscription was set to another position."""
+"""A seek moved the subscription to another offset."""
 CLAIMED = 109
-"""Another consumer wanted what this one had held for long."""
+"""Another consumer claimed the idle lease."""
 TAKEN_BACK = 110
-"""A dead letter was sent back to where it came from, or elsewhere."""
+"""A redrive picked the record to move it."""
 ABORTED = 111
-"""The transaction that published it was given up."""
+"""The transaction that published the record was aborted."""
 STAYED = 112
-"""It was to be sent back, and was not: that was stopped, or where it was to go is deleted."""
+"""The record was not moved, because its redrive was stopped or its target was deleted."""
 GONE = 200
-"""Added to a reason for giving up (node/delivery/record_state.py): there is no dead-letter queue for it."""
+"""Added to a dead-letter reason code when the record was discarded instead of dead-lettered."""
 
 WORDS = {
     ACKED: "acked",
@@ -63,7 +61,7 @@ WORDS = {
     **dict.fromkeys(REASONS, "given-up"),
     **{GONE + why: "dropped" for why in REASONS},
 }
-"""What happened, as people are told."""
+"""The event names that clients see."""
 
 ENDS = {
     ACKED: "acked",
@@ -73,47 +71,47 @@ ENDS = {
     ABORTED: "aborted",
     **{GONE + why: "dropped" for why in REASONS},
 }
-"""With what a record ends, and what it is then."""
+"""The events that end a record's life, and the resulting status."""
 
 
 class Event(NamedTuple):
-    """Something that happened to consecutive records."""
+    """A state change of consecutive records."""
 
     at_ms: int
     what: int
     first: int
     last: int
     state: RecordState
-    """Their state before it."""
+    """The records' state before the event."""
     until_ms: int = 0
-    """Returned for later: until when."""
+    """For a delayed return, the log time at which the delay ends."""
     queue: str = ""
-    """The dead-letter queue that it was moved to; "": none, or the replica was not told."""
+    """The dead-letter queue that received the records, if known."""
 
     @property
     def why(self) -> str:
-        """Why they were given up; "": they were not."""
+        """The dead-letter reason, or an empty string for other events."""
         return REASONS.get(self.what % GONE, "")
 
 
 class Trail:
-    """Of one subscription of a partition."""
+    """The recent events of one subscription in one partition."""
 
     __slots__ = ("_acked", "_began_ms", "_latest", "_others", "now_ms", "since_ms")
 
     def __init__(self) -> None:
         self.since_ms = 0
-        """What happened before is not known."""
+        """The log time at which recording began."""
         self.now_ms = 0
-        """Stamp of the command that is being applied."""
-        self._latest: list[Any] = [0, 0, -2, None, 0]  # the last one of the following, or none
-        # [stamp, first, last, state before, stamp from which on it grows no more]
+        """The log time of the command being applied."""
+        self._latest: list[Any] = [0, 0, -2, None, 0]  # the newest item of `_acked`, initially a placeholder
+        # Items are [log time, first, last, prior state, log time at which merging stops].
         self._acked: deque[list[Any]] = deque(maxlen=TRAIL_EVENTS_MAX)
         self._others: deque[Event] = deque(maxlen=TRAIL_EVENTS_MAX)
-        self._began_ms = 0  # when the last of them began
+        self._began_ms = 0  # when the newest event of `_others` began
 
     def ack(self, stamp_ms: int, first: int, last: int, state: RecordState) -> None:
-        """Records were acknowledged. Called for each range of every consumer, so it does very little."""
+        """Record an ack. This runs for every acked range, so it must stay cheap."""
         latest = self._latest
         if latest[3] is state and latest[2] == first - 1 and stamp_ms < latest[4]:
             latest[0], latest[2] = stamp_ms, last
@@ -132,7 +130,7 @@ class Trail:
         until_ms: int = 0,
         queue: str = "",
     ) -> None:
-        """Something happened now; if the same has just happened to their neighbours, that is one event."""
+        """Record an event, merging it with an equal recent event on the preceding records."""
         others = self._others
         if others and self.now_ms < self._began_ms + TOGETHER_MS:
             _, before, low, high, was, until, moved_to = others[-1]
@@ -143,7 +141,7 @@ class Trail:
         others.append(Event(self.now_ms, what, first, last, state, until_ms, queue))
 
     def of(self, offset: int, now_ms: int) -> list[Event]:
-        """What is known to have happened to one record, the oldest first."""
+        """Return the known events of one record, oldest first."""
         found = [each for each in self._others if each.first <= offset <= each.last]
         for at_ms, first, last, state, _ in self._acked:
             if first <= offset <= last:
@@ -151,7 +149,7 @@ class Trail:
         return sorted((each for each in found if each.at_ms >= now_ms - TRAIL_MS), key=lambda each: each.at_ms)
 
     def known_since(self, now_ms: int) -> tuple[int, int]:
-        """The stamps from which on every acknowledgement is known, and all that is in the other list."""
+        """Return the log times since which (all acks, all other events) are known."""
         since_ms = max(self.since_ms, now_ms - TRAIL_MS)
         acked, others = (
             max(since_ms, events[0][0] + 1) if len(events) == TRAIL_EVENTS_MAX else since_ms

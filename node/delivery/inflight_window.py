@@ -1,19 +1,8 @@
-"""What is outstanding of a shared subscription: exceptions as runs, what follows from them, and how they change.
+"""The in-flight window of a shared subscription: the state of every unsettled record below `end`.
 
-    runs      offset -> state, between floor and end          replicated, in the snapshot
-    specials  times, priorities, groups                       replicated, in the snapshot
-    ready, leases, deadlines, counts                          follow from these, and are rebuilt from them
-
-The commands are in node/delivery/subscription.py; they change the state by the few steps at the end of this file.
-
-What a transaction holds of a shared subscription until it ends: records that it published, or acknowledged.
-
-                      ┌─ commit ─> undelivered, or scheduled            ┌─ commit ─> done
-    stored ──> held ──┤                              leased ──> held ───┤
-                      └─ abort ──> done                                 └─ abort ──> returned
-
-What is held is leased to nobody, has no deadline, and keeps its place and that of its message group. Which of the
-two it is shows in the deliveries: what is only being published has none.
+`states` and `attributes` are replicated and go into snapshots. The ready set, lease index, deadlines and counts
+are derived from them. To keep these consistent, change a record's state by calling `leave`, then `enter` or
+`finish`. `SharedSubscription` decides which transitions to make.
 """
 
 from __future__ import annotations
@@ -42,15 +31,17 @@ from node.structures.sorted_ints import SortedNumbers
 from replication.machine.interface import STEP_ITEMS, Steps, finished
 
 WINDOW_RANGES_MAX = 20_000
-"""Exception runs of one subscription beyond which nothing undelivered is leased (returned records still are, or
-the window could never empty)."""
+"""Run count at which a subscription stops leasing new records. Returned records are still leased, or the window
+could never drain.
+"""
 
 WINDOW_RECORDS_MAX = 1_000_000
-"""Outstanding records of one subscription beyond which nothing undelivered is leased: acknowledging every other
-record of a large lease makes a run of each that is left."""
+"""In-flight record count at which a subscription stops leasing new records. The run limit alone is not enough:
+acking every other record of a large lease turns each remaining record into a run.
+"""
 
 Run = tuple[int, int, RecordState]
-"""(first, last, state)."""
+"""(first offset, last offset, state) of consecutive records in the same state."""
 
 
 class InflightWindow:
@@ -72,31 +63,31 @@ class InflightWindow:
     )
 
     def __init__(self, start_offset: int = 0) -> None:
-        # Every run lies below it; it is never right behind an UNDELIVERED run, unless of specials.
+        # Every run lies below `end`. `lower_end` removes trailing UNDELIVERED records that have no attributes.
         self.end = start_offset
         self.until = HIGHEST_OFFSET
-        """Of a subscription with a filter: undelivered records from here on were not held against it yet, and are
-        not to be leased."""
+        """The first offset not yet checked against the subscription's filter. Leasing stops here."""
         self.lost_several: set[str] = set()
-        """Consumers that lost one of several leases and still hold others, the last of which was not alone
-        either. Replicated: in the partition's snapshot."""
+        """Consumers that lost one of several leased records and still hold others. The last record they lose must
+        not be blamed as if it had been held alone. Replicated in the partition's snapshot.
+        """
         self.specials = Specials()
         self.states: RunMap[RecordState] = RunMap()
-        # Soft, as `ready` is: what the leader's chooser has promised to consumers and not released (leases.py).
+        # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
         self.promised = RangeSet()
         self._reset_indexes()
 
     def _reset_indexes(self) -> None:
-        self.counts = [0] * KINDS  # records per kind of exception
-        self.suspects = 0  # records with a suspicion, in any state
+        self.counts = [0] * KINDS  # record count by state kind
+        self.suspects = 0  # suspected poison messages, in any state
         self.leases = LeaseIndex()
-        self._free_from = 0  # nothing before it is returned or delayed: where to look for the oldest that is
-        self._due = SortedNumbers()  # when and where a run begins that has a deadline, as one number each
-        # Soft: the returned records that are not promised. No command reads it.
+        self._free_from = 0  # search hint: no record below this offset is returned or delayed
+        self._due = SortedNumbers()  # (deadline, first offset) of each run, packed into one integer
+        # Returned records that are not reserved. Not replicated, so no command's result may depend on this set.
         self.ready = Ready()
 
     def rebuild_indexes(self) -> Steps[None]:
-        """Rebuild everything that follows from the runs."""
+        """Rebuild the ready set, lease index, deadlines and counts from `states`, in steps."""
         self._reset_indexes()
         for number, (first, last, state) in enumerate(self.states):
             self.counts[state.kind] += last - first + 1
@@ -105,7 +96,7 @@ class InflightWindow:
             for low, high in self._pieces(first, last):
                 if state.kind == RETURNED:
                     self.make_ready(low, high)
-                if state.kind not in FREE:  # it expires when it comes back
+                if state.kind not in FREE:  # expiry is suspended until the record is requeued
                     self.specials.expiry.hide(low, high)
                 elif low == first:
                     self.specials.expiry.again(low, low)
@@ -123,7 +114,7 @@ class InflightWindow:
         )
 
     def _pieces(self, first: int, last: int) -> Iterator[Range]:
-        """A run of records, in pieces that take one step each."""
+        """Split a range into chunks that each take one rebuild step."""
         while first <= last:
             until = min(last, self.specials.stretch(first, STEP_ITEMS) - 1) if self.specials else last
             yield first, until
@@ -133,62 +124,62 @@ class InflightWindow:
 
     @property
     def floor(self) -> int:
-        """Everything below it is done."""
+        """The lowest unsettled offset: every record below it is done."""
         first = self.states.first_offset()
         return self.end if first is None else first
 
     @property
     def outstanding(self) -> int:
-        """Records below the end that are not done."""
+        """The number of unsettled records below `end`."""
         return sum(self.counts)
 
     @property
     def leased_count(self) -> int:
-        """Records that somebody holds."""
         return self.counts[LEASED]
 
     @property
     def range_count(self) -> int:
-        """Runs of exceptions, which is what memory follows."""
+        """The number of runs, which determines memory use."""
         return len(self.states)
 
     @property
     def sifted_ranges(self) -> int:
-        """Those of them that were held against the filter; the others may wait for transactions, or lie between
-        what these have given up."""
+        """The number of runs already checked against the filter. Later runs come from open or aborted
+        transactions.
+        """
         return self.states.count_before(self.until)
 
     @property
     def room(self) -> int:
-        """How many undelivered records the window has room for: 0 when it is full."""
+        """How many more undelivered records may be leased before the window is full."""
         if self.range_room <= 0:
             return 0
         return max(0, WINDOW_RECORDS_MAX - sum(self.counts) + self.counts[HELD] + self.specials.waiting)
 
     @property
     def range_room(self) -> int:
-        """How many more runs of exceptions there may be, beside those of specials."""
+        """How many more runs fit in the window. Runs caused by record attributes do not count."""
         return WINDOW_RANGES_MAX + self.specials.ranges - len(self.states)
 
     @property
     def specials_records(self) -> int:
-        """Records that ask for something and are not done; one that asks for several things counts so often."""
+        """The number of unsettled records with attributes. A record counts once per table that tracks it."""
         return self.specials.waiting + self.specials.expiry.records
 
     def runs(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Run]:
-        """The exceptions in first..last with their states."""
+        """Return the in-flight runs, clipped to first..last."""
         return self.states.within(first, last)
 
     def runs_from(self, first: int) -> Iterator[Run]:
-        """The exceptions from `first` on, whole and in order, one by one; nothing may change meanwhile."""
+        """Iterate over unclipped runs from offset `first`. The window must not change during iteration."""
         return self.states.runs_from(first)
 
     def behind_runs(self, first: int, runs: int) -> int:
-        """An offset up to which, from `first` on, there are at most so many exceptions and one more."""
+        """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
         return self.states.stretch(first, runs)
 
     def returned_within(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Range]:
-        """What of first..last is returned and not leased again, tidy."""
+        """Return the normalized ranges of RETURNED records in first..last."""
         found: list[Range] = []
         for low, high, state in self.states.within(first, last):
             if state.kind == RETURNED:
@@ -196,7 +187,10 @@ class InflightWindow:
         return found
 
     def free(self, first: int, last: int) -> list[Range]:
-        """What nobody holds of first..last (below the next offset), also if it is to come later: tidy."""
+        """Return the normalized ranges of undelivered, returned and delayed records in first..last.
+
+        `last` must be below the partition's next offset.
+        """
         found: list[Range] = []
         for low, high, state in self.states.within(first, last):
             if state.kind in FREE:
@@ -206,8 +200,10 @@ class InflightWindow:
         return found
 
     def oldest_free(self, limit: int, next_offset: int, most: int = HIGHEST_OFFSET) -> list[Range]:
-        """The oldest records that nobody holds, at most `limit`, in pieces that do not cross the end; until their
-        going costs `most`."""
+        """Return up to `limit` of the oldest undelivered, returned or delayed records.
+
+        Stops once removing them would cost `budget`. No range crosses `end`.
+        """
         chosen: list[Range] = []
         left = limit
         if self.counts[RETURNED] + self.counts[DELAYED]:
@@ -225,7 +221,7 @@ class InflightWindow:
         return chosen
 
     def leased_runs(self, lease_id: int, first: int, last: int, lost: list[Range]) -> list[Run]:
-        """What that lease holds of first..last; all else of it is added to `lost`."""
+        """Return the runs in first..last that the lease holds, and append the other offsets to `lost`."""
         lease = self.leases.by_id.get(lease_id)
         if lease is None:
             lost.append((first, last))
@@ -246,7 +242,7 @@ class InflightWindow:
         return held
 
     def runs_of_lease(self, lease: Lease, most: int) -> list[Run]:
-        """The first runs that a lease holds, at most so many."""
+        """Return the first `limit` runs that a lease holds."""
         found: list[Run] = []
         for first, last in lease.ranges:
             for run in self.states.runs_from(first):
@@ -259,7 +255,7 @@ class InflightWindow:
         return found
 
     def leasable(self, stamp_ms: int, first: int, last: int) -> Iterator[Run]:
-        """What of first..last is returned, and may be leased now."""
+        """Yield the RETURNED runs in first..last that have not expired and are not blocked by a message group."""
         for low, high, state in self.states.within(first, last):
             if state.kind == RETURNED:
                 if not self.specials:
@@ -269,8 +265,10 @@ class InflightWindow:
                         yield begin, end, state
 
     def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
-        """How many records, up to `limit`, can be leased before the next suspect, and its suspicion (0: none was
-        found within `runs_max` runs)."""
+        """Return how many records, up to `limit`, can be leased before the next suspect, and its suspicion.
+
+        The suspicion is 0 if no suspected poison message was found within `runs_max` runs.
+        """
         before = 0
         for first, last in self.ready:
             for low, high, state in self.states.runs_from(first):
@@ -285,7 +283,7 @@ class InflightWindow:
         return limit, 0
 
     def would_lease(self, stamp_ms: int, ranges: Iterable[Range]) -> list[tuple[int, int, int]]:
-        """What of these could be leased now: (first, last, deliveries by then), in order."""
+        """Preview a lease of `ranges`: return its (first, last, deliveries) runs without changing any state."""
         found: list[tuple[int, int, int]] = []
         for first, last in ranges:
             if first < self.end:
@@ -300,27 +298,29 @@ class InflightWindow:
         return None if first is None else first >> OFFSET_BITS
 
     def first_due(self, stamp_ms: int) -> Run | None:
-        """Of the runs whose deadline is reached the earliest one, and the lowest of these."""
+        """Return the run with the earliest deadline, if that is due. The lowest offset breaks ties."""
         if (entry := self._due.first) is None or entry >> OFFSET_BITS > stamp_ms:
             return None
         return self.states.overlapping(entry & OFFSET_MASK, entry & OFFSET_MASK)[0]
 
     def chunk(self, first: int, last: int, most: int) -> tuple[int, int]:
-        """Of a run of records as much as costs about `most` to change: its last offset, and the cost, which is
-        `most` or more unless that is all."""
+        """Return the last offset and the cost of a prefix of the run that costs about `budget` to change.
+
+        The cost is at least `budget` unless the prefix is the whole run.
+        """
         if not self.specials:
             return last, 1
         until = min(last, self.specials.stretch(first, most) - 1)
         return until, 1 + self.specials.changes(first, until) if until == last else most
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The window is unusable afterwards."""
         return [each for table in (self.specials, self.ready, self.states, self._due) for each in table.remains()]
 
     # The ready set
 
     def offer_all(self) -> None:
-        """Nothing is promised: have all in `ready` that can be leased."""
+        """Rebuild `ready` from all leasable records. Call this only when no offsets are reserved."""
         self.ready.clear()
         returned = self.returned_within(0, self.until - 1)
         if not self.specials:
@@ -330,24 +330,24 @@ class InflightWindow:
             self.make_ready(low, high)
 
     def offer(self, first: int, last: int) -> None:
-        """These are not promised any more: have those of them in `ready` that can be leased."""
+        """Add the leasable records in first..last to `ready` after their reservation has ended."""
         for low, high in self.returned_within(first, last):
             self.make_ready(low, high)
 
     def sifted_to(self, offset: int) -> None:
-        """All before `offset` were held against the filter: those that are left can be leased."""
+        """Record that all offsets below `offset` were filtered, and make the matching records leasable."""
         before, self.until = self.until, offset
         self.offer(before, offset - 1)
 
     def put_back(self, first: int, last: int) -> None:
-        """What was taken out of `ready` is there again."""
+        """Put back records of one priority that were taken from `ready` but not leased."""
         last = min(last, self.end - 1)
         if first <= last:
             priority = next(self.specials.lanes(first, first))[2] if self.specials else 0
             self.ready.add(first, last, priority)
 
     def make_ready(self, first: int, last: int) -> None:
-        """These are returned: what of them can be leased, and is not promised, is ready."""
+        """Add returned records to `ready`, unless they are unfiltered, reserved or blocked by a message group."""
         last = min(last, self.until - 1)
         if first > last:
             return
@@ -359,7 +359,7 @@ class InflightWindow:
         self._keep_promises(first, last)
 
     def _keep_promises(self, first: int, last: int) -> None:
-        """Those that were promised before they were ready are not, or two consumers could have them."""
+        """Remove records that were reserved before they became ready, or two consumers could get them."""
         if self.promised:
             for low, high in self.promised.within(first, last):
                 self.ready.remove(low, high)
@@ -367,7 +367,7 @@ class InflightWindow:
     # State transitions
 
     def leave(self, first: int, last: int, state: RecordState) -> None:
-        """Records stop being in a state; what they become is said next."""
+        """Remove records from the indexes of their current state. Follow with `enter` or `finish`."""
         self.counts[state.kind] -= last - first + 1
         if state.suspicion:
             self.suspects -= last - first + 1
@@ -389,14 +389,14 @@ class InflightWindow:
                 self.ready.remove_of(priority, low, high)
 
     def enter(self, first: int, last: int, state: RecordState) -> None:
-        """Records are in a state from now on. A lease's records are counted by `lease` itself."""
+        """Put records into a state. For LEASED records, the caller must also add the lease to `leases`."""
         self.counts[state.kind] += last - first + 1
         if state.suspicion:
             self.suspects += last - first + 1
         self.states.assign(first, last, state)
         if state.kind in FREE:
             self._free_from = min(self._free_from, first)
-            if self.specials.expiry.records:  # it may have come while somebody had them
+            if self.specials.expiry.records:  # the TTL may have passed while they were leased
                 self.specials.expiry.again(first, last)
         if state.kind == RETURNED:
             self.make_ready(first, last)
@@ -412,7 +412,7 @@ class InflightWindow:
         self._keep_promises(first, last)
 
     def finish(self, first: int, last: int) -> None:
-        """Records that are in no state any more are done."""
+        """Mark records as done, after `leave`."""
         self.states.assign(first, last, None)
         self.advance_groups(first, last)
 
@@ -428,12 +428,12 @@ class InflightWindow:
         self._expect(first, until_ms)
 
     def _expect(self, first: int, until_ms: int) -> None:
-        """A run that begins there has that deadline now."""
+        """Index the deadline of the run that starts at `first`."""
         if until_ms < NEVER_MS:
             self._due.add(until_ms << OFFSET_BITS | first)
 
     def _expect_no_more(self, first: int, last: int, until_ms: int) -> None:
-        """These have that deadline, and are about to have another one, or none."""
+        """Unindex the deadline of first..last, keeping it for the rest of the run."""
         if until_ms == NEVER_MS:
             return
         when = until_ms << OFFSET_BITS
@@ -443,12 +443,12 @@ class InflightWindow:
             self._due.add(when | last + 1)
 
     def fill_to(self, offset: int) -> None:
-        """The end is about to pass `offset`: what is undelivered before it stays to be delivered."""
+        """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
         if self.end < offset:
             self.enter(self.end, offset - 1, UNDELIVERED)
 
     def lower_end(self) -> None:
-        """Undelivered records right before the end are just undelivered: one state, one form."""
+        """Move `end` back over trailing UNDELIVERED records, so that equal states have equal snapshots."""
         state = self.states.get(self.end - 1) if self.end else None
         if state == UNDELIVERED:
             first, last, _ = self.states.overlapping(self.end - 1, self.end - 1)[0]

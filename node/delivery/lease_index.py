@@ -1,6 +1,6 @@
-"""Indexes over a shared subscription's exceptions: who holds what, and what is due when.
+"""Index of a subscription's leases by id and by consumer.
 
-Both are derived from the runs and rebuilt from them; nothing here is replicated or in a snapshot.
+The index is derived from the in-flight window's runs and is not part of snapshots.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from replication.machine.interface import STEP_ITEMS, Steps
 
 
 class Lease:
-    """What one lease id still holds."""
+    """The records still held under one lease id."""
 
     __slots__ = ("consumer", "lease_id", "ranges", "records")
 
     def __init__(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
         self.lease_id = lease_id
         self.consumer = consumer
-        self.ranges = ranges  # tidy; every record that it holds lies in them, and others may too
+        self.ranges = ranges  # normalized; a superset of the records still held
         self.records = records  # > 0
 
     def begins_at(self, offset: int) -> None:
-        """It holds nothing before that offset any more: nobody looks there again."""
+        """Drop the ranges below `offset`, where the lease holds nothing, to shorten later searches."""
         self.ranges = subtract(self.ranges, [(0, offset - 1)])
 
 
@@ -34,18 +34,18 @@ class LeaseIndex:
     __slots__ = ("_by_consumer", "_records", "by_id")
 
     def __init__(self) -> None:
-        self.by_id: dict[int, Lease] = {}  # ascending, as leases are numbered in the order of the log; so below
+        self.by_id: dict[int, Lease] = {}  # both dicts keep lease ids ascending, which is log order
         self._by_consumer: dict[str, dict[int, None]] = {}
         self._records: dict[str, int] = {}  # by consumer, > 0
 
     def add(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
-        """A new lease of at least one record; its id is above all others."""
+        """Add a non-empty lease whose id is higher than all existing ids."""
         self.by_id[lease_id] = Lease(lease_id, consumer, ranges, records)
         self._by_consumer.setdefault(consumer, {})[lease_id] = None
         self._records[consumer] = self._records.get(consumer, 0) + records
 
     def settle(self, lease_id: int, records: int) -> None:
-        """A lease lost some of its records; without any it ends."""
+        """Subtract settled records from a lease, and remove the lease once it is empty."""
         lease = self.by_id[lease_id]
         consumer = lease.consumer
         lease.records -= records
@@ -59,19 +59,19 @@ class LeaseIndex:
                 del self._records[consumer]
 
     def of(self, consumer: str, most: int | None = None) -> list[int]:
-        """A consumer's lease ids, ascending; at most so many of the lowest."""
+        """Return a consumer's lease ids in ascending order, up to `limit` of them."""
         return list(islice(self._by_consumer.get(consumer, ()), most))
 
     def records(self, consumer: str) -> int:
-        """How many records a consumer holds."""
+        """Count the records leased to a consumer."""
         return self._records.get(consumer, 0)
 
     def consumers(self) -> list[str]:
-        """Who holds at least one record, sorted."""
+        """Return the sorted ids of the consumers that hold a lease."""
         return sorted(self._by_consumer)
 
     def add_late(self, lease_id: int, consumer: str, ranges: list[Range], records: int) -> None:
-        """As `add`, of a lease whose id may be lower than a few others, or that holds some records already."""
+        """Add records to a lease that may already exist or whose id may be slightly out of order."""
         lease = self.by_id.get(lease_id)
         if lease is None:
             self.add(lease_id, consumer, ranges, records)
@@ -87,7 +87,7 @@ class LeaseIndex:
 
     @classmethod
     def of_runs(cls, runs: Iterable[tuple[int, int, int, str]]) -> Steps[LeaseIndex]:
-        """From the leased runs: (first, last, lease id, consumer)."""
+        """Build the index in steps from (first, last, lease id, consumer) runs."""
         held: dict[int, tuple[str, list[Range]]] = {}
         for number, (first, last, lease_id, consumer) in enumerate(runs):
             held.setdefault(lease_id, (consumer, []))[1].append((first, last))
@@ -102,7 +102,7 @@ class LeaseIndex:
 
 
 def _higher(downwards: Iterable[int]) -> list[int]:
-    """Those before which the first one belongs, ascending; the others descend."""
+    """Return the ids greater than the first id, ascending. The ids after the first must be descending."""
     ids, found = iter(downwards), list[int]()
     last = next(ids)
     for lease_id in ids:

@@ -1,9 +1,6 @@
-"""Message groups: of each one only the oldest record that is not done can be leased.
+"""Message groups: only the oldest unsettled record of each group can be leased, as in Amazon SQS FIFO queues.
 
-    group "a":  4 ── 7 ── 9       only 4 may be out; when it is done, 7 may
-    group "b":  5 ── 6            5
-
-As Amazon SQS's FIFO queues order by message group. Follows from which records have a group and are not done.
+This index is derived from the attributes of unsettled records.
 """
 
 from __future__ import annotations
@@ -14,29 +11,29 @@ from node.structures.incremental_free import Remains
 
 
 class MessageGroups:
-    """The records of one subscription that have a group, by it."""
+    """One subscription's unsettled offsets by message group."""
 
     __slots__ = ("_done", "_waiting")
 
     def __init__(self) -> None:
-        self._waiting: dict[str, deque[int]] = {}  # offsets, ascending; never empty, and the first is not done
-        self._done: set[int] = set()  # of the others: those that were purged, or expired before their turn
+        self._waiting: dict[str, deque[int]] = {}  # ascending offsets; never empty, and the head is unsettled
+        self._done: set[int] = set()  # offsets that were purged or expired before reaching the head
 
     def __len__(self) -> int:
-        """How many groups have records."""
+        """Count the groups that have unsettled records."""
         return len(self._waiting)
 
     def add(self, group: str, first: int, last: int) -> None:
-        """Records of a group, behind all that it has."""
+        """Append records to a group."""
         self._waiting.setdefault(group, deque()).extend(range(first, last + 1))
 
     def first(self, group: str) -> int | None:
-        """The one record of a group that can be leased, or is; None: it has none."""
+        """Return the only offset of a group that may be leased, or None if the group is empty."""
         waiting = self._waiting.get(group)
         return waiting[0] if waiting else None
 
     def done(self, group: str, first: int, last: int) -> int | None:
-        """Records that a group has are done; which one is first by that, if it was not before."""
+        """Mark a group's records as done, and return the new head if it changed."""
         waiting = self._waiting[group]
         if waiting[0] < first:
             self._done.update(range(first, last + 1))
@@ -49,10 +46,9 @@ class MessageGroups:
         return waiting[0]
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""
         return [self._waiting]
 
     def clear(self) -> None:
-        """Forget all groups."""
         self._waiting.clear()
         self._done.clear()

@@ -6,22 +6,21 @@ from node.delivery.record_state import DELAYED, OVERFLOW, UNDELIVERED
 from node.delivery.subscription import SharedSubscription
 
 OLDEST_RUNS_MAX = 100
-"""Runs that a full queue lets go of at a time, likewise: should it have far more than it may, others go with the
-next publishes."""
+"""Maximum runs that one command evicts, to bound its duration. Later publishes evict any remaining excess."""
 
 
 def drop_oldest(shared: SharedSubscription, stamp_ms: int, limit: int, next_offset: int) -> int:
-    """Drop the oldest records that nobody holds, at most `limit`; returns how many."""
+    """Drop up to `limit` of the oldest unleased records, and return their number."""
     return sum(shared.drop(stamp_ms, last, first) for first, last in shared.window.oldest_free(limit, next_offset))
 
 
 def give_up_oldest(shared: SharedSubscription, stamp_ms: int, limit: int, next_offset: int) -> int:
-    """The oldest records that nobody holds, at most `limit`, become dead-letter pending; returns how many."""
+    """Dead-letter up to `limit` of the oldest unleased records, and return their number."""
     window = shared.window
     chosen = window.oldest_free(limit, next_offset)
     for first, last in chosen:
         for low, high, state in window.states.within(first, last):
-            if state.kind == DELAYED:  # foreseen
+            if state.kind == DELAYED:  # `anticipate_due` may have made it ready
                 window.ready.remove(low, high)
             window.leave(low, high, state)
             shared.dead_letter(low, high, state, OVERFLOW)
@@ -32,7 +31,6 @@ def give_up_oldest(shared: SharedSubscription, stamp_ms: int, limit: int, next_o
 
 
 def older(shared: SharedSubscription, limit: int, before: int) -> int:
-    """How many of the oldest records that nobody holds, at most `limit`, lie before that offset; no more than
-    can go in little time."""
+    """Count the unleased records below offset `before` that one command can evict, up to `limit`."""
     chosen = shared.window.oldest_free(limit, before, OLDEST_RUNS_MAX)
     return sum(min(last, before - 1) - first + 1 for first, last in chosen if first < before)

@@ -1,8 +1,6 @@
-"""What can be leased now, in the order in which it is: by priority, then by offset.
+"""The ready set: leasable offsets in delivery order, by descending priority and then by offset.
 
-9  ▒▒ ▒        offsets as ranges, one set for each priority that is in use
-4  ▒▒▒▒ ▒
-0  ▒ ▒▒▒▒▒▒▒ ......... and then what was never delivered: it is behind all of these
+Records past the end of the in-flight window are not listed. They are delivered after all of these.
 """
 
 from __future__ import annotations
@@ -14,34 +12,33 @@ from node.structures.ranges import Range, RangeSet
 
 
 class Ready:
-    """Sets of offsets by priority. Soft: it follows from the subscription, less what is promised."""
+    """One offset set per priority. Derived from the window minus reserved offsets, and not replicated."""
 
     __slots__ = ("_above", "plain")
 
     def __init__(self) -> None:
         self.plain = RangeSet()
-        """Those of priority 0."""
-        self._above: dict[int, RangeSet] = {}  # by priority from 1 on, highest first; none is empty
+        """The offsets with priority 0."""
+        self._above: dict[int, RangeSet] = {}  # non-empty sets for priorities above 0, highest first
 
     def __iter__(self) -> Iterator[Range]:
-        """All of it, in the order in which it is leased."""
+        """Iterate over the ranges in delivery order."""
         for lane in self._above.values():
             yield from lane
         yield from self.plain
 
     def lanes(self) -> Iterator[tuple[int, RangeSet]]:
-        """The sets with their priorities, in that order; not to be changed."""
+        """Yield (priority, offsets), highest priority first. Callers must not modify the sets."""
         yield from self._above.items()
         yield 0, self.plain
 
     @property
     def count(self) -> int:
-        """How many offsets there are."""
+        """The number of ready offsets."""
         above = self._above
         return self.plain.count + (sum(lane.count for lane in above.values()) if above else 0)
 
     def add(self, first: int, last: int, priority: int = 0) -> None:
-        """These can be leased."""
         if priority == 0:
             self.plain.add(first, last)
             return
@@ -51,7 +48,7 @@ class Ready:
         self._above[priority].add(first, last)
 
     def remove(self, first: int, last: int) -> None:
-        """These cannot, whatever their priority."""
+        """Remove a range from every priority level."""
         left = last - first + 1 - self.plain.remove(first, last)
         for priority, lane in list(self._above.items()) if left and self._above else ():
             gone = lane.remove(first, last)
@@ -62,7 +59,7 @@ class Ready:
                 return
 
     def remove_of(self, priority: int, first: int, last: int) -> None:
-        """The same of those that all have that priority."""
+        """Remove a range whose priority is known."""
         if priority == 0:
             self.plain.remove(first, last)
         elif (lane := self._above.get(priority)) is not None:
@@ -71,7 +68,7 @@ class Ready:
                 del self._above[priority]
 
     def take(self, limit: int, ranges_max: int) -> list[Range]:
-        """Take out what is to be leased first, at most `limit` offsets of one priority in so many ranges: tidy."""
+        """Remove and return the next offsets of the highest priority: up to `limit`, in `ranges_max` ranges."""
         for priority, lane in list(self._above.items()) if self._above else ():
             taken = lane.take(limit, ranges_max)
             if not lane:
@@ -80,15 +77,14 @@ class Ready:
         return self.plain.take(limit, ranges_max)
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The queue is unusable afterwards."""
         return [remains for lane in (self.plain, *self._above.values()) for remains in lane.remains()]
 
     @property
     def is_plain(self) -> bool:
-        """Nothing in it has a priority."""
+        """Whether every ready record has priority 0."""
         return not self._above
 
     def clear(self) -> None:
-        """Nothing can be leased."""
         self.plain.clear()
         self._above.clear()

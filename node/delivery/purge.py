@@ -9,17 +9,17 @@ from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, extend
 
 PURGE_RUNS_MAX = 64
-"""Runs that one step of a purge goes through, likewise; they cost more where messages ask for something."""
+"""Maximum runs that one purge step drops, to stay well below 5 ms even if the records have attributes."""
 
 SWEEP_RUNS_MAX = 400
-"""Runs of a subscription that may be purged in one step however many messages there are."""
+"""A window with at most this many runs can be purged in one step, whatever its record count."""
 
 
 def purge(shared: SharedSubscription, stamp_ms: int, first: int, before: int, leased: bool) -> tuple[int, int]:
-    """Begin to `drop` all that lies from `first` up to `before`; returns how many records are gone, and from
-    where on to go on: `before`, when that was all.
+    """Run one step of dropping the records from `first` up to, but excluding, `before`.
 
-    All is gone at once, however much it is, where little is spared; else as much as takes little time.
+    Returns the number dropped and the offset to resume at, which is `before` once the purge is complete. One step
+    is enough for any backlog if few records are kept. Leased records are kept unless `leased` is set.
     """
     window = shared.window
     first = max(first, window.floor)
@@ -30,12 +30,15 @@ def purge(shared: SharedSubscription, stamp_ms: int, first: int, before: int, le
         if swept is not None:
             return swept, before
     until = min(before, shared.stretch(first, PURGE_RUNS_MAX)) if first < window.end else before
-    window.ready.remove(first, until - 1)  # all at once: one by one it would cost more
+    window.ready.remove(first, until - 1)  # cheaper than removing run by run
     return shared.drop(stamp_ms, until - 1, first, leased), until
 
 
 def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
-    """Keep what a purge spares, and nothing else; None, and nothing done: that is too much."""
+    """Rebuild the window from the records that a purge keeps, and return the number dropped.
+
+    Returns None and changes nothing if too much would have to be copied.
+    """
     window = shared.window
     spared = (DEAD_LETTER_PENDING, HELD) if leased else (DEAD_LETTER_PENDING, HELD, LEASED)
     kept: list[Run] = []

@@ -1,4 +1,4 @@
-"""What a record is to a shared subscription, while it is not simply done or not yet delivered."""
+"""The states of in-flight records in a shared subscription, and the rules for dead-lettering them."""
 
 from __future__ import annotations
 
@@ -6,50 +6,50 @@ from enum import IntEnum
 from typing import NamedTuple
 
 NEVER_MS = 1 << 62
-"""A deadline that no stamp reaches: a lease for NEVER_MS lasts until it is settled or its consumer is gone."""
+"""A deadline that is never reached. Such a lease lasts until it is settled or its consumer disconnects."""
 
 LEASED = 1
 RETURNED = 2
 DELAYED = 3
 DEAD_LETTER_PENDING = 4
-"""On its way to the dead-letter queue: outstanding, leased to nobody, offered to nobody."""
+"""The record is being moved to a dead-letter queue or a redrive target, and cannot be leased."""
 HELD = 5
-"""A transaction has it until it ends (node/delivery/inflight_window.py): outstanding, leased to nobody, offered to nobody."""
+"""The record is locked by an open transaction (node/delivery/transaction_locks.py), and cannot be leased."""
 FREE = (RETURNED, DELAYED)
-"""Nobody has it, and it goes nowhere: it can expire."""
+"""The kinds that are not leased, locked or being moved. Only these records can expire."""
 KINDS = 6
-"""Kinds are below this number; 0 is none."""
+"""The size of a list indexed by kind. Kind 0 is unused."""
 
 
 class RecordState(NamedTuple):
-    """What an exception is; one object for all records that share it."""
+    """The state of an in-flight record. All records of a run share one instance."""
 
     kind: int
     deliveries: int
-    """How often it was leased, this lease included."""
+    """How often the record was leased, including the current lease."""
     first_delivery_ms: int
-    """Stamp of the first of those; 0 if there is none."""
+    """The log time of the first delivery, or 0 if there was none."""
     until_ms: int = NEVER_MS
-    """Leased: the deadline. Delayed: when it comes back."""
+    """The lease deadline of a LEASED record, or the end of the delay of a DELAYED record."""
     lease_id: int = -1
     consumer: str = ""
-    """Who holds it; of one that a transaction holds, who has acknowledged it there."""
+    """The lease holder or, for a HELD record, the consumer that acked it in the transaction."""
     leased_ms: int = 0
-    """Stamp of this lease. On its way to another queue: until when it was delayed, if it was and may come back."""
+    """The log time at which the lease began. During a redrive, the end of any delay to restore on cancellation."""
     excused: int = 0
     """Deliveries that do not count toward `max_deliveries`: they were not lost through this record's fault."""
     suspicion: int = 0
-    """Leases lost in a row to a crash or a timeout. Above 0 the record is a suspect (node/dispatch/poison_isolation.py)."""
+    """Consecutive leases lost to a crash or timeout. Above 0, the record is a suspected poison message."""
 
     def moved(
         self, kind: int, until_ms: int = NEVER_MS, lease_id: int = -1, consumer: str = "", leased_ms: int = 0
     ) -> RecordState:
-        """Another state with the same delivery history."""
+        """Return a new state with the same delivery history."""
         history = self.deliveries, self.first_delivery_ms
         return RecordState(kind, *history, until_ms, lease_id, consumer, leased_ms, self.excused, self.suspicion)
 
     def to_snapshot(self) -> list[int | str]:
-        """Its fields, without those of feature level 6 while they are unused."""
+        """Return the fields, omitting those of feature level 6 while they are unused."""
         return list(self if self.excused or self.suspicion else self[:-2])
 
 
@@ -83,22 +83,22 @@ COUNTED, EXCUSED, CRASHED = Loss(Blame.ALL), Loss(Blame.NONE), Loss(Blame.SOLE)
 
 
 UNDELIVERED = RecordState(RETURNED, 0, 0)
-"""Below the end though it was never delivered: something behind it was leased or dropped first."""
+"""A record that was never delivered but is in the window, for example because a later one was leased first."""
 PUBLISHING = RecordState(HELD, 0, 0)
 """Published in a transaction that has not ended."""
 SCHEDULED = RecordState(DELAYED, 0, 0)
-"""Never delivered, and to be delivered later: when, says the schedule of the specials."""
+"""A record published with a delay. `AttributeIndex.schedule` has its delivery time."""
 
 
 class Rules(NamedTuple):
-    """What a subscription does with records that it gives up. Replicated: all replicas go by the same."""
+    """A subscription's replicated dead-letter policy. The field order is stored on disk."""
 
     max_deliveries: int = 0
-    """A record that comes back after so many is given up; 0: never."""
+    """A record is not requeued after this many deliveries. 0 means unlimited."""
     dead_letters: bool = False
-    """What is given up goes to a dead-letter queue; else it is done."""
+    """Whether rejected records and those at `max_deliveries` are dead-lettered instead of discarded."""
     expired_dead_letters: bool = False
-    """What has expired too."""
+    """Whether expired records are dead-lettered instead of discarded."""
 
 
 OVERFLOW = 1
@@ -106,14 +106,14 @@ EXPIRED = 2
 DELIVERIES = 3
 REJECTED = 4
 REASONS = {OVERFLOW: "overflow", EXPIRED: "expired", DELIVERIES: "max-deliveries", REJECTED: "rejected"}
-"""Why a record is given up, as its dead letter says it."""
+"""The reason texts that dead letters carry."""
 
 GivenUp = tuple[int, int, int]
-"""(first, last, why): records on their way to the dead-letter queue."""
+"""(first, last, reason code) of records to move to the dead-letter queue."""
 
 
 class Pending(NamedTuple):
-    """A run of records that somebody holds."""
+    """A run of leased records. The field names are sent to clients."""
 
     first: int
     last: int
@@ -121,13 +121,13 @@ class Pending(NamedTuple):
     lease_id: int
     deliveries: int
     idle_ms: int
-    """Since this lease began."""
+    """The time since the lease began."""
     first_delivery_ms: int
     deadline_ms: int
 
 
 class Summary(NamedTuple):
-    """A subscription in numbers."""
+    """A subscription's window bounds and record counts."""
 
     floor: int
     end: int
@@ -140,7 +140,7 @@ class Summary(NamedTuple):
 
 
 def returned(state: RecordState, stamp_ms: int, delay_ms: int = 0, count_delivery: bool = True) -> RecordState:
-    """What a leased or delayed record becomes when it comes back."""
+    """Return the state of a record after it is requeued."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1
     since_ms = state.first_delivery_ms if deliveries else 0
     kind, until_ms = (DELAYED, min(stamp_ms + delay_ms, NEVER_MS)) if delay_ms > 0 else (RETURNED, NEVER_MS)
@@ -148,17 +148,17 @@ def returned(state: RecordState, stamp_ms: int, delay_ms: int = 0, count_deliver
 
 
 def leaving(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
-    """What a record becomes that is on its way to another queue. `until_ms`: it was delayed, and may come back."""
+    """Return the state of a record being moved to another queue, saving the end of its delay, `until_ms`."""
     return state.moved(DEAD_LETTER_PENDING, leased_ms=until_ms if until_ms < NEVER_MS else 0)
 
 
 def staying(state: RecordState) -> RecordState:
-    """What a record becomes again that goes nowhere after all."""
+    """Return the state of a record whose move was cancelled, restoring any delay."""
     return state.moved(DELAYED, state.leased_ms) if state.leased_ms else state.moved(RETURNED)
 
 
 def pending(first: int, last: int, state: RecordState, stamp_ms: int) -> Pending:
-    """A leased run as a listing shows it."""
+    """Describe a leased run for a listing of pending records."""
     return Pending(
         first,
         last,

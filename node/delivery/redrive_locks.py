@@ -9,13 +9,15 @@ from node.structures.ranges import Range, extend
 
 
 def take_out(shared: SharedSubscription, first: int, last: int) -> list[Range]:
-    """What nobody holds of first..last (below the next offset) is on its way to another queue, and dead-letter
-    pending until `given_up`; it keeps its group waiting. Returns which that is, tidy."""
+    """Mark the unleased records in first..last as dead-letter pending, and return their normalized ranges.
+
+    They block their message groups until `finish_dead_letters`. `last` must be below the partition's next offset.
+    """
     window = shared.window
     taken: list[Range] = []
     for low, high, state in window.states.within(first, last) if first <= last else ():
         if state.kind in FREE:
-            if state.kind == DELAYED:  # foreseen
+            if state.kind == DELAYED:  # `anticipate_due` may have made it ready
                 window.ready.remove(low, high)
             times = window.specials.schedule.within(low, high) or [(low, high, state.until_ms)]
             window.leave(low, high, state)
@@ -35,7 +37,7 @@ def take_out(shared: SharedSubscription, first: int, last: int) -> list[Range]:
 
 
 def take_back(shared: SharedSubscription, first: int, last: int) -> None:
-    """What `take_out` gave of first..last is where it was: it goes nowhere."""
+    """Put records locked for a redrive back in their place, because they will not be moved."""
     window = shared.window
     for low, high, state in window.states.within(first, last):
         if state.kind == DEAD_LETTER_PENDING:

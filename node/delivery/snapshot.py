@@ -16,19 +16,20 @@ from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 SNAPSHOT_FORMAT = 3
-"""First element of a snapshot with very many runs. One with up to SNAPSHOT_RUNS_MAX has format 2; without specials
-and rules it has format 1, and ends before them."""
+"""The newest format, written for more than SNAPSHOT_RUNS_MAX runs. Smaller snapshots use format 2, or format 1 if
+they have neither attributes nor rules.
+"""
 
 SNAPSHOT_RUNS_MAX = WINDOW_RANGES_MAX
-"""Runs that a snapshot has as a list of numbers."""
+"""Maximum runs that a snapshot stores as a list of integers instead of bytes."""
 
 
 def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
-    """The same in steps, as of now, whatever is changed meanwhile.
+    """Capture the current state and encode it in steps. Later changes do not affect the result.
 
-    [format, end, [state, ...], [gap, length, number of its state, gap, ...]]: the states are numbered in the
-    order in which the runs, by offset, meet them; a gap is the offsets between two runs. In format 2 there
-    follow the specials and the rules. In format 3, too, which has the runs as bytes.
+    The layout is [format, end, [state, ...], [gap, length, state number, ...]]. States are numbered in order of
+    first use, and a gap is the number of offsets between two runs. Format 2 appends the attributes and the rules.
+    Format 3 also packs the runs as bytes. Equal states give equal snapshots.
     """
     window = shared.window
     more = [window.specials.snapshot(), list(shared.rules)] if window.specials or shared.rules != Rules() else []
@@ -36,7 +37,7 @@ def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
 
 
 def _snapshot(end: int, runs: FrozenRuns[RecordState], more: list[Any]) -> Steps[list[Any]]:
-    """`more`: how the specials come to be, and the rules."""
+    """Encode frozen runs. `extras` is empty or holds [steps that encode the attributes, rules]."""
     states = yield from runs.values()
     numbers = {state: number for number, state in enumerate(states)}
     packed = yield from runs.packed(numbers.__getitem__)
@@ -49,10 +50,13 @@ def _snapshot(end: int, runs: FrozenRuns[RecordState], more: list[Any]) -> Steps
 
 
 def restore_subscription(snapshot: Sequence[Any], until: int = HIGHEST_OFFSET) -> Steps[SharedSubscription]:
-    """The subscription that `snapshot` described. Raises ValueError for a format of a newer version."""
+    """Rebuild a subscription from a snapshot, in steps. Raises NewerVersion for an unknown format."""
     form, end, states, flat, *more = snapshot
     if form > SNAPSHOT_FORMAT:
-        raise NewerVersion(f"a subscription snapshot of format {form}; this version reads {SNAPSHOT_FORMAT}")
+        raise NewerVersion(
+            f"subscription snapshot has format {form}, but this version reads up to {SNAPSHOT_FORMAT}; "
+            "upgrade this node"
+        )
     subscription = SharedSubscription(end)
     subscription.window.until = until
     if more:

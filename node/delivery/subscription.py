@@ -1,23 +1,20 @@
-"""A shared subscription: leases and acknowledgements per record, replicated.
+"""A shared subscription: replicated per-record leases and acknowledgements.
 
     0 ......... floor .................... end ................. next offset
-      all done        done, except:            never delivered
-                      leased | returned | delayed | dead-letter pending
+      all done        in-flight window         never delivered
 
-                         lease           ack
-            undelivered ───────> leased ───────> done <─── moved ─── dead-letter pending <─── given up:
-               ^                 │    ^            ^                                          delivered too often,
-               │ due  return,    │    │ lease      └── drop, expiry: undelivered,             rejected, expired,
-    scheduled ─┘      due, gone  v    │              returned, delayed, scheduled             too many
-                                returned <─── due ─── delayed <─── return with a delay
+    scheduled ──due──> undelivered ──lease──> leased ──ack──> done
+    leased ──return, timeout, disconnect──> returned ──lease──> leased
+    leased ──return with a delay──> delayed ──due──> returned
+    rejected, expired, overflowed or delivered too often ──> dead-letter pending ──moved──> done
 
-Only the exceptions are stored, as runs of equal state, so memory follows what is outstanding and never the
-backlog. The lowest of `returned` and `end` is next, which puts a returned record back where it was. Records that
-ask for a time, a priority or the order of a group (node/delivery/attributes.py) lie below the end as soon as they are stored.
+The window stores only unsettled records, as runs of equal state, so memory grows with the records in flight and
+not with the backlog. The lowest available offset is leased first, so a returned record keeps its place. Records
+with a delay, TTL, priority or message group enter the window as soon as they are stored.
 
-Pure and deterministic: the state changes by commands only, each with the leader's stamp (ms, never falling), and
-equal states have equal snapshots whatever their histories. The form is that of rabbit_fifo's checkout and of
-KIP-932's share-partition state (SPSO, SPEO, state batches).
+The state changes only through commands, each carrying the log time (milliseconds, never decreasing). Equal states
+have equal snapshots. The design follows rabbit_fifo's checkout and the share-partition state of KIP-932 (SPSO,
+SPEO, state batches).
 """
 
 from __future__ import annotations
@@ -73,38 +70,38 @@ from node.structures.ranges import Range, Ranges, extend, subtract, tidy
 from node.structures.run_map import HIGHEST_OFFSET
 
 DUE_RUNS_MAX = 400
-"""Runs that one `due` brings back, so that it stays far below 5 ms; what remains is due at once again."""
+"""Maximum runs that one call of `due` processes, to stay well below 5 ms. The rest stays due."""
 
 PLAIN_RANGES_MAX = 1_000
-"""Ranges of live records that are listed as such: it is faster to ask, but takes ten times the memory."""
+"""Maximum live ranges returned as a list, which is faster to query than `Ranges` but ten times as large."""
 
 PENDING_RUNS_MAX = 1_000
-"""Runs that one listing of what is pending gives at most."""
+"""Maximum runs in one listing of pending records."""
 
 SOFTLY_DELIVERED = RecordState(RETURNED, 1, 0)
-"""What the trail says a record was that was acknowledged by whoever had it softly: it does not know who."""
+"""The prior state that the history shows for a record acked under a soft lease, whose consumer is unknown."""
 
 LeaseItem = tuple[int, int, int]
-"""(lease id, first, last): what a consumer settles."""
+"""(lease id, first offset, last offset) of records that a consumer settles."""
 
 Leased = tuple[int, int, int]
-"""(first, last, deliveries)."""
+"""(first offset, last offset, delivery count) of leased records."""
 
 
 class Gaps(Protocol):
-    """Of a compacted topic (node/state/compaction.py)."""
+    """The offset gaps that compaction left in a topic (node/state/compaction.py)."""
 
     def pieces(self, first: int, last: int) -> int: ...
     def stretch(self, first: int, gaps: int) -> int: ...
 
 
 class Settled(NamedTuple):
-    """What became of an ack, return or extend."""
+    """The result of an ack, reject, return or lease extension."""
 
     records: int
-    """How many were settled."""
+    """The number of records settled."""
     lost: list[Range]
-    """Tidy: what that lease does not hold (any more). Nothing was done to it."""
+    """Normalized ranges that the given leases do not hold. These records were left unchanged."""
 
 
 class SharedSubscription:
@@ -114,26 +111,24 @@ class SharedSubscription:
         self.window = InflightWindow(start_offset)
         self.rules = Rules()
         self.unseen: tuple[PackedRanges, PackedRanges] | None = None
-        """Of a topic's subscription: records of transactions that were given up, and of those that are open,
-        wherever they are (node/state/transactions.py). Nobody is to have them."""
+        """For a topic: the offsets of (aborted, open) transactions, which must not be delivered."""
         self.given_up_now: list[GivenUp] = []
-        """What became dead-letter pending since somebody took it out of here."""
+        """Records that the current command dead-lettered. The partition state moves them to the outbox."""
         self.dropped_now: Counter[str] = Counter()
         """Records that the current log entry discarded, by reason (node/delivery/discard_counts.py)."""
         self.discarded: list[Remains] = []
-        """What was purged at once, and is forgotten little by little. Soft: nothing depends on it."""
+        """Containers left by a purge, waiting to be freed incrementally. Not replicated."""
         self.trail = Trail()
-        """What has happened lately. Soft: no command reads it, no snapshot has it."""
+        """Recent events, for message tracing. Not replicated."""
         self.gaps: Gaps | None = None
-        """Of a topic's subscription: what compaction has taken, and whoever leases it has to pass over. Soft: only
-        the leader's chooser looks at it."""
+        """For a topic: the compaction gaps that a lease must skip. Only the leader's lease selector reads them."""
         self.on_timeout: Callable[[str], None] | None = None
-        """Called with the consumer whose lease has timed out. Soft: set by the leader."""
+        """The leader's callback, called with the consumer whose lease timed out."""
 
     # Storing and leasing
 
     def place(self, stamp_ms: int, special: Special) -> None:
-        """Records were stored that ask for something: the last ones that there are."""
+        """Track records with delivery attributes that were just appended to the log."""
         window = self.window
         first, last = special.first, special.last
         later = special.deliver_at_ms > stamp_ms
@@ -145,11 +140,11 @@ class SharedSubscription:
                 window.specials.schedule.add(first, last, special.deliver_at_ms)
             if later or special.group or last >= window.until:
                 window.enter(first, last, SCHEDULED if later else UNDELIVERED)
-            else:  # the same, but it is known in which lane they are ready
+            else:
                 window.enter_ready(first, last, special.priority)
 
     def skip(self, first: int, last: int, why: int = DUPLICATE) -> None:
-        """Records were stored that are done at once: the last ones that there are. `why`: what the trail says."""
+        """Mark just-appended records as done without delivering them. `reason` is the history event."""
         self.trail.note(why, first, last)
         self.window.fill_to(first)
         self.window.end = last + 1
@@ -163,11 +158,11 @@ class SharedSubscription:
         lease_ms: int,
         late: bool = False,
     ) -> list[tuple[int, int, int]]:
-        """Lease what is available of `ranges` until stamp_ms + lease_ms; all below the next offset.
+        """Lease the available records in `ranges` for `lease_ms`, and return the leased runs in order.
 
-        The leader chose the ranges; what is no longer returned or undelivered is skipped, so is what the window
-        has no room for. Returns what was leased: (first, last, deliveries including this one), in order. A lease
-        id is used once: one that still holds records leases nothing. `late`: see `make_durable`.
+        The leader chose the ranges, all below the next offset. Records that are no longer available or do not fit
+        in the window are skipped. Each run is (first, last, deliveries including this one). A lease id that still
+        holds records gets nothing, unless `make_durable` sets `late`.
         """
         window = self.window
         if lease_id in window.leases.by_id and not late:
@@ -179,7 +174,7 @@ class SharedSubscription:
         for first, last in tidy((first, last) for first, last in ranges):
             if first < window.end:
                 for low, high, state in window.leasable(stamp_ms, first, min(last, window.end - 1)):
-                    if state is not before:  # neighbours mostly share one
+                    if state is not before:  # adjacent runs usually share one state object
                         deliveries, before = state.deliveries + 1, state
                         since_ms = state.first_delivery_ms if state.deliveries else stamp_ms
                         leased = RecordState(LEASED, deliveries, since_ms, *terms, state.excused, state.suspicion)
@@ -205,8 +200,10 @@ class SharedSubscription:
     def make_durable(
         self, leased_ms: int, lease_id: int, consumer: str, ranges: Iterable[Sequence[int]], lease_ms: int
     ) -> None:
-        """The leader has leased these softly since `leased_ms` (node/dispatch/soft_leases.py), and perhaps more: what is not done
-        of them is leased as if it had been so all along, whether the window has room or not."""
+        """Turn all or part of a leader-only soft lease, granted at `leased_ms`, into a replicated lease.
+
+        Records that are already done are skipped. The window's limits do not apply.
+        """
         wanted = tidy((first, last) for first, last in ranges)
         if wanted[-1][1] >= self.window.end:
             self.window.fill_to(wanted[-1][1] + 1)
@@ -214,12 +211,11 @@ class SharedSubscription:
         self.lease(leased_ms, lease_id, consumer, wanted, lease_ms, late=True)
 
     def _without_unseen(self, granted: list[Leased]) -> list[Leased]:
-        """What was leased just now, without what nobody is to have. That becomes what it would be if the
-        subscription had been there from the beginning: done, where its transaction was given up, else held.
+        """Remove uncommitted records from a new lease: aborted ones become done, and open ones become HELD.
 
-        A subscription learns of such records when it comes to them, or it would take long to begin one.
+        A topic's subscription finds these records only on reaching them, which keeps creating one cheap.
         """
-        assert self.unseen is not None, "there are transactions"
+        assert self.unseen is not None, "only a topic's subscription tracks uncommitted ranges"
         aborted, open_ = self.unseen
         if not aborted and not open_:
             return granted
@@ -234,7 +230,7 @@ class SharedSubscription:
         return left
 
     def _withhold(self, first: int, last: int, *, is_open: bool) -> None:
-        """All of a transaction's records that lie together, of which some were leased, or would be next."""
+        """Lock (if open) or finish (if aborted) a transaction's whole range, once a lease has touched it."""
         window = self.window
         runs = window.states.within(first, min(last, window.end - 1)) if first < window.end else []
         if last >= window.end:
@@ -255,7 +251,7 @@ class SharedSubscription:
     # Settling
 
     def ack(self, stamp_ms: int, items: Iterable[LeaseItem]) -> Settled:
-        """Records are done: they never come again."""
+        """Acknowledge leased records, so that they are never redelivered."""
 
         def done(first: int, last: int, state: RecordState) -> None:
             self.trail.ack(stamp_ms, first, last, state)
@@ -265,7 +261,7 @@ class SharedSubscription:
         return self._settle(items, done)
 
     def ack_soft(self, stamp_ms: int, items: Iterable[LeaseItem]) -> Settled:
-        """As `ack`, of leases that only the leader knows: here nobody holds the records."""
+        """Acknowledge records delivered under soft leases. The replicated state shows them as not leased."""
         window = self.window
         count = 0
         lost: list[Range] = []
@@ -289,7 +285,7 @@ class SharedSubscription:
         return Settled(count, tidy(lost) if lost else lost)
 
     def reject(self, stamp_ms: int, items: Iterable[LeaseItem]) -> Settled:
-        """Records are given up by who holds them: they go to the dead-letter queue, or are done."""
+        """Reject leased records: dead-letter them, or discard them if there is no dead-letter queue."""
 
         def given_up(first: int, last: int, state: RecordState) -> None:
             self.window.leave(first, last, state)
@@ -300,14 +296,14 @@ class SharedSubscription:
     def return_(
         self, stamp_ms: int, items: Iterable[LeaseItem], delay_ms: int = 0, count_delivery: bool = True
     ) -> Settled:
-        """Records come back to where they were, at once or after `delay_ms`.
+        """Requeue leased records in their original place, immediately or after `delay_ms`.
 
-        `count_delivery` False: this delivery is taken as not made (the consumer never saw it).
+        Pass `count_delivery=False` to undo a delivery that the consumer never saw.
         """
 
         def back(first: int, last: int, state: RecordState) -> None:
             self.trail.note(SENT_BACK, first, last, state, stamp_ms + delay_ms if delay_ms else 0)
-            if state.suspicion and count_delivery:  # its consumer survived it
+            if state.suspicion and count_delivery:  # the record did not crash its consumer
                 self.window.suspects -= last - first + 1
                 state = state._replace(suspicion=0)
             self.requeue(first, last, state, stamp_ms, delay_ms, count_delivery)
@@ -318,7 +314,7 @@ class SharedSubscription:
         return settled
 
     def extend(self, stamp_ms: int, items: Iterable[LeaseItem], lease_ms: int) -> Settled:
-        """Leases last until stamp_ms + lease_ms instead, which may be sooner (0: due now)."""
+        """Set the lease deadline to `lease_ms` from now. This can shorten a lease, and 0 makes it due at once."""
         until_ms = min(stamp_ms + lease_ms, NEVER_MS)
 
         def longer(first: int, last: int, state: RecordState) -> None:
@@ -327,7 +323,7 @@ class SharedSubscription:
         return self._settle(items, longer)
 
     def _settle(self, items: Iterable[LeaseItem], change: Callable[[int, int, RecordState], None]) -> Settled:
-        """Change all that these leases hold of the items."""
+        """Call `change` for each run of `items` that its lease still holds."""
         count = 0
         lost: list[Range] = []
         for lease_id, first, last in items:
@@ -339,17 +335,17 @@ class SharedSubscription:
     # Lost consumers and deadlines
 
     def consumer_gone(self, stamp_ms: int, consumer: str) -> int:
-        """Everything that a consumer holds comes back; returns how many records."""
+        """Requeue all records leased to a consumer, and return their number."""
         count = self.leased_by(consumer)
         while self.give_up_leases(stamp_ms, consumer, count):
-            pass  # records that ask for something may cost more than one each
+            pass  # records with attributes can cost more than 1 each
         return count
 
     def give_up_leases(self, stamp_ms: int, consumer: str, most: int, loss: Loss = COUNTED) -> int:
-        """What a consumer holds comes back, by lease and offset, until that has cost `most`; what it has cost."""
+        """Requeue a consumer's records in lease and offset order until `budget` is spent. Return the cost."""
         window = self.window
         done = 0
-        for lease_id in window.leases.of(consumer, max(0, most)):  # each costs something
+        for lease_id in window.leases.of(consumer, max(0, most)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
             for low, high, state in window.runs_of_lease(lease, most - done):
                 high, cost = window.chunk(low, high, most - done)
@@ -362,7 +358,7 @@ class SharedSubscription:
         return done
 
     def next_deadline_ms(self) -> int | None:
-        """The earliest stamp at which `due` has something to do; None: never, as things are."""
+        """Return the earliest log time at which `due` has work, or None if there is no deadline."""
         window = self.window
         own = window.next_requeue_ms()
         if not window.specials:
@@ -371,16 +367,15 @@ class SharedSubscription:
         return min((when_ms for when_ms in times if when_ms is not None), default=None)
 
     def due(self, stamp_ms: int) -> int:
-        """Leases whose deadline is reached and delays that are over come back, what has expired is given up.
+        """Process lease timeouts, ended delays and expired TTLs, and return the number of records affected.
 
-        Returns how many records.
-        Until this says so a late holder may still settle. At most DUE_RUNS_MAX runs come back at a time, the
-        earliest first: if more are due, `next_deadline_ms` is still not above `stamp_ms`.
+        A consumer may still settle an overdue lease until this runs. One call handles at most DUE_RUNS_MAX runs,
+        earliest first. If more are due, `next_deadline_ms` stays at or before `log_time_ms`.
         """
         return self.due_runs(stamp_ms, DUE_RUNS_MAX)[0]
 
     def due_runs(self, stamp_ms: int, most: int, loss: Loss = COUNTED) -> tuple[int, int]:
-        """The same until it has cost `most`: (records, what it has cost). Costs are the same on all replicas."""
+        """Process deadlines until `budget` is spent. Return (records, cost), which is equal on all replicas."""
         records, done = self._bring_back(stamp_ms, most, loss)
         if self.window.specials:
             for bring in (self._bring_scheduled, self._bring_expired):
@@ -390,19 +385,20 @@ class SharedSubscription:
         return records, done
 
     def first_timeout(self, stamp_ms: int) -> RecordState | None:
-        """The state of the run that `due` requeues first, if it is leased."""
+        """Return the state of the run that `due` would requeue first, if that run is leased."""
         run = self.window.first_due(stamp_ms)
         return run[2] if run is not None and run[2].kind == LEASED else None
 
     def foresee(self, stamp_ms: int, most: int) -> None:
-        """The leader proposes a `due` of that time that brings so many runs: what is scheduled until then can be
-        chosen for a lease that is applied right behind it. Soft, as all that is ready: what does not come is not
-        leased."""
+        """Add scheduled records to the ready set while the leader proposes the DUE command that releases them.
+
+        A lease can then directly follow that command in the log. It skips any records that were not released.
+        """
         for first, last in islice(self.window.specials.schedule.coming(stamp_ms), most):
             self.window.make_ready(first, last)
 
     def _bring_back(self, stamp_ms: int, most: int, loss: Loss) -> tuple[int, int]:
-        """What was delivered before."""
+        """Requeue timed-out leases and delayed returns. Return (records, cost)."""
         records = done = 0
         while done < most and (run := self.window.first_due(stamp_ms)) is not None:
             first, last, state = run
@@ -418,7 +414,7 @@ class SharedSubscription:
         return records, done
 
     def _bring_scheduled(self, stamp_ms: int, most: int) -> tuple[int, int]:
-        """What is scheduled for now."""
+        """Release scheduled records whose delivery time has come. Return (records, cost)."""
         window = self.window
         records = done = 0
         schedule = window.specials.schedule
@@ -434,7 +430,7 @@ class SharedSubscription:
         return records, done
 
     def _bring_expired(self, stamp_ms: int, most: int) -> tuple[int, int]:
-        """What has expired and nobody holds."""
+        """Dead-letter or discard unleased records whose TTL has passed. Return (records, cost)."""
         window = self.window
         records = done = 0
         while done < most and (late := next(window.specials.expiry.coming(stamp_ms), None)) is not None:
@@ -450,7 +446,7 @@ class SharedSubscription:
     def requeue(
         self, first: int, last: int, state: RecordState, stamp_ms: int, delay_ms: int = 0, counts: bool = True
     ) -> None:
-        """Records that were leased or delayed can be leased again, or later; or never more."""
+        """Make records leasable again after `delay_ms`, unless they have reached `max_deliveries`."""
         self.window.leave(first, last, state)
         most = self.rules.max_deliveries
         if most and counts and state.kind != DELAYED and state.deliveries - state.excused >= most:
@@ -482,7 +478,7 @@ class SharedSubscription:
         self.requeue(first, last, state, stamp_ms)
 
     def _give_up(self, first: int, last: int, state: RecordState, why: int) -> None:
-        """Records that are in no state any more are done, or become dead letters."""
+        """Dead-letter or discard records according to the rules. Call `window.leave` first."""
         if self.rules.dead_letters if why != EXPIRED else self.rules.expired_dead_letters:
             self.dead_letter(first, last, state, why)
         else:
@@ -497,8 +493,10 @@ class SharedSubscription:
         self.window.advance_groups(first, last)
 
     def given_up(self, first: int, last: int, what: int = MOVED, queue: str = "") -> int:
-        """Dead-letter-pending records of first..last are in the dead-letter queue, or `what` else the trail says
-        of them; returns how many there were. `queue`: its name, for the trail."""
+        """Finish the dead-letter-pending records in first..last, and return their number.
+
+        `event` and the name of the target `queue` go into the history.
+        """
         count = 0
         for low, high, state in self.window.states.within(first, last):
             if state.kind == DEAD_LETTER_PENDING:
@@ -509,16 +507,17 @@ class SharedSubscription:
         return count
 
     def drop(self, stamp_ms: int, last: int, first: int = 0, leased: bool = False) -> int:
-        """Records of first..last (below the next offset) are done without an ack: overflow, purge.
+        """Discard the records in first..last without an ack, and return their number.
 
-        Leased ones are spared unless `leased`; dead-letter-pending ones always. Returns how many were dropped.
+        Leased records are kept unless `leased` is set. Dead-letter-pending and HELD records are always kept.
+        `last` must be below the partition's next offset.
         """
         window = self.window
         count = 0
         kinds = (RETURNED, DELAYED, LEASED) if leased else (RETURNED, DELAYED)
         for low, high, state in window.states.within(first, last):
             if state.kind in kinds:
-                if state.kind == DELAYED:  # foreseen
+                if state.kind == DELAYED:  # `anticipate_due` may have made it ready
                     window.ready.remove(low, high)
                 self.trail.note(DROPPED, low, high, state)
                 window.leave(low, high, state)
@@ -533,7 +532,7 @@ class SharedSubscription:
         return count
 
     def trim(self, start_offset: int) -> int:
-        """Records before `start_offset` no longer exist; returns how many were not done yet."""
+        """Forget the records before `start_offset`, and return how many of them were unsettled."""
         window = self.window
         if start_offset <= window.floor:
             return 0
@@ -546,28 +545,30 @@ class SharedSubscription:
         return count
 
     def seek(self, offset: int) -> None:
-        """Start again: all before `offset` is done, nothing from it on was ever delivered, every lease is lost."""
+        """Restart at `offset`: earlier records are done, later ones are undelivered, and all leases are lost."""
         self.trail.note(SOUGHT, 0, HIGHEST_OFFSET)
         self.window.reset(offset)
 
     # Queries
 
     def consumers(self) -> list[str]:
-        """Who holds at least one record, sorted."""
+        """Return the sorted ids of the consumers that hold a lease."""
         return self.window.leases.consumers()
 
     def leased_by(self, consumer: str) -> int:
-        """Records that one consumer holds."""
+        """Count the records leased to a consumer."""
         return self.window.leases.records(consumer)
 
     def held_records(self, lease_id: int) -> int:
-        """Records that a lease still holds."""
+        """Count the records that a lease still holds."""
         lease = self.window.leases.by_id.get(lease_id)
         return lease.records if lease is not None else 0
 
     def held_by(self, consumer: str, lease_id: int, offset: int) -> list[tuple[int, int, int, int]]:
-        """What a consumer holds behind that offset of that lease, in the order in which it was leased:
-        (lease id, first, last, deliveries)."""
+        """List a consumer's leased runs after (`lease_id`, `offset`), in the order they were leased.
+
+        Each run is (lease id, first, last, deliveries).
+        """
         found: list[tuple[int, int, int, int]] = []
         for held in self.window.leases.of(consumer):
             if held >= lease_id:
@@ -581,7 +582,7 @@ class SharedSubscription:
         return found
 
     def taken_from_others(self, consumer: str) -> bool:
-        """Whether transactions hold what others than that consumer have acknowledged."""
+        """Return whether an open transaction holds records that another consumer acknowledged."""
         return self.window.counts[HELD] > 0 and any(
             state.kind == HELD and state.consumer not in ("", consumer) for _, _, state in self.window.states
         )
@@ -589,7 +590,7 @@ class SharedSubscription:
     def pending(
         self, stamp_ms: int, first: int = 0, consumer: str | None = None, limit: int = PENDING_RUNS_MAX
     ) -> list[Pending]:
-        """What is leased from `first` on, to anybody or to one consumer: at most `limit` runs, by offset."""
+        """List up to `limit` leased runs from offset `first`, optionally only those of one consumer."""
         found: list[Pending] = []
         for low, high, state in self.window.states.overlapping(first, HIGHEST_OFFSET):
             if len(found) >= min(limit, PENDING_RUNS_MAX):
@@ -599,11 +600,11 @@ class SharedSubscription:
         return found
 
     def backlog_records(self, next_offset: int) -> int:
-        """Records that are not done, delivered or not."""
+        """Count the unsettled records, delivered or not."""
         return sum(self.window.counts) + max(0, next_offset - self.window.end)
 
     def live_ranges(self, next_offset: int) -> Sequence[Range]:
-        """The offsets that are not done, tidy."""
+        """Return the normalized ranges of unsettled offsets."""
         window = self.window
         edges = window.states.edges()
         if window.end < next_offset:
@@ -615,7 +616,6 @@ class SharedSubscription:
         return live if len(live) > PLAIN_RANGES_MAX else list(live)
 
     def summary(self) -> Summary:
-        """The subscription in numbers."""
         window = self.window
         records = window.counts
         return Summary(
@@ -630,8 +630,7 @@ class SharedSubscription:
         )
 
     def costs(self, first: int, last: int) -> int:
-        """What changing all of these records touches: runs, what they ask for, and pieces of transactions that the
-        subscription comes to."""
+        """Estimate the work of changing first..last: the state runs, attribute runs and transactions it touches."""
         if first == last:
             return 1
         found = (
@@ -642,14 +641,14 @@ class SharedSubscription:
         return found + sum(each.pieces(first, last) for each in self.unseen or ())
 
     def stretch(self, first: int, most: int) -> int:
-        """An offset up to which, from `first` on, changing all records costs about so much."""
+        """Return the exclusive end of a range that starts at `first` and costs about `budget` to change."""
         until = self.window.states.stretch(first, most)
         if self.window.specials:
             until = min(until, self.window.specials.stretch(first, most))
         return min([until, *(each.stretch(first, most) for each in self.unseen or ())])
 
     def cut(self, lease_id: int, first: int, last: int, most: int) -> list[tuple[int, int, int]]:
-        """What somebody settles of a lease, in pieces in which changing what it holds costs about `most`."""
+        """Split a lease item into items that each cost about `budget` to settle."""
         found: list[tuple[int, int, int]] = []
         lease = self.window.leases.by_id.get(lease_id)
         for low, high in lease.ranges if lease is not None else ():

@@ -19,7 +19,7 @@ from node.structures.ranges import Range, subtract, tidy
 
 
 def hold(shared: SharedSubscription, first: int, last: int, specials: Iterable[Special] = ()) -> None:
-    """A transaction has stored records: the last ones that there are. `specials`: what they ask for."""
+    """Lock records that a transaction just appended to the log."""
     window = shared.window
     window.fill_to(first)
     window.end = last + 1
@@ -30,7 +30,7 @@ def hold(shared: SharedSubscription, first: int, last: int, specials: Iterable[S
 
 
 def let_go(shared: SharedSubscription, stamp_ms: int, first: int, last: int, deliver_at_ms: int = 0) -> None:
-    """What is held of these published records is committed: it can be leased, at once or from then on."""
+    """Make a committed transaction's published records leasable, immediately or at `deliver_at_ms`."""
     window = shared.window
     for low, high, state in window.states.within(first, last):
         if state.kind != HELD:
@@ -45,8 +45,7 @@ def let_go(shared: SharedSubscription, stamp_ms: int, first: int, last: int, del
 
 
 def finish_held(shared: SharedSubscription, first: int, last: int, why: int) -> None:
-    """What is held of these records is done: taken and committed, or published and given up. `why`: what the
-    trail says of it."""
+    """Mark locked records as done after a committed ack or an aborted publish. `reason` is the history event."""
     for low, high, state in shared.window.states.within(first, last):
         if state.kind == HELD:
             shared.trail.note(why, low, high, state)
@@ -57,10 +56,10 @@ def finish_held(shared: SharedSubscription, first: int, last: int, why: int) -> 
 def take(
     shared: SharedSubscription, items: Iterable[Sequence[int]], taken: Sequence[Range]
 ) -> tuple[list[Range], list[Range]]:
-    """A transaction acknowledges records, [lease id, first, last] each: they are held, and their leases over.
+    """Lock the records that a transaction acknowledges, and end their leases.
 
-    `taken`: what it has taken before, which it may ask for again. Returns (what it took just now, what those
-    leases do not hold any more); if any is lost, none is taken.
+    `items` are [lease id, first, last]. A retry may repeat the transaction's `already_acked` ranges. Returns
+    (newly locked ranges, ranges whose lease was lost). If any lease was lost, nothing is locked.
     """
     wanted: dict[int, list[Range]] = {}
     for lease_id, first, last in items:
@@ -68,7 +67,7 @@ def take(
     held: list[tuple[int, int, RecordState]] = []
     lost: list[Range] = []
     for lease_id, ranges in wanted.items():
-        for first, last in tidy(ranges):  # each record once, however often a client names it
+        for first, last in tidy(ranges):  # a client may list a record more than once
             held += shared.window.leased_runs(lease_id, first, last, lost)
     lost = subtract(tidy(lost), taken)
     if lost:
@@ -80,7 +79,7 @@ def take(
 
 
 def give_back(shared: SharedSubscription, stamp_ms: int, first: int, last: int) -> None:
-    """What is held of these taken records comes back to its place, as if its lease had ended."""
+    """Requeue the records that an aborted transaction had acknowledged."""
     for low, high, state in shared.window.states.within(first, last):
         if state.kind == HELD:
             shared.trail.note(SENT_BACK, low, high, state)

@@ -1,11 +1,8 @@
-"""From offsets to record bytes: where a partition's deliveries get what they deliver.
+"""Cache of decoded batches, from which a partition reads the records it delivers.
 
-    hot    entries that the log holds in memory
-    warm   the last stretch read from disk
-    cold   to be read: `load`, then ask again
-
-A batch is opened once (decompressed if need be, record positions found) and then gives any run of its records as a
-slice. One that takes long to open is to be loaded, too: a thread does it.
+A batch is hot if the log has it in memory, warm if it came with the last disk read, and otherwise cold. It is
+decoded once (decompressed, with record positions indexed), and any run of its records is then a slice. Cold
+batches, and batches large enough to need a thread, require `load` first.
 """
 
 from __future__ import annotations
@@ -24,25 +21,25 @@ from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
 
 OPEN_BATCHES = 64
-"""Opened batches kept per partition."""
+"""Maximum decoded batches cached per partition."""
 OPEN_BATCHES_BYTES = 8 << 20
-"""Bytes of record bodies in one partition's opened batches; the newest one stays whatever its size."""
+"""Maximum decoded bytes cached per partition. The newest batch is kept whatever its size."""
 COLD_READ_BYTES = 1 << 20
-"""What one read from disk asks for."""
+"""The size of one disk read."""
 
 
 class OpenBatch:
-    """A batch whose records can be sliced."""
+    """A decompressed batch whose records can be sliced by offset."""
 
     __slots__ = ("body", "deltas", "first", "header", "last", "starts")
 
     def __init__(self, entry: Entry, max_bytes: int = BATCH_OPEN_BYTES) -> None:
-        """Raises BatchInvalid, also for one that would have more bytes than that when it is opened."""
+        """Decode an entry's batch. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
         batch = batch_of(entry.payload)
         self.header: BatchHeader = read_header(batch)
         if self.header.is_control:
             raise BatchInvalid(
-                f"the batch at offset {entry.mark} is the mark of a transaction, and has no messages"
+                f"the batch at offset {entry.mark} is a transaction marker and contains no messages"
             )
         self.first = entry.mark
         self.last = entry.mark + entry.span - 1
@@ -50,11 +47,10 @@ class OpenBatch:
         self.starts = positions(self.body)
         deltas = offset_deltas(self.body, self.header, self.starts)
         self.deltas = deltas if has_gaps(self.header) else None
-        """Of the records that are left, where some were taken out since they are done."""
+        """Offset deltas of the remaining records if the batch was rewritten with gaps, otherwise None."""
 
     def run(self, first: int, last: int) -> RecordRun | None:
-        """The records of offsets first to last, which this batch covers; only up to the first that was taken out,
-        and None if that is `first`."""
+        """Slice first..last, which must be in this batch, up to the first gap. Return None if `first` is in a gap."""
         deltas, at, until = self.deltas, first - self.first, last - self.first
         if deltas is None:
             return run_of(self.header, self.body, self.starts, at, until)
@@ -70,25 +66,25 @@ class OpenBatch:
 
 
 class RecordSource:
-    """Gives the records of one partition's log as runs."""
+    """Reads runs of records from one partition's log through an LRU cache."""
 
     def __init__(self, log: GroupLog, tasks: Tasks | None = None) -> None:
-        """`tasks`: where threads come from; None: everything is opened here, however long that takes."""
+        """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""
         self._log = log
         self._tasks = tasks
-        self._open: dict[int, OpenBatch] = {}  # by base offset, oldest use first
+        self._open: dict[int, OpenBatch] = {}  # by base offset, least recently used first
         self._open_bytes = 0
-        self._current: OpenBatch | None = None  # the batch that was asked for last
-        self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, why), what a thread could not open
+        self._current: OpenBatch | None = None  # the most recently used batch
+        self._invalid: tuple[int, BatchInvalid] | None = None  # (base offset, error) of the last failed decode
         self._warm: list[Entry] = []
         self._warm_marks: list[int] = []
-        self._warm_truncations = 0  # of the log, when they were read: not all of them need have been committed
+        self._warm_truncations = 0  # the log's truncation count at the read, which may include uncommitted entries
 
     def runs(self, first: int, last: int) -> tuple[list[RecordRun], int]:
-        """The records of offsets first to last as far as they are at hand, and the first offset that is not.
+        """Return the cached prefix of first..last as one run per batch, and the first missing offset.
 
-        Raises BatchInvalid where the batch of the first one cannot be opened.
-        One run a batch. A second value of `last + 1` says that all are there; otherwise `load` that offset.
+        Unless that offset is `last` + 1, `load` it and call again. Raises BatchInvalid if the first batch is
+        undecodable.
         """
         found: list[RecordRun] = []
         while first <= last:
@@ -96,7 +92,7 @@ class RecordSource:
                 batch = self._batch(first)
             except BatchInvalid:
                 if found:
-                    break  # whoever comes for it is told
+                    break  # the next call raises the error
                 raise
             if batch is None:
                 break
@@ -108,20 +104,20 @@ class RecordSource:
         return found, first
 
     def end_of(self, offset: int) -> int:
-        """The last offset of the batch of a record that is at hand."""
+        """Return the last offset of the in-memory batch that contains `offset`, or `offset` if there is none."""
         entry = self._hot(offset) or self._from_warm(offset)
         return entry.mark + entry.span - 1 if entry is not None else offset
 
     def run(self, first: int, last: int) -> RecordRun | None:
-        """Of the records of offsets first to last those that share a batch with the first, if it is at hand."""
+        """Return the part of first..last that is in the batch of `first`, or None if that batch needs `load`."""
         batch = self._batch(first)
         return batch.run(first, min(last, batch.last)) if batch is not None else None
 
     def producer_id(self, offset: int) -> int:
-        """Who has sent the record of that offset, which was given out just now.
+        """Return the producer id of a record that was just read.
 
-        Its batch need not be open any more, if many others were; or it is open, and nothing else is left of it in
-        memory. Raises Unavailable if it is not at hand in any way: the next try reads it anew.
+        The batch may remain only in decoded form or only as a log entry. Raises Unavailable if both were evicted;
+        a retry reads it again.
         """
         for batch in reversed(self._open.values()):
             if batch.first <= offset <= batch.last:
@@ -129,16 +125,16 @@ class RecordSource:
         entry = self._hot(offset) or self._from_warm(offset)
         if entry is None:
             raise Unavailable(
-                f"the record at offset {offset} has to be read once more; nothing was done; try again"
+                f"the record at offset {offset} was evicted from the cache; nothing was done; try again"
             )
         return read_header(batch_of(entry.payload)).producer_id
 
     async def load(self, first: int) -> None:
-        """Have the batch of offset `first` at hand, and from disk what comes behind it. Raises StorageDamaged."""
+        """Cache the batch that contains offset `first`, reading ahead if it is on disk. Raises StorageDamaged."""
         entry = self._hot(first) or self._from_warm(first) or await self._read(first)
         if entry is not None and await self._has(entry, first):
             return
-        raise StorageDamaged(f"the record at offset {first} is not on disk any more; it was not delivered")
+        raise StorageDamaged(f"the record at offset {first} is missing from disk; it was not delivered")
 
     async def _read(self, first: int) -> Entry | None:
         entries = await self._log.read_marks(first, COLD_READ_BYTES)
@@ -150,11 +146,14 @@ class RecordSource:
         return entries[0]
 
     async def _has(self, entry: Entry, offset: int) -> bool:
-        """Open the batch; whether it has that record. One that cannot be opened: whoever comes for it is told."""
+        """Decode a batch and return whether it contains `offset`.
+
+        An undecodable batch gives True, and the next read raises its error.
+        """
         try:
             batch = self._opened(entry)
             if batch is None:
-                assert self._tasks is not None, "else it would be open"
+                assert self._tasks is not None, "without threads, every batch is decoded inline"
                 batch = await open_aside(self._tasks, partial(OpenBatch, entry))
                 self._keep(entry, batch)
         except BatchInvalid as error:
@@ -163,7 +162,6 @@ class RecordSource:
         return batch.run(offset, offset) is not None
 
     def forget(self) -> None:
-        """Drop what is kept; it can be had again."""
         self._open.clear()
         self._open_bytes, self._current, self._invalid = 0, None, None
         self._warm, self._warm_marks = [], []
@@ -176,7 +174,7 @@ class RecordSource:
         return self._opened(entry) if entry is not None else None
 
     def _opened(self, entry: Entry) -> OpenBatch | None:
-        """None: a thread has to open it. Raises BatchInvalid."""
+        """Return an entry's decoded batch, or None if decoding needs a thread. Raises BatchInvalid."""
         batch = self._open.get(entry.mark)
         if batch is None:
             if self._invalid is not None and self._invalid[0] == entry.mark:
@@ -189,7 +187,7 @@ class RecordSource:
         return batch
 
     def _keep(self, entry: Entry, batch: OpenBatch) -> None:
-        """It was used last; those that were not for longest make place."""
+        """Mark a batch as most recently used, and evict batches beyond the cache limits."""
         if self._open.pop(entry.mark, None) is None:
             self._open_bytes += len(batch.body)
         self._open[entry.mark] = self._current = batch

@@ -1,7 +1,6 @@
-"""Opening a batch, whose records may be a thousand times as large as what is stored: in a thread if it takes long.
+"""Decode small batches inline (under 5 ms), and large or damaged ones in a thread.
 
-batch ──few bytes and records──> opened here, in less than 5 ms
-      └─more, or damaged───────> opened by a thread, while everybody else is served
+A batch can decompress to a thousand times its stored size, so the inline attempt has an output limit.
 """
 
 from __future__ import annotations
@@ -16,17 +15,19 @@ from replication.runtime.environment import Tasks
 T = TypeVar("T")
 
 BATCH_OPEN_BYTES = OPEN_BYTES_MAX
-"""Decompressed size up to which a node reads a stored batch, whatever its settings are now."""
+"""Maximum decompressed size of a stored batch, independent of the node's current settings."""
 OPEN_HERE_BYTES = 128 << 10
-"""Decompressed bytes up to which a batch is opened without a thread."""
+"""Maximum decompressed size of a batch decoded on the event loop."""
 OPEN_HERE_RECORDS = 10_000
-"""Records up to which it is."""
+"""Maximum records in a batch decoded on the event loop."""
 LANE = "opening"
 
 
 def open_here(work: Callable[[int], T], records: int) -> T | None:
-    """What `work` makes of a batch with so many records, given how many bytes it may have when it is opened; None:
-    that takes long, or it is damaged. Then `open_aside` knows."""
+    """Call `work` with the inline decompression limit, and return its result.
+
+    Returns None if the batch is too large or damaged. Use `decode_in_thread` in that case.
+    """
     if records > OPEN_HERE_RECORDS:
         return None
     try:
@@ -36,5 +37,5 @@ def open_here(work: Callable[[int], T], records: int) -> T | None:
 
 
 async def open_aside(tasks: Tasks, work: Callable[[int], T]) -> T:
-    """The same by a thread. Raises BatchInvalid."""
+    """Call `work` in a thread with the full decompression limit. Raises BatchInvalid."""
     return await tasks.offload(LANE, lambda: work(BATCH_OPEN_BYTES))

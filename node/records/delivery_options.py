@@ -1,8 +1,7 @@
-"""What the records of a batch ask of their queue: found by its leader, once, before they are stored.
+"""Parse delivery options from a batch's `plait.*` headers, and resolve them to record attributes.
 
-    batch ──any header "plait."?──> opened ──> wishes [(first, last, Delivery)] ──stamp, settings──> specials
-
-A batch without such a header is not opened, unless it is compressed.
+The leader does this once, before it stores the batch. Records are parsed only if the decompressed batch contains
+the header prefix.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from replication.runtime.environment import Buffer
 
 
 class Wish(NamedTuple):
-    """Consecutive records of a batch that ask for the same, by their place in it."""
+    """Consecutive records with the same delivery options, given by their indexes in the batch."""
 
     first: int
     last: int
@@ -31,31 +30,35 @@ class Wish(NamedTuple):
 PLAIN = Delivery()
 
 READ_HERE_RECORDS = 250
-"""Records that may ask for something and are read without a thread."""
+"""Maximum records whose delivery options are parsed on the event loop."""
 INLINE_HEADER_BYTES = 32 << 10
-"""Encoded headers of a batch that are searched for delivery options without a thread."""
+"""Maximum encoded header bytes searched for delivery options on the event loop."""
 
 
 def wishes_of(
     batch: Buffer, header: BatchHeader, settings: QueueSettings, asked: list[Wish] | None = None
 ) -> list[Wish]:
-    """What the records ask for; empty: nothing. `asked`: what `asked_of` found, if somebody has looked. Raises
-    BadRequest, and BatchInvalid."""
+    """Return a batch's option runs. The list is empty if it has none and the queue has no default delay or TTL.
+
+    `parsed` is an earlier result of `parse_options`, if any. Raises BadRequest or BatchInvalid.
+    """
     found = asked_of(batch, header, BATCH_OPEN_BYTES) if asked is None else asked
     timed = settings.delay_ms or settings.message_ttl_ms is not None
     return found or ([Wish(0, header.last_offset_delta, PLAIN)] if timed else [])
 
 
 def asked_of(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish] | None:
-    """The same, whatever the queue's settings; the batch may have so many bytes when it is opened. None: with less
-    than BATCH_OPEN_BYTES it would take long."""
+    """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
+
+    With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
+    """
     body = whole(open_body(batch, header, open_bytes))
     if PREFIX not in body:
         return []
     if header.count > READ_HERE_RECORDS and open_bytes < BATCH_OPEN_BYTES:
         return None
     found: list[Wish] = []
-    known: dict[bytes, Delivery] = {}  # by the headers as they are stored: most records have those of another one
+    known: dict[bytes, Delivery] = {}  # cache by encoded headers, which most records share
     runs = header_runs(body, header.count)
     if open_bytes < BATCH_OPEN_BYTES and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
         return None
@@ -63,7 +66,7 @@ def asked_of(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish] 
         delivery = known.get(headers)
         if delivery is None:
             delivery = known[headers] = _read(headers, first)
-        if delivery.dedup:  # each is held against those before it
+        if delivery.dedup:  # each record is deduplicated separately
             found.extend(Wish(place, place, delivery) for place in range(first, behind))
         elif found and found[-1].delivery == delivery:
             found[-1] = Wish(found[-1].first, behind - 1, delivery)
@@ -80,7 +83,7 @@ def _read(headers: bytes, place: int) -> Delivery:
 
 
 def specials_of(wishes: Sequence[Wish], stamp_ms: int, settings: QueueSettings) -> Iterator[Special]:
-    """What that means for a batch that is stored at that time; records that ask for nothing are left out."""
+    """Resolve delivery options and queue defaults at the given log time, omitting records without attributes."""
     for first, last, delivery in wishes:
         delay_ms = delivery.delay_ms
         if delay_ms is None:

@@ -1,11 +1,11 @@
-"""What a partition writes into its group's log: batches in an envelope, and commands.
+"""Encoding of a partition's Raft log entries: record batches and commands.
 
-    batch entry    version u8 | flags u8 | stamp_ms i64 | origin incarnation u64 | origin request u64 |
-                   with flag SPECIALS: length u32, CBOR [[first, last, deliver at, ...], ...] | RecordBatch
-    command entry  CBOR [version, stamp_ms, [[command, ...], ...]]
+    batch entry    version u8 | flags u8 | log time i64 | forward incarnation u64 | forward request u64 |
+                   with HAS_ATTRIBUTES: length u32, CBOR [[first, last, deliver at, ...], ...] | RecordBatch
+    command entry  CBOR [version, log time, [[command, ...], ...]]
 
-The batch lies in its entry byte for byte as it goes out to a Kafka consumer; its base offset and leader epoch are
-patched by the leader, which its checksum leaves out (Kafka protocol guide, "Record Batch").
+The batch is stored exactly as a Kafka consumer receives it. The leader patches its base offset and leader epoch,
+which the checksum does not cover (Kafka protocol guide, "Record Batch").
 """
 
 from __future__ import annotations
@@ -26,17 +26,18 @@ KIND_BATCH = 1
 KIND_COMMANDS = 2
 
 VERSION = 1
-"""Of command entries, and of batch entries without specials."""
+"""The version of batch entries without attributes, and of command entries before ACCOUNTING_FEATURE."""
 VERSION_DISCARDS = 2
-"""Of command entries from ACCOUNTING_FEATURE on: the same layout, but replicas count what they discard."""
+"""The version of command entries from ACCOUNTING_FEATURE on. The layout is the same, but replicas count discards.
+"""
 VERSION_SPECIALS = 2
-"""Of batch entries with specials. One of a higher version was written by a newer node: it cannot be applied."""
+"""The version of batch entries with attributes. Higher versions come from newer nodes and cannot be applied."""
 
 SPECIALS = 0x01
-"""Flag of a batch entry: what some of its records ask for (node/delivery/attributes.py) stands before the batch."""
+"""Batch entry flag: record attributes (node/delivery/attributes.py) precede the batch."""
 
 LEASE_POSITIONS = 65_536
-"""Commands that one entry may hold; a lease id is the entry's index times this plus the command's position."""
+"""Maximum commands per entry. A lease id is the entry's index times this value, plus the command's position."""
 
 _ENVELOPE = Struct(">BBqQQ")
 ENVELOPE_BYTES = _ENVELOPE.size
@@ -44,112 +45,124 @@ _LENGTH = Struct(">I")
 
 
 class Command(IntEnum):
-    """The first item of each command; the rest are its arguments, in this order. Numbers are never used again."""
+    """The tag of a partition command, which is a list of [tag, *arguments]. Never reuse a number.
+
+    Below, `ranges` is [[first, last], ...] and `items` is [[lease id, first, last], ...].
+    """
 
     LEASE = 1
-    """subscription, consumer, lease_ms, [[first, last], ...]; the lease id is the entry's index and position"""
+    """(subscription, consumer, lease_ms, ranges): lease records. The log position determines the lease id."""
     ACK = 2
-    """subscription, [[lease_id, first, last], ...]"""
+    """(subscription, items): acknowledge leased records."""
     RETURN = 3
-    """subscription, [[lease_id, first, last], ...], delay_ms"""
+    """(subscription, items, delay_ms): requeue leased records."""
     EXTEND = 4
-    """subscription, [[lease_id, first, last], ...], lease_ms"""
+    """(subscription, items, lease_ms): set a new lease deadline."""
     CONSUMER_GONE = 5
-    """consumer: every lease it holds, in every subscription, comes back"""
+    """(consumer): requeue the consumer's records in every subscription."""
     DUE = 6
-    """nothing: leases past their deadline and delays that are over come back"""
+    """(): process lease timeouts, ended delays and expired TTLs."""
     SUBSCRIBE = 7
-    """subscription, offset: a shared subscription that begins there"""
+    """(subscription, offset): create a shared subscription without a catalogue id."""
     TRIM = 8
-    """offset: the records before it are gone (retention)"""
+    """(offset): remove the records below the offset, for retention."""
     DROP = 9
-    """subscription, records, before, [records, bytes]: of the oldest below that offset that nobody holds so many
-    are gone that the queue has no more than the last item says (None: any number). Without it, which came with
-    DEPTH_FEATURE, as many as the second one says, and perhaps later ones, if they ask for something"""
+    """(subscription, records, before, [max records, max bytes]): drop the oldest unleased records below `before`
+    until the queue is within the limits, where None means unlimited.
+    
+    Entries from before DEPTH_FEATURE have no limits. They drop `records` records, which may include records with
+    attributes past `before`.
+    """
     NODE_RESTARTED = 10
-    """node, incarnation: leases of consumers of that node's earlier incarnations come back"""
+    """(node, incarnation): requeue records leased through the node's earlier incarnations."""
     DEAD_LETTER = 11
-    """As DROP, but they go to the outbox for dead letters"""
+    """Like DROP, but put the records into the dead-letter outbox."""
     DEAD_LETTERED = 12
-    """subscription, first, last: these offsets, the first of the outbox, are in the dead-letter queue"""
+    """(subscription, first, last): confirm that the head of the outbox reached the dead-letter queue."""
     CONFIGURE = 13
-    """subscription, [max_deliveries, dead_letters, expired_dead_letters]: its rules from now on"""
+    """(subscription, [max_deliveries, dead_letters, expired_dead_letters]): set the dead-letter rules."""
     REJECT = 14
-    """subscription, [[lease_id, first, last], ...]: given up by who holds them"""
+    """(subscription, items): dead-letter or discard records that their consumer rejected."""
     DROP_UNDECODABLE = 90
-    """subscription, [[lease_id, first, last], ...]: as ACK, but the records are counted as discarded"""
+    """(subscription, items): like ACK, but count the records as discarded."""
     COMPACT = 55
-    """ranges (node/state/compaction.py, packed): these records were replaced by newer ones of their keys, and are gone"""
+    """(packed ranges): remove records superseded by newer ones with the same key."""
     COMPACTED = 56
-    """until, tombstones, before_ms: no key comes twice before that offset, but for so many tombstones there is
-    nothing more to take; nobody asks for what was compacted before that time"""
+    """(until, tombstones, before_ms): finish a compaction pass that left unique keys and `tombstones` tombstones
+    below `until`. Passes older than `before_ms` may be forgotten.
+    """
     DIRECT = 30
-    """queue, version: dead letters go there from now on; "": nowhere, and of those that wait some are gone, as
-    many as take little time. So says the catalogue of that version, and what CONFIGURE says beside it"""
+    """(queue, catalogue version): set the dead-letter queue. An empty name discards a chunk of the outbox. The
+    version also covers an accompanying CONFIGURE.
+    """
     ATTEND = 31
-    """consumer, whether it is to be the only one: it uses the queue (node/state/queue_usage.py)"""
+    """(consumer, exclusive): register a consumer of the queue (node/state/queue_usage.py)."""
     UNUSED = 32
-    """served_ms, limit_ms: counts for how long nobody has used the queue; from the limit on it is over"""
+    """(served_ms, limit_ms): add to the queue's idle time, and expire the queue at the limit."""
     TOUCH = 33
-    """nothing: the queue is used now"""
+    """(): reset the queue's idle time."""
     SHARE = 35
-    """subscription, its id, offset, its rules, has it a filter: a shared subscription of a topic begins there"""
+    """(subscription, id, offset, rules, has_filter): create a topic's shared subscription."""
     UNSHARE = 36
-    """subscription, its id: it is gone, unless there is a later one of that name"""
+    """(subscription, id): delete the subscription, unless a newer one has its name."""
     SEEK = 37
-    """subscription, its id, offset: it begins anew there"""
+    """(subscription, id, offset): restart the subscription at the offset."""
     SIFT = 38
-    """subscription, its id, first, behind, [[first, last], ...]: of those records these do not match its filter"""
+    """(subscription, id, first, end, ranges): mark [first, end) as filtered, and drop the non-matching ranges."""
     LETTERED = 39
-    """subscription, its id, first, last: as DEAD_LETTERED, of a topic"""
+    """(subscription, id, first, last): like DEAD_LETTERED, for a topic's subscription."""
     PURGE = 20
-    """subscription, first, before, leased: records of these offsets are done, leased ones if it says so; as many
-    as take little time"""
+    """(subscription, first, before, leased): drop a chunk of [first, before), optionally including leased records.
+    """
     CLAIM = 21
-    """subscription, consumer, lease_ms, [[first, last], ...] or none for any, idle_ms, records, counts: it has
-    what others have held for so long; the lease id as for LEASE"""
+    """(subscription, consumer, lease_ms, ranges, idle_ms, limit, count_delivery): take over idle leases. Empty
+    ranges match any record.
+    """
     REDRIVE = 22
-    """subscription, [token, target, origin, namespace, limit, together]: a redrive begins (node/state/redrive.py)"""
+    """(subscription, [token, target, origin, namespace, limit, shared limit]): start a redrive."""
     REDRIVE_STEP = 23
-    """subscription, number, at, until, [[target, [[first, last], ...]], ...], [[why, records], ...]: the redrive
-    has looked at these offsets; what nobody holds of the ranges is on its way, others stay"""
+    """(subscription, number, at, until, [[target, ranges], ...], [[reason, records], ...]): advance the scan from
+    `at` to `until`, put the unleased records of the ranges into outboxes, and count the skipped records.
+    """
     REDRIVEN = 24
-    """subscription, number, target, first, last: these offsets, the first of that outbox, have arrived"""
+    """(subscription, number, target, first, last): confirm that the head of the target's outbox has arrived."""
     REDRIVE_STOP = 25
-    """subscription: it takes no more, and what was taken and not sent stays"""
+    """(subscription): stop the redrive and unlock its unsent records."""
     REDRIVE_BACK = 26
-    """subscription, number, target: that partition is deleted, and what was on its way there stays"""
+    """(subscription, number, target): unlock the records bound for a deleted target partition."""
 
     BEGIN_TRANSACTION = 45
-    """producer id, epoch, until_ms: a transaction that may come until then (node/state/transactions.py)"""
+    """(producer id, epoch, until_ms): open a transaction, unless `until_ms` has passed."""
     TAKE_IN_TRANSACTION = 46
-    """producer id, epoch, subscription, [[lease_id, first, last], ...]: acknowledged if it is committed"""
+    """(producer id, epoch, subscription, items): acknowledge records if the transaction commits."""
     END_TRANSACTION = 47
-    """producer id, epoch, committed, until_ms, pieces: a step, as below"""
+    """(producer id, epoch, committed, until_ms, budget): apply one step of a commit or abort."""
 
     MAKE_DURABLE = 60
-    """subscription, consumer, lease_ms, [[first, last], ...], its id, since when: a lease that only the leader
-    knew (node/dispatch/soft_leases.py)"""
+    """(subscription, consumer, lease_ms, ranges, lease id, leased_ms): replicate a leader-only soft lease."""
     ACK_SOFT = 61
-    """subscription, [[lease_id, first, last], ...]: as ACK, of leases that only the leader knows"""
+    """(subscription, items): acknowledge records delivered under soft leases."""
 
     DUE_STEP = 65
-    """runs: as DUE, for about so many runs of records at the most; whether there may be more. Likewise:"""
+    """(loss, runs): like DUE, limited to about `runs` runs. Returns whether more may remain."""
     CONSUMER_GONE_STEP = 66
-    """consumer, runs"""
+    """(consumer, loss, runs): one bounded step of CONSUMER_GONE."""
     NODE_RESTARTED_STEP = 67
-    """node, incarnation, runs. From ACCOUNTING_FEATURE on, all three have a `Loss` before `runs`"""
+    """(node, incarnation, loss, runs): one bounded step of NODE_RESTARTED.
+    
+    Before ACCOUNTING_FEATURE, this command and the previous two have no `loss` argument.
+    """
     RELEASE = 68
-    """subscription, [[lease_id, first, last], ...]: as RETURN, and the delivery is not counted"""
+    """(subscription, items): requeue leased records without counting the delivery."""
 
     LETTERS_DROPPED = 70
-    """subscription, first, last: these offsets, the first of the outbox, go nowhere, as they would go round"""
+    """(subscription, first, last): discard the head of the outbox to break a dead-letter cycle."""
     TRIM_LETTERS = 71
-    """offset, lost: as TRIM, and dead letters before `lost` wait no longer"""
+    """(offset, lost): like TRIM, after dropping the pending dead letters below `lost`."""
     REDRIVE_PASSED = 72
-    """subscription, number: the next partition has what this one has not used of the limit"""
+    """(subscription, number): confirm that the next partition received the redrive's unused limit."""
     HEED = 73
-    """version: no leader serves by the settings of an older catalogue (node/partition/settings_barrier.py)"""
+    """(catalogue version): forbid leaders to serve with older settings (node/partition/settings_barrier.py)."""
 
 
 COMMANDS_SINCE: dict[int, int] = {
@@ -181,11 +194,11 @@ COMMANDS_SINCE: dict[int, int] = {
     Command.HEED: DEPTH_FEATURE,
     **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), DEPTH_FEATURE),
 }
-"""What all nodes must know before a command that came later is used (cluster/model/features.py)."""
+"""The feature level that the cluster needs before each command may be written (cluster/model/features.py)."""
 
 
 class Envelope(NamedTuple):
-    """What the leader writes beside a batch."""
+    """The header that the leader writes before a batch in its log entry."""
 
     version: int
     flags: int
@@ -197,7 +210,7 @@ class Envelope(NamedTuple):
 def encode_batch(
     stamp_ms: int, origin: tuple[int, int], batch_parts: Sequence[Buffer], specials: Sequence[Special] = ()
 ) -> bytes:
-    """The payload of a batch entry. This is the one copy of a batch on its way through the node."""
+    """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
     if not specials:
         return b"".join((_ENVELOPE.pack(VERSION, 0, stamp_ms, *origin), *batch_parts))
     told = cbor2.dumps([list(special) for special in specials])
@@ -206,17 +219,18 @@ def encode_batch(
 
 
 def read_envelope(payload: Buffer) -> Envelope:
-    """The envelope of a batch entry. Raises ValueError for one that a newer version wrote."""
+    """Decode the envelope of a batch entry. Raises NewerVersion for an unknown version."""
     envelope = Envelope(*_ENVELOPE.unpack_from(payload))
     if envelope.version > VERSION_SPECIALS:
         raise NewerVersion(
-            f"a batch entry of version {envelope.version}; this node knows up to {VERSION_SPECIALS}"
+            f"batch entry has version {envelope.version}, but this node reads up to {VERSION_SPECIALS}; "
+            "upgrade this node"
         )
     return envelope
 
 
 def batch_of(payload: Buffer) -> memoryview:
-    """The batch inside a batch entry, not copied."""
+    """Return a zero-copy view of the batch in a batch entry."""
     view = memoryview(payload)
     if view[1] & SPECIALS:
         return view[ENVELOPE_BYTES + _LENGTH.size + _LENGTH.unpack_from(view, ENVELOPE_BYTES)[0] :]
@@ -224,7 +238,7 @@ def batch_of(payload: Buffer) -> memoryview:
 
 
 def specials_in(payload: Buffer) -> list[Special]:
-    """What records of a batch entry ask for, by their places in the batch."""
+    """Decode a batch entry's record attributes, whose ranges are indexes within the batch."""
     view = memoryview(payload)
     if not view[1] & SPECIALS:
         return []
@@ -234,20 +248,22 @@ def specials_in(payload: Buffer) -> list[Special]:
 
 
 def encode_commands(stamp_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:
-    """The payload of a command entry. `features`: what may be written; who takes a command has looked."""
+    """Build the payload of a command entry. The caller must check that feature level `features` allows them."""
     is_known = all(COMMANDS_SINCE.get(command[0], FIRST_FEATURE) <= features for command in commands)
-    assert is_known, "replicas on older nodes would stop there"
+    assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
     return cbor2.dumps([VERSION_DISCARDS if features >= ACCOUNTING_FEATURE else VERSION, stamp_ms, commands])
 
 
 def counts_discards(payload: Buffer) -> bool:
-    """Whether a command entry adds to the replicated discard counters."""
+    """Return whether a command entry adds to the replicated discard counters."""
     return payload[1] >= VERSION_DISCARDS  # CBOR: one byte for the array, then the version as one byte
 
 
 def decode_commands(payload: Buffer) -> tuple[int, list[list[Any]]]:
-    """(stamp_ms, commands) of a command entry. Raises ValueError for one that a newer version wrote."""
+    """Decode a command entry into (log time, commands). Raises NewerVersion for an unknown version."""
     version, stamp_ms, commands = cbor2.loads(bytes(payload))
     if version > VERSION_DISCARDS:
-        raise NewerVersion(f"a command entry of version {version}; this node knows up to {VERSION_DISCARDS}")
+        raise NewerVersion(
+            f"command entry has version {version}, but this node reads up to {VERSION_DISCARDS}; upgrade this node"
+        )
     return stamp_ms, commands

@@ -1,9 +1,7 @@
-"""Records held against a filter, batch by batch, in slices that let everybody else have their turns.
+"""Match a batch's records against a filter, yielding regularly to the event loop.
 
-    batch ──no such bytes in it──────────> nothing of it is wanted
-          └─opened, record by record─────> which are ──> their ranges, or a batch of them alone
-
-A batch that cannot be opened has nothing that is wanted: nobody could read it.
+A byte search rules out batches that cannot match before their records are parsed. An undecodable batch has no
+matches, since no consumer could read it.
 """
 
 from __future__ import annotations
@@ -25,54 +23,53 @@ from replication.runtime.environment import Buffer, Tasks
 
 T = TypeVar("T")
 SLICE_RECORDS = 200
-"""Records that are held against a filter before the loop has a turn for everything else."""
+"""The number of records filtered between yields to the event loop."""
 BATCH_RECORDS = 5
-"""A batch takes as long as so many records, beside those that it has."""
+"""The fixed cost of a batch, measured in records."""
 RECORD_BYTES = 2_000
-"""Opened bytes that take as long as a record."""
+"""The number of decompressed bytes that cost as much as one record."""
 RECORD_HEADER_BYTES = 128
-"""Encoded headers that count as one more record."""
+"""The number of encoded header bytes that cost as much as one record."""
 MATCHERS_KEPT = 1_024
-"""Filters that stay compiled."""
+"""The size of the cache of compiled filters."""
 Place = tuple[int, int]
-"""Of a record: which one of its batch it is, and its offset."""
+"""(index within the batch, offset) of a record."""
 COMPRESSION = 0x07
-"""The bits of a batch's attributes that say how it is compressed."""
+"""The mask of the compression codec in a batch's attributes."""
 
 
 @lru_cache(maxsize=MATCHERS_KEPT)
 def matcher_of(wanted: Filter) -> Matcher:
-    """The filter, compiled once."""
+    """Compile a filter, caching the result."""
     return Matcher(wanted)
 
 
 class Turns:
-    """Gives everything else its turns while many batches are looked at, however small or well compressed."""
+    """Counts the work of a scan across batches of any size, and yields to the event loop regularly."""
 
     __slots__ = ("_records", "_tasks", "opened_bytes")
 
     def __init__(self, tasks: Tasks | None = None) -> None:
-        """`tasks`: where threads come from; None: whatever takes long is done here."""
+        """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""
         self._tasks = tasks
         self.opened_bytes = 0
-        """What the batches had so far, decompressed."""
+        """The total decompressed size of the batches scanned."""
         self._records = 0
 
     async def open(self, work: Callable[[int], T], records: int) -> T:
-        """What `work` makes of a batch, given how large it may be when it is opened: in a thread if that takes
-        long. Raises BatchInvalid."""
+        """Call `work` with a decompression limit, in a thread if the batch is large. Raises BatchInvalid."""
         if self._tasks is None:
             return work(BATCH_OPEN_BYTES)
         found = open_here(work, records)
         return found if found is not None else await open_aside(self._tasks, work)
 
     async def opened(self, size_bytes: int) -> None:
-        """A batch was opened."""
+        """Account for a decoded batch, and yield if the slice is used up."""
         self.opened_bytes += size_bytes
         await self.looked_at(BATCH_RECORDS + size_bytes // RECORD_BYTES)
 
     async def looked_at(self, records: int) -> None:
-        """So many more were."""
+        """Account for scanned records, and yield if the slice is used up."""
         self._records += records
         if self._records >= SLICE_RECORDS:
             self._records = 0
@@ -82,7 +79,7 @@ class Turns:
 async def places_in(
     batch: Buffer, header: BatchHeader, matcher: Matcher, turns: Turns
 ) -> tuple[list[Place], bytes]:
-    """Which records of a batch are wanted, and its opened body."""
+    """Return the positions of a batch's matching records, and its decompressed body."""
     found: list[Place] = []
     try:
         if header.is_control:
@@ -105,13 +102,13 @@ async def places_in(
 
 
 def _opened(batch: Buffer, header: BatchHeader, matcher: Matcher, max_bytes: int) -> tuple[bytes, bool]:
-    """The records of a batch, and whether any may match. Raises BatchInvalid."""
+    """Return a batch's decompressed body and whether any record may match. Raises BatchInvalid."""
     body = whole(open_body(batch, header, max_bytes))
     return body, matcher.may_match(body)
 
 
 async def unwanted_of(batch: Buffer, matcher: Matcher, turns: Turns) -> list[Range]:
-    """The offsets of a batch that do not match, tidy."""
+    """Return the normalized ranges of a batch's offsets that do not match."""
     header = read_header(batch)
     wanted, _ = await places_in(batch, header, matcher, turns)
     return _between(header.base_offset, header.last_offset, (offset for _, offset in wanted))
@@ -120,8 +117,10 @@ async def unwanted_of(batch: Buffer, matcher: Matcher, turns: Turns) -> list[Ran
 async def wanted_of(
     batch: Buffer, matcher: Matcher, first: int, room_bytes: int, turns: Turns
 ) -> tuple[Buffer | None, int]:
-    """A batch with only the records that match, from offset `first` on, each with its own offset; None: there are
-    none. And the offset to go on at, which is within the batch where more of them match than there is room for."""
+    """Return a batch of the matching records from offset `first` (None if empty), and the offset to resume at.
+
+    Records keep their offsets. If the matches exceed `max_bytes`, the resume offset is inside the batch.
+    """
     header = read_header(batch)
     wanted, body = await places_in(batch, header, matcher, turns)
     places = [each for each in wanted if each[1] >= first]
@@ -153,7 +152,7 @@ def _between(first: int, last: int, wanted: Iterable[int]) -> list[Range]:
 
 
 def _batch_of(header: BatchHeader, records: bytes, count: int) -> bytes:
-    """Some records of a batch as one of their own: same offsets and times, uncompressed."""
+    """Build an uncompressed batch from some of a batch's records, keeping their offsets and timestamps."""
     covered = COVERED.pack(
         header.attributes & ~COMPRESSION,
         header.last_offset_delta,

@@ -1,6 +1,7 @@
-"""What is left of a batch entry when most of its records are done, or replaced by newer ones. Pure.
+"""Rewrite a batch entry without its settled or compacted records.
 
-The storage calls it in a thread, when it writes old segments anew; readers of a compacted topic do before that.
+Storage calls these pure functions in a thread when it rewrites old segments. Until then, readers of a compacted
+topic call them on each read.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from replication.storage.ranges import touches
 
 
 def condensed(entry: Entry, live: Sequence[Range]) -> Entry:
-    """The entry with only those of its records whose offsets are live, in the same place of the log.
+    """Return the entry with only its live records, at the same log position.
 
-    The entry itself where that would not be smaller, or where its batch cannot be opened.
+    Returns the original if the result would not be smaller or the batch is undecodable.
     """
     left = stripped(entry, live)
     return left if len(left.payload) < len(entry.payload) else entry
 
 
 def stripped(entry: Entry, live: Sequence[Range]) -> Entry:
-    """As `condensed`, however large it gets; without a payload where none of its records is live."""
+    """Return the entry with only its live records, even if that is larger. With none, the payload is empty."""
     if entry.kind != KIND_BATCH:
         return entry
     if not touches(live, entry.mark, entry.mark + entry.span - 1):

@@ -1,12 +1,7 @@
-"""Batches are looked at before they are stored: by a thread where that takes long, in the order of each client.
+"""Validate published batches before they are stored, preserving each client's order.
 
-    client a   batch ── takes little ─────────────────> goes on at once
-    client b   batch ── takes long ──> thread ────────> goes on when that is done
-               batch ── waits behind the one before ──> goes on behind it
-
-What goes on does so in a callback, and checks there whatever it relies on: time has passed.
-
-The keys of a batch's records, which a compacted topic cannot do without. Pure.
+Small batches are checked inline and large ones in a thread. A client's later batches wait for its earlier ones.
+Results may therefore arrive late, and callbacks must recheck any state that they rely on.
 """
 
 from __future__ import annotations
@@ -30,21 +25,21 @@ from replication.runtime.environment import Buffer, Tasks
 T = TypeVar("T")
 
 INSPECTED_BYTES_MAX = 64 << 20
-"""Batches of one node, as they were sent, that a thread looks at or that wait for it; further ones are refused."""
+"""Maximum wire bytes queued for validation on one node. Further batches are refused."""
 INSPECTED_RETRY_MS = 100
-"""What their producers are told to wait."""
+"""The retry delay suggested to a producer when the validation queue is full."""
 LOOK_HERE_RECORDS = 1_000
-"""Records of a batch that are looked at one by one without a thread."""
+"""Maximum records in a batch validated on the event loop."""
 INLINE_HEADERS_MAX = 5_000
-"""Headers of a batch that are validated without a thread."""
+"""Maximum headers in a batch validated on the event loop."""
 DECOMPRESSED_BYTES = 16 << 20
-"""Decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
+"""Maximum decompressed size of a published batch, unless the node's `max_batch_bytes` is higher."""
 
 
 def check_batch(
     batch: Buffer, header: BatchHeader, limits: BatchLimits, features: int, open_bytes: int
 ) -> BatchHeader:
-    """Check that every record of a published batch can be delivered: a `work` function for `Inspection.look`.
+    """Check that every record of a published batch can be delivered. Run this through `BatchValidator.validate`.
 
     `features` is the cluster's feature level. Raises BatchInvalid or RecordTooLarge.
     """
@@ -66,19 +61,18 @@ class _Look:
 
 
 class Inspection:
-    """Of one node."""
+    """Runs one node's batch checks, with a FIFO queue per client."""
 
     def __init__(self, tasks: Tasks) -> None:
         self._tasks = tasks
-        self._lines: dict[Hashable, deque[_Look]] = {}  # by client; none is empty
+        self._lines: dict[Hashable, deque[_Look]] = {}  # non-empty queues by client
         self._waiting_bytes = 0
 
     def look(self, client: Hashable, size_bytes: int, records: int, work: Callable[[int], T | None]) -> Promise[T]:
-        """What `work` makes of a batch of so many bytes; or its PlaitError. `records`: how many it looks at one by
-        one, whatever is in them.
+        """Run `work` on a batch, and return a promise of its result or its PlaitError.
 
-        `work` is told how large the batch may be when it is opened, and gives None where it would take long.
-        Answers of one client come in the order in which it asked.
+        `work` receives the decompression limit and returns None if it needs a thread. `records` is the number of
+        records that it always visits. Each client's promises resolve in call order.
         """
         look = _Look(work, records, size_bytes)
         if client not in self._lines and _look_here(look):
@@ -86,7 +80,7 @@ class Inspection:
         if self._waiting_bytes and self._waiting_bytes + size_bytes > INSPECTED_BYTES_MAX:
             return rejected(
                 Overloaded(
-                    "this node looks at too many large batches; this one was not stored; try again",
+                    "this node is validating too many large batches; the batch was not stored; try again",
                     reason="inspection",
                     retry_after_ms=INSPECTED_RETRY_MS,
                 )
@@ -101,7 +95,7 @@ class Inspection:
 
     async def _work_off(self, client: Hashable) -> None:
         line = self._lines[client]
-        is_long = True  # as is known of the first one
+        is_long = True  # the first job has already been tried inline
         try:
             while line:
                 look = line[0]
@@ -114,9 +108,11 @@ class Inspection:
                     await trio.lowlevel.checkpoint()
         finally:
             del self._lines[client]
-            for left in line:  # the node ends
+            for left in line:  # the node is stopping
                 self._waiting_bytes -= left.size_bytes
-                left.promise.reject(Unavailable("the node is stopping; the batch was not stored; try another one"))
+                left.promise.reject(
+                    Unavailable("the node is stopping; the batch was not stored; try another node")
+                )
 
     async def _answer(self, look: _Look, is_long: bool) -> None:
         try:
@@ -124,12 +120,12 @@ class Inspection:
                 look.promise.resolve(await open_aside(self._tasks, look.work))
         except PlaitError as error:
             look.promise.reject(error)
-        except Exception as error:  # a defect that one batch brings to light must not end the node
+        except Exception as error:  # a bug triggered by one batch must not stop the node
             _fail(look, error)
 
 
 def _look_here(look: _Look) -> bool:
-    """Answer at once, if that takes little time."""
+    """Try to finish a job on the event loop. Return False if it needs a thread."""
     if look.records > LOOK_HERE_RECORDS:
         return False
     try:
@@ -137,7 +133,7 @@ def _look_here(look: _Look) -> bool:
     except PlaitError as error:
         look.promise.reject(error)
         return True
-    except Exception as error:  # likewise, nor hold up those behind it
+    except Exception as error:  # a bug must not stop the node or block later batches
         _fail(look, error)
         return True
     if found is None:
@@ -147,14 +143,15 @@ def _look_here(look: _Look) -> bool:
 
 
 def _fail(look: _Look, error: Exception) -> None:
-    """Answer for a defect of ours."""
+    """Log an unexpected exception and fail the job with InternalError."""
     structlog.get_logger("plait.node").error("batch not looked at", exc_info=error)
-    look.promise.reject(InternalError("the broker failed at this batch; its log says more; it was not stored"))
+    look.promise.reject(
+        InternalError("internal error while validating the batch; it was not stored; see the broker's log")
+    )
 
 
 def check_keys(batch: Buffer, header: BatchHeader, open_bytes: int = BATCH_OPEN_BYTES) -> None:
-    """Check that every record of a batch has a key; it may have so many bytes when it is opened. Raises
-    BatchInvalid."""
+    """Check that every record has a key, as compacted topics require. Raises BatchInvalid."""
     for place, record in enumerate(placed_records(open_body(batch, header, open_bytes), header)):
         if record.key is None:
             raise BatchInvalid(

@@ -1,11 +1,7 @@
-"""What compaction by key has taken out of a topic's partition: replicated state, equal on all replicas.
+"""Replicated state of log compaction: the offset gaps left by superseded records.
 
-    start        gap          gap  gap      until                     next
-      │ 7 8 9 │ 10 ... 41 │ 42 │43│ 44 │45│ ... │ not compacted yet ... │
-                                                └ of each key there is one record at most before here
-
-The leader finds out what is superseded (node/partition/log_cleaner.py) and says so with commands; a reader of whatever replica
-sees the records that are in no gap, whether or not the replica's files have been written anew since.
+The leader finds superseded records (node/partition/log_cleaner.py) and proposes them as gaps. Readers on every
+replica skip the gaps, whether or not that replica has rewritten its segments yet.
 """
 
 from __future__ import annotations
@@ -24,28 +20,29 @@ if TYPE_CHECKING:
     from node.delivery.subscription import SharedSubscription
 
 GAPS_MAX = 250_000
-"""Gaps of one partition, 16 bytes each, in memory and in each snapshot. Keys that are updated at random leave half
-as many gaps as there are keys."""
+"""Maximum gaps per partition. Each takes 16 bytes in memory and in snapshots. Randomly updated keys leave about
+one gap per two keys.
+"""
 PASSES_MAX = 32
-"""Past passes that are remembered for the sake of their tombstones."""
+"""Maximum past compaction passes remembered for tombstone retention."""
 
 
 Leased = tuple[int, int, int]
-"""(first, last, deliveries)."""
+"""(first offset, last offset, delivery count) of leased records."""
 
 
 class Compacted:
-    """Gaps, and how far compaction has come."""
+    """The compaction gaps and progress of one partition."""
 
     def __init__(self) -> None:
         self.until = 0
         """Before this offset no two records have the same key."""
         self.passes: list[tuple[int, int]] = []
-        """(offset, stamp in ms): at that time everything before that offset was compacted. Both rise."""
+        """Ascending (offset, log time in ms) pairs: the log was compacted up to that offset at that time."""
         self.tombstones = 0
-        """How many tombstones the last pass has left before `until`."""
+        """The number of tombstones that the last pass left below `until`."""
         self.gone_records = 0
-        """How many records the gaps hold."""
+        """The number of records in all gaps."""
         self._edges = array("q")  # first, last + 1 of each gap
 
     def __bool__(self) -> bool:
@@ -53,22 +50,22 @@ class Compacted:
 
     @property
     def gaps(self) -> int:
-        """How many there are."""
+        """The number of gaps."""
         return len(self._edges) // 2
 
     @property
     def end(self) -> int:
-        """The offset behind the last gap."""
+        """The offset after the last gap."""
         return self._edges[-1] if self._edges else 0
 
     def take(self, ranges: Iterable[Range]) -> None:
-        """These records (sorted, apart) are gone."""
+        """Add sorted, disjoint ranges of removed records."""
         fresh = edges_of(ranges)
         if not fresh:
             return
         edges = self._edges
         low, high = bisect_left(edges, fresh[0]), bisect_right(edges, fresh[-1])
-        low -= low % 2  # whole gaps: those that it begins or ends within, too
+        low -= low % 2  # include the gaps that overlap either end
         high += high % 2
         before = edges[low:high]
         merged = _union(before, fresh)
@@ -76,23 +73,26 @@ class Compacted:
         edges[low:high] = merged
 
     def passed(self, until: int, stamp_ms: int, tombstones: int, ripe_ms: int) -> None:
-        """A pass is done: before `until` no key comes twice. `ripe_ms`: what it gave to `ripe`, or less."""
+        """Record a pass that compacted the log up to `until`.
+
+        `cutoff_ms` is at most the time that the pass gave to `compacted_by`. Older passes are forgotten.
+        """
         del self.passes[: max(0, bisect_right(self.passes, ripe_ms, key=_stamp_of) - 1)]
         self.until = max(self.until, until)
         self.tombstones = tombstones
         if self.passes and self.passes[-1][0] == self.until:
-            return  # it only took tombstones
+            return  # the pass only removed tombstones
         self.passes.append((self.until, stamp_ms))
         if len(self.passes) > PASSES_MAX:
-            del self.passes[-2]  # its tombstones stay as long as those of the pass behind it
+            del self.passes[-2]  # its tombstones now expire with those of the next pass
 
     def ripe(self, before_ms: int) -> int:
-        """The offset before which all had been compacted at that time."""
+        """Return the offset up to which the log had been compacted at `before_ms`."""
         at = bisect_right(self.passes, before_ms, key=_stamp_of)
         return self.passes[at - 1][0] if at else 0
 
     def trim(self, start_offset: int) -> None:
-        """The log begins there now."""
+        """Forget the gaps below the log's new start offset."""
         edges = self._edges
         at = bisect_right(edges, start_offset)
         self.gone_records -= _size(edges[: at - at % 2])
@@ -102,7 +102,7 @@ class Compacted:
         del edges[: at - at % 2]
 
     def kept(self, first: int, last: int) -> Ranges:
-        """What of first..last is in no gap."""
+        """Return the ranges of first..last that compaction kept."""
         edges = self._edges
         low, high = bisect_right(edges, first), bisect_right(edges, last)
         found = array("q") if low % 2 else array("q", (first,))
@@ -112,15 +112,15 @@ class Compacted:
         return Ranges(found)
 
     def pieces(self, first: int, last: int) -> int:
-        """How many gaps have an offset in first..last."""
+        """Count the gaps that overlap first..last."""
         return pieces_of(self._edges, first, last)
 
     def stretch(self, first: int, gaps: int) -> int:
-        """An offset up to which, from `first` on, there are at most so many gaps."""
+        """Return the exclusive end of a range that starts at `first` and has at most `gaps` gaps."""
         return stretch_of(self._edges, first, gaps)
 
     def live(self, first: int, last: int, held: Iterable[Range]) -> Ranges:
-        """What of first..last is needed: what is in no gap, and `held`, which somebody may ask for still."""
+        """Return the ranges of first..last that storage must retain: those outside gaps, plus the `held` ones."""
         kept, found, at = self.kept(first, last)._edges, array("q"), 0
         for low, high in tidy(each for each in held if self.pieces(*each)):
             begin = bisect_left(kept, low, at)
@@ -134,7 +134,7 @@ class Compacted:
         return Ranges(found + kept[at:])
 
     def pass_over(self, runs: list[Leased], stamp_ms: int, shared: SharedSubscription) -> list[Leased]:
-        """What a subscription has just leased, without the records that are gone: those are done."""
+        """Drop compacted records from a new lease, and return the remaining runs."""
         left: list[Leased] = []
         for first, last, deliveries in runs:
             kept = self.kept(first, last)
@@ -142,19 +142,18 @@ class Compacted:
             for low, high in subtract([(first, last)], kept):
                 shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, high, low, leased=True)
         at = bisect_right(self._edges, shared.window.end)
-        if at % 2:  # all that is next is gone: however long the gap, nobody has to ask for its records
+        if at % 2:  # the window ends inside a gap: skip the whole gap now instead of leasing it piece by piece
             shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, self._edges[at] - 1, shared.window.end)
         return left
 
     def snapshot(self) -> list[Any]:
-        """Canonical plain values; [] while nothing was compacted."""
+        """Encode the state canonically. The list is empty if nothing was compacted."""
         if not self:
             return []
         return [self.until, self.tombstones, [list(each) for each in self.passes], pack(self._edges)]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Compacted:
-        """What `snapshot` described."""
         compacted = cls()
         if snapshot:
             compacted.until, compacted.tombstones, passes, edges = snapshot
@@ -165,12 +164,12 @@ class Compacted:
 
 
 def packed(ranges: Iterable[Range]) -> bytes:
-    """Ranges for a command."""
+    """Encode ranges for a COMPACT command."""
     return pack(array("q", edges_of(ranges)))
 
 
 def unpacked(ranges: bytes) -> Ranges:
-    """What `packed` was given."""
+    """Decode the ranges of a COMPACT command."""
     return Ranges(unpack(ranges))
 
 
@@ -183,7 +182,7 @@ def _size(edges: array[int]) -> int:
 
 
 def _union(one: Sequence[int], other: Sequence[int]) -> array[int]:
-    """The edges of what is in either."""
+    """Return the union of two range sets, all given as edges."""
     found = array("q")
     ranges = [*zip(one[::2], one[1::2], strict=True), *zip(other[::2], other[1::2], strict=True)]
     for first, behind in sorted(ranges):

@@ -1,10 +1,8 @@
-"""What a queue gives up goes to its dead-letter queue, exactly once through any crash.
+"""The replicated outbox that moves dead letters to their queue exactly once, even across crashes.
 
-    DEAD_LETTER ──> outbox (replicated, in order) ──publish, sequence = moved so far──> target ──> DEAD_LETTERED
-
-The first range of the outbox stays the same until it is known to be moved. Its head is published with a producer
-id of the group's own and a sequence that follows from the replicated count: whoever leads after a crash sends the
-same batch again, and the target knows it.
+The head of the outbox does not change until a command confirms its move. The leader publishes the head as an
+idempotent producer, with an id derived from the Raft group and a sequence number derived from the replicated count
+of moved records. After a crash, the new leader sends the same batch and the target deduplicates it.
 """
 
 from __future__ import annotations
@@ -27,67 +25,67 @@ from plait.wire.errors import BadRequest, BatchInvalid
 from replication.machine.interface import Range
 
 OUTBOX_PRODUCERS = 1 << 62
-"""Producer ids from here on belong to groups' outboxes: this plus the group's number. Others of them are redrives'
-(node/state/redrive.py)."""
+"""The first producer id reserved for outboxes and redrives. An outbox adds its Raft group number."""
 REDIRECTED = 1 << 61
-"""Added when dead letters have gone to another queue before, with the direction's number above the group's."""
+"""Producer id flag set once the dead-letter queue has changed. The change count is above the group bits."""
 GROUP_BITS = 32
-"""Bits of a group's number in such an id."""
+"""The bits of an outbox's producer id that hold the Raft group number."""
 MOVE_RECORDS = 256
-"""Records moved to the dead-letter queue in one batch."""
+"""Maximum records in one batch of dead letters."""
 MOVE_BYTES = 1 << 20
-"""Bytes from which a batch of dead letters is not filled up any more; one large record may exceed it."""
-# What a batch holds follows from these two and the log, and nothing else: one that is sent again after a crash is
-# known by its first and last sequence number.
+"""The size at which a batch of dead letters is closed. Its last record may exceed this."""
+# A batch's contents must depend only on these two limits and the log, because the target recognizes a retry by its
+# first and last sequence numbers.
 YIELD_HEADERS_MIN = 32
-"""Headers of a dead letter from which the event loop gets a turn after it is packed."""
+"""Packing a dead letter with at least this many headers yields to the event loop."""
 EPOCHS = 1 << 15
-"""Epochs of an outbox count up to here and begin again at 0: by then nobody remembers the first ones."""
+"""Outbox epochs wrap around at this value. Targets have forgotten the earliest epochs by then."""
 SEQUENCES = 1 << 31
-"""Sequences count up to here and begin again at 0 (KIP-98)."""
+"""Sequence numbers wrap around at this value (KIP-98)."""
 
 
 class Waiting(NamedTuple):
-    """Records that were given up together."""
+    """Consecutive records that were dead-lettered together."""
 
     first: int
     last: int
     why: int
-    """One of node.delivery.record_state.REASONS."""
+    """A key of `record_state.REASONS`."""
     stamp_ms: int
-    """When."""
+    """When the records were dead-lettered."""
 
 
 class Direction(NamedTuple):
-    """Where dead letters go."""
+    """The queue that receives an outbox's dead letters."""
 
     queue: str
-    """"": as the settings say, since nothing was written down yet."""
+    """Empty if no target is recorded in the log, in which case the settings decide."""
     number: int
-    """How often that has changed: to each new queue the outbox is another producer, or one that comes back to a
-    queue would leave a gap in its numbers there."""
+    """How often the target has changed. Each change uses a new producer id, because returning to an earlier queue
+    would otherwise leave a gap in its sequence numbers.
+    """
     version: int = 0
-    """Of the catalogue whose settings say so, and all else that replicas go by."""
+    """The catalogue version that this target and the replicated rules come from."""
 
 
 NOWHERE = Direction("", 0)
 
 
 class Outbox:
-    """Offsets on their way to the dead-letter queue, in the order of giving up; replicated state."""
+    """Replicated FIFO of offsets waiting to be moved to another queue."""
 
     def __init__(self) -> None:
-        self.epoch = 0  # another one since some were lost that may have been sent
-        self.moved = 0  # records moved so far, in this epoch
+        self.epoch = 0  # incremented when records that may have been sent are dropped
+        self.moved = 0  # records moved in this epoch
         self.direction = NOWHERE
-        self.records = 0  # records that wait; the sum over _waiting
-        self._waiting: deque[Waiting] = deque()  # in order of giving up, not of offset; the first never grows
+        self.records = 0  # total records in `_waiting`
+        self._waiting: deque[Waiting] = deque()  # in dead-lettering order; the first entry never grows
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
     def add(self, given_up: Iterable[GivenUp], stamp_ms: int) -> None:
-        """These were given up at that time."""
+        """Append dead-lettered ranges, merging adjacent ones except into the first entry."""
         waiting = self._waiting
         for first, last, why in given_up:
             self.records += last - first + 1
@@ -96,36 +94,38 @@ class Outbox:
             waiting.append(Waiting(first, last, why, stamp_ms))
 
     def direct(self, queue: str, version: int = 0) -> None:
-        """What waits goes to that queue from now on; with "" nowhere: it is to be taken out."""
+        """Send pending and future dead letters to `queue`. With an empty name, the caller must discard them."""
         before = self.direction
         if queue and queue == before.queue:
             self.direction = before._replace(version=version)
             return
-        # the first queue that is named may be one that knows this outbox from before it was written down
+        # The first recorded target keeps the producer id, since it may already have received batches.
         self.direction = Direction(queue, before.number + (1 if before.queue or not queue else 0), version)
 
     def take(self) -> Range:
-        """The first ones do not wait any more, and go nowhere."""
+        """Remove and return the first range without moving it."""
         first, last, _, _ = self._waiting.popleft()
         self.records -= last - first + 1
         return first, last
 
     def first_offset(self, otherwise: int) -> int:
-        """The lowest offset that waits."""
+        """Return the lowest pending offset, or `default` if the outbox is empty."""
         return min((each.first for each in self._waiting), default=otherwise)
 
     def ranges(self) -> Iterator[Range]:
-        """The offsets that wait, in the order of giving up."""
+        """Iterate over the pending ranges in dead-lettering order."""
         return ((each.first, each.last) for each in self._waiting)
 
     def head(self) -> Waiting:
-        """What is to be moved next, if it is not too large for one batch; the same until `done`."""
+        """Return the next records to move, at most MOVE_RECORDS. The result is stable until `complete`."""
         head = self._waiting[0]
         return head._replace(last=min(head.last, head.first + MOVE_RECORDS - 1))
 
     def done(self, first: int, last: int, *, sent: bool = True) -> bool:
-        """These are in the dead-letter queue, or were never `sent` and go nowhere; False, and nothing done, if the
-        outbox does not begin with them."""
+        """Remove records that were moved, or that were discarded without being `sent`.
+
+        Returns False and changes nothing unless the outbox starts with them.
+        """
         if not self._waiting or self._waiting[0].first != first or not first <= last <= self._waiting[0].last:
             return False
         head = self._waiting.popleft()
@@ -136,20 +136,24 @@ class Outbox:
         return True
 
     def lose(self, before: int) -> None:
-        """What waits below that offset goes nowhere any more, though the head may have arrived. The head goes
-        whole or not at all: it was sent as one."""
+        """Drop the pending records below offset `before`.
+
+        The head may already have been sent as one batch, so it is dropped or kept whole.
+        """
         if not self._waiting:
             return
         whole, keeps_head = list(self._waiting), self.head().last >= before
-        if not keeps_head:  # what follows must not be taken for it
+        if not keeps_head:  # the target must not mistake the next batch for a retry of the head
             self.epoch, self.moved = (self.epoch + 1) % EPOCHS, 0
         cut = (each._replace(first=max(each.first, before)) for each in whole[keeps_head:] if each.last >= before)
         self._waiting = deque([*whole[:keeps_head], *cut])
         self.records = sum(each.last - each.first + 1 for each in self._waiting)
 
     def take_back(self, most: int, *, head: bool) -> list[Range]:
-        """At most so many records are not on their way any more: these, the last ones first. Without the `head`,
-        which may have been sent, unless it says so."""
+        """Remove and return up to `limit` records from the tail, newest first.
+
+        The head may already have been sent, so it stays unless `head` is set.
+        """
         back: list[Range] = []
         while most > 0 and self._waiting:
             last = self._waiting.pop()
@@ -166,12 +170,11 @@ class Outbox:
         return back
 
     def snapshot(self) -> list[Any]:
-        """Canonical plain lists."""
         return [self.moved, [list(each) for each in self._waiting], *([self.epoch] if self.epoch else ())]
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Outbox:
-        """What `snapshot` described; version 2 of a partition's snapshot, and older ones, knew one reason only."""
+        """Rebuild an outbox. Partition snapshots up to version 2 store no reason, which then means overflow."""
         outbox = cls()
         outbox.moved, waiting, *epoch = snapshot
         outbox.epoch = epoch[0] if epoch else 0
@@ -188,21 +191,21 @@ class Letter:
     queue: str
     group: int
     subscription: str = ""
-    """Of a topic: which one has given them up."""
+    """For a topic, the subscription that dead-lettered the records."""
 
 
 History = Callable[[int], RecordState]
-"""What is known of a record that waits in the outbox, by its offset."""
+"""Returns the delivery state of the pending dead letter at an offset."""
 Headers = Sequence[tuple[str, bytes | None]]
 
 
 def kept(record: Record) -> Headers:
-    """What it asked of its queue holds no more, but for its priority and group."""
+    """Return the headers that a moved record keeps. Of the delivery options, only priority and group remain."""
     return [header for header in record.headers if header[0] not in ONCE and _means_something(header)]
 
 
 def _means_something(header: tuple[str, bytes | None]) -> bool:
-    """Topics take any header; a queue that refused one of these would hold up all that comes behind it."""
+    """Return whether a queue accepts the header. Topics store any header, and a refusal would block the outbox."""
     try:
         read_delivery([header])
     except BadRequest:
@@ -211,22 +214,22 @@ def _means_something(header: tuple[str, bytes | None]) -> bool:
 
 
 def producer_of(group: int, direction: Direction) -> int:
-    """The producer id of a group's outbox at the queue that it goes to now."""
+    """Return the producer id that a Raft group's outbox uses for its current target."""
     redirected = REDIRECTED + (direction.number << GROUP_BITS) if direction.number else 0
     return OUTBOX_PRODUCERS + redirected + group
 
 
 def is_outbox_of_queue(producer_id: int) -> bool:
-    """Whether that is the outbox of a queue's dead letters: no client's, no redrive's, and no topic's."""
+    """Return whether a producer id belongs to a queue's outbox rather than a client, redrive or topic."""
     number = (producer_id - OUTBOX_PRODUCERS) >> GROUP_BITS
     return producer_id >= OUTBOX_PRODUCERS and (number == 0 or bool(producer_id & REDIRECTED))
 
 
 async def pack(source: RecordSource, outbox: Outbox, letter: Letter, history: History) -> tuple[bytes, Range]:
-    """The head of the outbox as a batch for the dead-letter queue, and which records that is.
+    """Build the next batch for the dead-letter queue, and return it with the offsets it covers.
 
-    An empty batch: these would go round for ever. They died where they are to go, and no consumer has had them
-    since. Raises StorageDamaged.
+    The batch is empty if the records are in a dead-letter cycle: they were already dead-lettered from the target,
+    and no consumer has received them since. Raises StorageDamaged.
     """
     head, target = outbox.head(), outbox.direction.queue
 
@@ -234,7 +237,7 @@ async def pack(source: RecordSource, outbox: Outbox, letter: Letter, history: Hi
         state = history(record.offset)
         why, times = REASONS[head.why], (head.stamp_ms, state.first_delivery_ms if state.deliveries else 0)
         death = Death(why, letter.queue, record.offset, state.deliveries, *times)
-        was_seen = state.deliveries > 0 or letter.subscription  # a topic's are given up by consumers alone
+        was_seen = state.deliveries > 0 or letter.subscription  # only consumers dead-letter a topic's records
         came_unseen = not was_seen and is_outbox_of_queue(source.producer_id(record.offset))
         unseen = unseen_deaths(record.headers) if came_unseen else []
         if not was_seen and target in (death.queue, *(each.queue for each in unseen)):
@@ -248,9 +251,12 @@ async def pack(source: RecordSource, outbox: Outbox, letter: Letter, history: Hi
 async def pack_head(
     source: RecordSource, outbox: Outbox, producer_id: int, headers: Callable[[Record], Headers | None]
 ) -> tuple[bytes, Range]:
-    """The head of an outbox as the next batch of its producer, which has sent its target nothing else, and which
-    records that is. Where `headers` gives none for the first ones, these are not to be sent: the batch is empty.
-    Raises StorageDamaged."""
+    """Build the outbox producer's next batch, and return it with the offsets it covers.
+
+    The producer must have sent nothing else to the target. `headers` returns None for a record that must not be
+    sent. If the head starts with such records, the batch is empty and the range covers them. Raises
+    StorageDamaged.
+    """
     head = outbox.head()
     first = head.first
     goes = True
@@ -279,7 +285,7 @@ async def pack_head(
 
 
 def _at_hand(source: RecordSource, first: int, last: int) -> tuple[Iterable[Record], int]:
-    """As `RecordSource.runs`. Of a batch that nobody can open there are empty records."""
+    """Return the cached records and the first uncached offset. An undecodable batch gives empty records."""
     try:
         runs, following = source.runs(first, last)
     except BatchInvalid:
@@ -289,8 +295,10 @@ def _at_hand(source: RecordSource, first: int, last: int) -> tuple[Iterable[Reco
 
 
 def _legible(run: RecordRun) -> Iterator[Record]:
-    """The records of a run, all of which can be packed: older brokers stored batches unchecked, and one record
-    that nobody can read must not hold up those behind it."""
+    """Yield a run's records, repairing any that cannot be re-encoded.
+
+    Older brokers stored batches unchecked, and one malformed record must not block the outbox.
+    """
     at = positions(run.body)
     for place in range(run.count):
         piece = memoryview(run.body)[at[place] : at[place + 1]]
@@ -298,7 +306,7 @@ def _legible(run: RecordRun) -> Iterator[Record]:
         one = RecordRun(run.base_offset, run.base_timestamp_ms, run.append_time, delta, 1, piece)
         try:
             (record,) = iterate_run(one)
-        except BatchInvalid:  # whoever gets it sees what there was
+        except BatchInvalid:  # keep the raw bytes as the value
             record = Record(run.base_offset + delta, -1, None, bytes(piece))
         try:
             _ = record.headers

@@ -1,7 +1,4 @@
-"""Deduplication ids that a queue's partition remembers: a message that names one of them again is not delivered.
-
-id ──first time──> remembered with its offset until its window is over ──again meanwhile──> the first one's offset
-"""
+"""Message deduplication: a message that repeats an id within the deduplication window is not delivered."""
 
 from __future__ import annotations
 
@@ -12,32 +9,32 @@ from replication.machine.interface import STEP_ITEMS, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 DEDUP_IDS_MAX = 500_000
-"""Ids that one partition remembers; a publish that names one more is refused until windows are over."""
+"""Maximum ids per partition. Publishes with further ids are refused until old ones expire."""
 FORGOTTEN_IDS = 10
-"""Ids that are forgotten for each new one, at the most: after a pause the windows of all may be over."""
+"""Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
 Known = tuple[str, int, int]
-"""(id, offset, until when)."""
+"""(deduplication id, offset, expiry in log time)."""
 
 
 class DedupTable:
-    """Replicated state of one partition."""
+    """The replicated deduplication ids of one partition."""
 
     def __init__(self) -> None:
-        self._known: dict[str, Known] = {}  # in the order of storing
-        # Likewise, and some that were named again since: a dict that loses its first items takes ever longer to
-        # say which is the first.
+        self._known: dict[str, Known] = {}  # in insertion order
+        # The same order, including superseded entries. The dict cannot serve as the FIFO, because finding its
+        # first item gets slower as items are deleted from the front.
         self._order: deque[Known] = deque()
 
     def __len__(self) -> int:
         return len(self._known)
 
     def is_full(self, stamp_ms: int) -> bool:
-        """It takes no more ids at that time. Those whose windows are over make place for the next one."""
+        """Return whether the table is at its limit and its oldest id has not expired."""
         return len(self._known) >= DEDUP_IDS_MAX and self._order[0][2] > stamp_ms
 
     def record(self, name: str, offset: int, stamp_ms: int, until_ms: int) -> int | None:
-        """A record that names this id is stored: the offset of an earlier one that did; None: it is the first."""
+        """Remember a stored record's id. Return the original's offset for a duplicate, otherwise None."""
         self.forget(stamp_ms)
         known = self._known.get(name)
         if known is not None and known[2] > stamp_ms:
@@ -48,21 +45,20 @@ class DedupTable:
         return None
 
     def forget(self, stamp_ms: int) -> None:
-        """Ids whose windows are over are forgotten, the oldest first, as far as they are in order: a few."""
+        """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
         left, order = FORGOTTEN_IDS, self._order
         while left and order and order[0][2] <= stamp_ms:
             known = order.popleft()
-            if self._known.get(known[0]) is known:  # else it was named again
+            if self._known.get(known[0]) is known:  # otherwise the id has been reused
                 del self._known[known[0]]
                 left -= 1
 
     def snapshot(self) -> Steps[list[bytes]]:
-        """Canonical, as of now: rows of id, offset, until when. The order of storing is part of it."""
+        """Encode the current (id, offset, expiry) rows in insertion order, in steps."""
         return pack_rows(list(self._known.values()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[DedupTable]:
-        """What `snapshot` described."""
         table = cls()
         for number, (name, offset, until_ms) in enumerate(unpack_rows(snapshot)):
             table._known[name] = known = name, offset, until_ms

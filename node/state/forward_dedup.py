@@ -1,12 +1,10 @@
-"""Publishes that a node sent to a partition's leader are stored once, however often it sends them.
+"""Deduplicate publishes that a node forwards to a partition's leader, so that retries are stored once.
 
-    entry node: origin (its incarnation, request number) ──> envelope of the batch ──applied──> remembered here
-    sent again ──find──> stored: where | forgotten: it may be stored | not stored
+A forwarded batch carries a forward id: the sender's incarnation and a per-partition request number. Applying the
+batch records its result under that id. A sender keeps its in-flight requests within FORWARD_WINDOW of its newest
+one, so every possible retry is remembered. An older request is refused with an unknown outcome.
 
-A node numbers its publishes per partition, and never has one under way that lies ORIGIN_WINDOW or more behind the
-newest: so what may still be sent again is remembered. What comes later than that is refused as unknown.
-Part of the partition's replicated state. The idea is RIFL's (Lee et al., SOSP 2015), with a window in place of
-the client's word of what it has heard.
+The table is replicated. It follows RIFL (Lee et al., SOSP 2015), with a window instead of client acks.
 """
 
 from __future__ import annotations
@@ -19,13 +17,13 @@ from typing import Any, NamedTuple
 from replication.machine.interface import NewerVersion
 
 ORIGIN_WINDOW = 256
-"""Request numbers of one node, back from its newest, whose results a partition remembers."""
+"""How many of a sender's latest request numbers a partition remembers."""
 ORIGINS_MAX = 1_024
-"""Incarnations of nodes that one partition remembers; beyond it the one quiet for longest is forgotten."""
+"""Maximum node incarnations remembered per partition. The least recently active is evicted first."""
 ORIGIN_QUIET_MS_MAX = 3_600_000
-"""How long an incarnation that publishes nothing is remembered: a request is never under way for so long."""
+"""How long an idle incarnation is remembered. No request stays in flight this long."""
 NODE_BITS = 32
-"""An origin's incarnation is the node's id and, in this many bits below it, which start of that node it is."""
+"""The low bits of an incarnation that hold the node's start count. The node id is above them."""
 
 SNAPSHOT_FORMAT = 1
 """First element of a snapshot."""
@@ -33,18 +31,18 @@ SNAPSHOT_FORMAT = 1
 Origin = tuple[int, int]
 """(incarnation, request number)."""
 NO_ORIGIN: Origin = (0, 0)
-"""Of a publish that nobody will send again."""
+"""The forward id of a publish that will not be retried."""
 
 
 def incarnation_of(node: int, start: int) -> int:
-    """A number for one life of one node, which no other life of any node has."""
-    assert 0 < node < 1 << (63 - NODE_BITS), "a node id"
-    assert 0 < start < 1 << NODE_BITS, "a node's start"
+    """Combine a node id and its start count into a number that is unique in the cluster."""
+    assert 0 < node < 1 << (63 - NODE_BITS), "node id out of range"
+    assert 0 < start < 1 << NODE_BITS, "start count out of range"
     return node << NODE_BITS | start
 
 
 class Stored(NamedTuple):
-    """It was applied."""
+    """The result of a forwarded publish that was applied."""
 
     base_offset: int
     stamp_ms: int
@@ -52,7 +50,7 @@ class Stored(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """It lies behind the window: whether it was applied is not known any more."""
+    """The request is older than the window, so its outcome is unknown."""
 
 
 FORGOTTEN = Forgotten()
@@ -60,25 +58,25 @@ FORGOTTEN = Forgotten()
 
 @dataclass(slots=True)
 class _Life:
-    """What is known of one incarnation."""
+    """The recent requests of one node incarnation."""
 
     highest: int = 0
     last_stamp_ms: int = 0
     results: dict[int, Stored] = field(default_factory=dict)
-    """By request number, all above `highest` - ORIGIN_WINDOW."""
+    """Results by request number, all above `highest` - FORWARD_WINDOW."""
 
 
 class OriginTable:
-    """The replicated table of one partition, changed by `record` only."""
+    """One partition's replicated results of forwarded publishes. Only `record` changes the table."""
 
     def __init__(self) -> None:
-        self._lives: OrderedDict[int, _Life] = OrderedDict()  # who was quiet for longest comes first
+        self._lives: OrderedDict[int, _Life] = OrderedDict()  # least recently active first
 
     def __len__(self) -> int:
         return len(self._lives)
 
     def find(self, origin: Origin) -> Stored | Forgotten | None:
-        """What became of a request; None: it was not applied."""
+        """Return a request's outcome, or None if it was not applied."""
         incarnation, request = origin
         life = self._lives.get(incarnation)
         if life is None:
@@ -88,7 +86,7 @@ class OriginTable:
         return life.results.get(request)
 
     def record(self, origin: Origin, base_offset: int, stamp_ms: int) -> None:
-        """A publish with an origin was applied."""
+        """Remember the result of a forwarded publish."""
         incarnation, request = origin
         life = self._lives.get(incarnation)
         if life is None:
@@ -105,7 +103,7 @@ class OriginTable:
         self._expire(stamp_ms)
 
     def snapshot(self) -> list[Any]:
-        """[format, [[incarnation, highest, stamp, request, offset, stamp, request, ...], ...]], quietest first."""
+        """Encode as [format, [[incarnation, highest, time, request, offset, time, ...], ...]], in eviction order."""
         return [
             SNAPSHOT_FORMAT,
             [
@@ -121,10 +119,13 @@ class OriginTable:
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> OriginTable:
-        """The table that `snapshot` described. Raises ValueError for a format of a newer version."""
+        """Rebuild the table from a snapshot. Raises NewerVersion for an unknown format."""
         form, lives = snapshot
         if form != SNAPSHOT_FORMAT:
-            raise NewerVersion(f"a table of origins of format {form}; this version reads {SNAPSHOT_FORMAT}")
+            raise NewerVersion(
+                f"forwarded publish table has format {form}, but this version reads {SNAPSHOT_FORMAT}; "
+                "upgrade this node"
+            )
         table = cls()
         for incarnation, highest, stamp_ms, *flat in lives:
             results = {
@@ -135,7 +136,7 @@ class OriginTable:
         return table
 
     def _move_on(self, life: _Life, highest: int) -> None:
-        """The window ends at a higher number: forget what falls out of it."""
+        """Advance a sender's window to `highest`, dropping the results that fall out of it."""
         before, life.highest = life.highest, highest
         if highest - before >= ORIGIN_WINDOW:
             life.results.clear()

@@ -1,10 +1,8 @@
-"""A partition's replicated state: what its log means, and nothing that differs between replicas.
+"""A partition's replicated state machine.
 
-    batch entries    next_offset, producers, origins, milestones
-    command entries  the shared subscriptions' leases and acks, the log's start
-
-Pure: every replica that applies the same entries has an equal state. The leader's soft state (who waits, what is
-proposed and not committed) lives in `node/partition/actor.py` and beside it.
+Batch entries advance the next offset and update the producer, deduplication and time indexes. Command entries go
+to the handlers in node/state/handlers/. Replicas that apply the same entries have equal states. Leader-only state,
+such as waiting clients and uncommitted proposals, lives in node/partition/.
 """
 
 from __future__ import annotations
@@ -49,19 +47,20 @@ from plait.wire.batch import read_header
 from replication.machine.interface import Entry, NewerVersion, Range, Steps, finished, settled
 
 SNAPSHOT_VERSION = 4
-"""2 has origins, 3 deduplication ids, 4 a map of parts by name; a snapshot of an older version is read as one
-without any. Version 4 is written only when there is such a part: older nodes read the others."""
+"""Version 2 added forward ids, 3 deduplication ids, and 4 a map of named parts. Missing fields are read as empty.
+Version 4 is written only if a named part is non-empty, so that older nodes can read other snapshots.
+"""
 
 
 class PartitionState:
-    """Apply entries to it; read what they made of it."""
+    """The state that results from applying one partition's log entries."""
 
     def __init__(self, is_queue: bool) -> None:
         self.is_queue = is_queue
-        self.start_offset = 0  # the first offset that may still be read
-        self.next_offset = 0  # the offset that the next record takes; start_offset <= next_offset
-        self.log_time_ms = 0  # the highest stamp applied; never falls
-        self.heeded_version = 0  # of the catalogue, which a leader must know to serve; never falls
+        self.start_offset = 0  # the lowest readable offset
+        self.next_offset = 0  # the offset of the next record; start_offset <= next_offset
+        self.log_time_ms = 0  # the highest log time applied; never decreases
+        self.heeded_version = 0  # the catalogue version a leader needs to serve; never decreases
         self.producers = ProducerTable()
         self.origins = OriginTable()
         self.milestones = Milestones()
@@ -73,20 +72,20 @@ class PartitionState:
         self.compacted = Compacted()
         self.shared: dict[str, SharedSubscription] = {}
         self.subscribed: dict[str, Subscribed] = {}
-        """What more there is of a topic's shared subscriptions."""
+        """For a topic, the additional state of each subscription in `shared`."""
         self.resubscribed = False
-        """There is another subscription under some name, or none any more; whoever acts on it says False."""
+        """Set when a subscription is created, replaced or deleted. The partition clears it after reacting."""
         if is_queue:
             self.shared[QUEUE_SUBSCRIPTION] = SharedSubscription(0)
         self.transactions = Transactions(self.is_queue, self.shared, self.dedup)
 
     @property
     def readable_next(self) -> int:
-        """The offset behind the last record that readers may see: all before it are decided."""
+        """The exclusive end of what readers may see. No open transaction has records below this offset."""
         return max(self.start_offset, self.transactions.stable(self.next_offset))
 
     def apply(self, entry: Entry) -> list[Any]:
-        """What the entry's parts came to: for a batch [(base_offset, stamp_ms)], for commands one result each."""
+        """Apply a log entry. Return [(base offset, log time)] for a batch, or one result per command."""
         if entry.kind == KIND_BATCH:
             return [self._apply_batch(entry)]
         if entry.kind == KIND_COMMANDS:
@@ -99,10 +98,10 @@ class PartitionState:
                 self._after(stamp)
             self.discards.collect(self.shared, replicated=counts_discards(entry.payload))
             return results
-        raise NewerVersion(f"an entry of kind {entry.kind}, which this version does not know")
+        raise NewerVersion(f"this version does not know log entries of kind {entry.kind}; upgrade this node")
 
     def live_entries(self) -> Sequence[Range]:
-        """Offsets whose batches are still needed."""
+        """Return the offset ranges whose batches storage must retain."""
         if self.start_offset >= self.next_offset:
             return []
         if self.is_queue:
@@ -113,70 +112,74 @@ class PartitionState:
         return self.compacted.live(self.start_offset, self.next_offset - 1, held)
 
     def backlog_records(self) -> int:
-        """A queue's records that are not acknowledged or given up; a topic's that are kept."""
+        """Count a queue's unsettled records, except those being moved away, or a topic's retained records."""
         if self.is_queue:
             leaving = self.outbox.records + self.redrive.waiting
             return self.shared[QUEUE_SUBSCRIPTION].backlog_records(self.next_offset) - leaving
         return self.next_offset - self.start_offset - self.compacted.gone_records
 
     def history(self, offset: int) -> RecordState:
-        """What is known of a queue's record that waits to become a dead letter."""
+        """Return the delivery state of a queue's pending dead letter."""
         runs = self.shared[QUEUE_SUBSCRIPTION].window.runs(offset, offset)
         return runs[0][2] if runs else UNDELIVERED
 
     @property
     def specials(self) -> int:
-        """Records that ask for something and are not done."""
+        """The number of unsettled records with delivery attributes."""
         return sum(shared.window.specials_records for shared in self.shared.values())
 
     def backlog_bytes(self) -> int:
-        """About how many bytes those have: their number times the mean size of the records that are kept."""
+        """Estimate the backlog's size from its record count and the mean record size."""
         return self.backlog_records() * self.mean_record_bytes()
 
     def surplus_records(self, records: int | None, size_bytes: int | None) -> int:
-        """By how many records a queue's backlog is beyond so many records and bytes. What is published in open
-        transactions does not count: nothing goes for what may be given up."""
+        """Count the records by which a queue's backlog exceeds the given limits.
+
+        Records of open transactions are excluded, so that nothing is evicted for a publish that may be aborted.
+        """
         backlog = self.backlog_records() - self.transactions.held_records
         over = 0 if records is None else backlog - records
         over_bytes = 0 if size_bytes is None else backlog - size_bytes // max(1, self.mean_record_bytes())
         return max(0, over, over_bytes)
 
     def mean_record_bytes(self) -> int:
-        """Bytes per record between the log's start and its end, batch headers included; 0 for an empty log."""
+        """Return the mean size of the retained records, including batch headers, or 0 for an empty log."""
         records = self.next_offset - self.start_offset
         return self.milestones.live_bytes // records if records else 0
 
     def costs(self, subscription: str, first: int, last: int) -> int:
-        """What it costs to change those records of a subscription, see there."""
+        """Estimate the work of changing a subscription's records in first..last, including compaction gaps."""
         shared = self.shared.get(subscription)
         return shared.costs(first, last) + self.compacted.pieces(first, last) if shared is not None else 1
 
     def cut(self, subscription: str, item: Sequence[int], most: int) -> Iterable[Sequence[int]]:
-        """What somebody settles, in pieces that cost about so much each."""
+        """Split a lease item into items that each cost about `budget` to settle."""
         shared = self.shared.get(subscription)
         lease_id, first, last = item
         return shared.cut(lease_id, first, last, most) if shared is not None else (item,)
 
     def retention_point(self, settings: Settings, stamp_ms: int, times: int = 1) -> int:
-        """The offset before which a topic's records are too old or too many; or so many times that. What nobody
-        could read yet, for a transaction that is open, stays until it is over."""
+        """Return the offset below which a topic's records exceed its retention limits multiplied by `factor`.
+
+        The result never passes the last stable offset, because readers have not seen later records yet.
+        """
         if not isinstance(settings, TopicSettings) or settings.cleanup == "compact":
             return self.start_offset
         limits = (limit and limit * times for limit in (settings.retention_ms, settings.retention_bytes))
         return min(self.milestones.trim_point(stamp_ms, *limits), self.readable_next)
 
     def retention_due_ms(self, settings: Settings) -> int | None:
-        """The stamp from which `retention_point` is beyond the start; None: no time alone will bring that."""
+        """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
         if not isinstance(settings, TopicSettings) or settings.cleanup == "compact":
             return None
         return self.milestones.trim_due_ms(settings.retention_ms, settings.retention_bytes)
 
     def snapshot(self) -> bytes:
-        """Canonical: equal states give equal bytes."""
+        """Encode the state. Equal states give equal bytes."""
         return finished(self.frozen())
 
     def frozen(self) -> Steps[bytes]:
-        """The same in steps, as of now, whatever is applied meanwhile."""
+        """Capture the current state and encode it in steps. Entries applied meanwhile do not affect the result."""
         fields = [
             self.is_queue,
             self.start_offset,
@@ -192,7 +195,7 @@ class PartitionState:
         return _snapshot(fields, self._parts())
 
     def _parts(self) -> dict[str, Any]:
-        """What came later than version 3, by name; what is empty will be left out."""
+        """Return the named parts of snapshot version 4. `_snapshot` omits the empty ones."""
         parts: dict[str, Any] = {
             "compacted": self.compacted.snapshot(),
             "discards": self.discards.snapshot(),
@@ -212,23 +215,26 @@ class PartitionState:
         return dict(sorted(parts.items()))
 
     def restore(self, state: bytes) -> None:
-        """Become the state of a snapshot. Raises ValueError for one that a newer version wrote."""
+        """Replace the state with a snapshot's. Raises NewerVersion for an unknown format."""
         self.become(finished(self.restored(state)))
 
     def become(self, other: PartitionState) -> list[Remains]:
-        """Have the state of one that is not used any more; what is left of the former one, for `discard`."""
+        """Take over the state of `other`, which must not be used again. Return the old containers to free."""
         remains = [each for shared in self.shared.values() for each in shared.window.remains()]
         vars(self).update(vars(other))
         return remains
 
     @classmethod
     def restored(cls, snapshot: bytes) -> Steps[PartitionState]:
-        """What `snapshot` described. Raises as `restore` does."""
+        """Build a state from a snapshot, in steps. Raises NewerVersion for an unknown format."""
         version, *fields = cbor2.loads(snapshot)
         if version > SNAPSHOT_VERSION:
-            raise NewerVersion(f"a partition snapshot of version {version}; this node knows {SNAPSHOT_VERSION}")
+            raise NewerVersion(
+                f"partition snapshot has version {version}, but this node reads up to {SNAPSHOT_VERSION}; "
+                "upgrade this node"
+            )
         is_queue, start_offset, next_offset, log_time_ms, producers, milestones, outbox, shared, *later = fields
-        older: list[Any] = [OriginTable().snapshot(), [], {}]  # what those without these have
+        older: list[Any] = [OriginTable().snapshot(), [], {}]  # defaults for fields that older versions lack
         origins, dedup, parts = later + older[len(later) :]
         state = cls(is_queue)
         state.start_offset, state.next_offset, state.log_time_ms = start_offset, next_offset, log_time_ms
@@ -255,7 +261,7 @@ class PartitionState:
         return state
 
     def _advance(self, stamp_ms: int) -> int:
-        """A command's time is max(last, stamp): no replica's own clock ever changes the state."""
+        """Advance the log time to an entry's, never backwards. A replica's own clock never affects the state."""
         self.log_time_ms = max(self.log_time_ms, stamp_ms)
         for shared in self.shared.values():
             shared.trail.now_ms = self.log_time_ms
@@ -266,7 +272,7 @@ class PartitionState:
         stamp = self._advance(envelope.stamp_ms)
         batch = batch_of(entry.payload)
         header = read_header(batch)
-        assert header.base_offset == entry.mark == self.next_offset, "the leader assigned another offset"
+        assert header.base_offset == entry.mark == self.next_offset, "the batch does not start at the next offset"
         if header.producer_id >= 0:
             self.producers.record(
                 header.producer_id,
@@ -288,7 +294,7 @@ class PartitionState:
         return header.base_offset, stamp
 
     def _place(self, stamp: int, specials: Iterable[Special]) -> None:
-        """Records of a batch ask for something."""
+        """Deduplicate a new batch's records and pass their attributes to the subscriptions."""
         for special in specials:
             name, until_ms = special.dedup, special.dedup_until_ms
             known = self.dedup.record(name, special.first, stamp, until_ms) if name else None
@@ -300,7 +306,7 @@ class PartitionState:
         self._follow_floor()
 
     def _after(self, stamp: int) -> None:
-        """What a command has led to beside what it did."""
+        """Move a command's new dead letters to their outboxes, and advance a queue's start offset."""
         for name, shared in self.shared.items():
             if shared.given_up_now:
                 self._outbox_of(name).add(shared.given_up_now, stamp)
@@ -312,10 +318,10 @@ class PartitionState:
         return subscribed.outbox if subscribed is not None else self.outbox
 
     def trim(self, offset: int) -> None:
-        """A topic's records before that offset are gone, as far as no dead letters wait among them."""
+        """Remove a topic's records below `offset`, stopping at the first pending dead letter."""
         offset = min(offset, self.next_offset)
         for subscribed in self.subscribed.values():
-            offset = min(offset, subscribed.outbox.first_offset(offset))  # they are still to be moved
+            offset = min(offset, subscribed.outbox.first_offset(offset))
         if offset > self.start_offset:
             self.start_offset = offset
             self.milestones.trim(offset)
@@ -325,7 +331,7 @@ class PartitionState:
             self.compacted.trim(offset)
 
     def _follow_floor(self) -> None:
-        """A queue's log begins where its first unacknowledged record lies."""
+        """Move a queue's start offset to its first unsettled record."""
         if self.is_queue:
             floor = self.shared[QUEUE_SUBSCRIPTION].window.floor
             if floor > self.start_offset:
@@ -334,7 +340,7 @@ class PartitionState:
 
 
 def _placed(base_offset: int, specials: Iterable[Special]) -> list[Special]:
-    """What records ask for, by their offsets instead of their places in the batch."""
+    """Convert attribute ranges from indexes within a batch to log offsets."""
     return [Special(base_offset + each.first, base_offset + each.last, *each[2:]) for each in specials]
 
 
@@ -346,7 +352,7 @@ def _named(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
 
 
 def _snapshot(fields: list[Any], parts: dict[str, Any]) -> Steps[bytes]:
-    """Of fields and parts, some of which come in steps."""
+    """Finish the fields and parts that are encoded in steps, then serialize the snapshot."""
     fields = yield from settled(fields)
     values = yield from settled(parts.values())
     parts = {name: part for name, part in zip(parts, values, strict=True) if part}

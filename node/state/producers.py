@@ -1,14 +1,14 @@
-"""Idempotent producers: a batch that is sent again is stored once.
+"""Idempotent producers: a retried batch is stored once.
 
-Kafka's semantics (KIP-98 "Idempotent Producer", KIP-360), per partition. A producer numbers its records; a batch
-says the number of its first one and must follow the last batch without a gap. The last REMEMBERED_BATCHES are
-remembered, as many as a Kafka producer may have under way, so a repetition of one of them gets its first answer.
+This implements Kafka's per-partition semantics (KIP-98, KIP-360). A batch carries the sequence number of its first
+record and must follow the producer's previous batch without a gap. A retry of any of the last REMEMBERED_BATCHES
+batches gets the original result.
 
-Decisions where Kafka's versions differ:
-- A producer that is not in the table may begin with any sequence number, as in Kafka from 2.5 on: its entry may
-  have been expired, and refusing would stop a producer that did nothing wrong.
-- A new epoch begins with sequence 0.
-- A batch older than those remembered is out of order: whether it was stored is no longer known.
+Where Kafka versions differ:
+- An unknown producer may start at any sequence number, as in Kafka 2.5 and later, because its entry may have
+  expired.
+- A new epoch starts at sequence 0.
+- A batch older than the remembered ones is out of order, because its outcome is no longer known.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from replication.machine.snapshot_rows import PIECE_ROWS, pack_rows, unpack_rows
 REMEMBERED_BATCHES = 5
 """Batches remembered per producer: max.in.flight.requests.per.connection of an idempotent Kafka producer."""
 PRODUCERS_MAX = 10_000
-"""Producers remembered per partition; beyond it the one that was quiet for longest is forgotten."""
+"""Maximum producers remembered per partition. The least recently active is evicted first."""
 PRODUCER_QUIET_MS_MAX = 24 * 3600 * 1000
-"""How long a producer that says nothing is remembered (Kafka's producer.id.expiration.ms)."""
+"""How long an idle producer is remembered (Kafka's producer.id.expiration.ms)."""
 SEQUENCES = 1 << 31
 """Sequence numbers are counted modulo this: 2**31 - 1 is followed by 0."""
 
 SNAPSHOT_FORMAT = 2
-"""First element of a snapshot; 1 where there are few producers, which older nodes read, too."""
+"""The newest snapshot format. Small tables use format 1, which older nodes can read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,15 +43,14 @@ class New:
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """The batch is stored already."""
+    """The batch is already stored."""
 
     base_offset: int
-    """Where."""
 
 
 @dataclass(frozen=True, slots=True)
 class InFlight:
-    """The batch is proposed already, and not committed."""
+    """The batch is already proposed but not yet committed."""
 
     key: tuple[int, int, int]
     """(producer id, epoch, first sequence number)."""
@@ -60,40 +59,38 @@ class InFlight:
 NEW = New()
 
 Remembered = tuple[int, int, int]
-"""(first sequence number, last one, base offset) of a batch."""
+"""(first sequence number, last sequence number, base offset) of a batch."""
 
 
 class Sequenced(Protocol):
-    """What is needed of a batch's header."""
+    """The batch header fields that sequence checks need."""
 
     @property
-    def producer_id(self) -> int:
-        """Which producer."""
+    def producer_id(self) -> int: ...
 
     @property
-    def producer_epoch(self) -> int:
-        """Which life of it."""
+    def producer_epoch(self) -> int: ...
 
     @property
     def base_sequence(self) -> int:
-        """Number of the batch's first record."""
+        """The sequence number of the batch's first record."""
 
     @property
     def count(self) -> int:
-        """Records in the batch."""
+        """The number of records in the batch."""
 
 
 @dataclass(slots=True)
 class Producer:
-    """What is known of one producer."""
+    """The epoch and recent batches of one idempotent producer."""
 
     epoch: int
     batches: deque[Remembered]
-    """The last ones, the newest at the end; never empty."""
+    """The most recent batches, newest last. Never empty."""
     last_stamp_ms: int
 
     def find(self, epoch: int, first: int, last: int) -> int | None:
-        """Base offset of exactly that batch, if it is remembered."""
+        """Return the base offset of the remembered batch with this epoch and sequence range, if any."""
         if epoch == self.epoch:
             for batch in self.batches:
                 if batch[0] == first and batch[1] == last:
@@ -102,27 +99,27 @@ class Producer:
 
 
 def last_sequence(first: int, count: int) -> int:
-    """Number of the last of `count` records that begin with number `first`."""
+    """Return the sequence number of a batch's last record, wrapping around if needed."""
     return (first + count - 1) % SEQUENCES
 
 
 class ProducerTable:
-    """The replicated table of one partition: changed by `record` and `expire` only."""
+    """One partition's replicated producer state. Only `record` and `expire` change it."""
 
     def __init__(self) -> None:
-        self._producers: OrderedDict[int, Producer] = OrderedDict()  # who was quiet for longest comes first
+        self._producers: OrderedDict[int, Producer] = OrderedDict()  # least recently active first
         self.last_base_offset = -1
-        """Base offset of the last batch recorded; -1 if there was none since the start. Not part of the state."""
+        """The base offset of the last batch recorded by this instance, initially -1. Not replicated."""
 
     def __len__(self) -> int:
         return len(self._producers)
 
     def get(self, producer_id: int) -> Producer | None:
-        """What is known of a producer; not to be changed."""
+        """Return a producer's state, which the caller must not modify."""
         return self._producers.get(producer_id)
 
     def check(self, producer_id: int, epoch: int, first_sequence: int, count: int) -> New | Duplicate:
-        """What a batch is. Raises ProducerFenced or SequenceOutOfOrder."""
+        """Classify a batch as new or a duplicate. Raises ProducerFenced or SequenceOutOfOrder."""
         producer = self._producers.get(producer_id)
         if producer is None:
             return NEW
@@ -135,7 +132,7 @@ class ProducerTable:
     def record(
         self, producer_id: int, epoch: int, first_sequence: int, count: int, base_offset: int, stamp_ms: int
     ) -> None:
-        """A batch was committed. Forgets producers that were quiet for too long or are too many."""
+        """Remember a committed batch, and evict idle or excess producers."""
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
         producer = self._producers.get(producer_id)
         if producer is None:
@@ -153,7 +150,7 @@ class ProducerTable:
         self.expire(stamp_ms)
 
     def expire(self, stamp_ms: int) -> int:
-        """Forget producers that were quiet for PRODUCER_QUIET_MS_MAX; returns how many."""
+        """Evict producers idle for PRODUCER_IDLE_MS_MAX, and return their number."""
         count = 0
         while self._producers:
             quietest = next(iter(self._producers.values()))
@@ -164,18 +161,23 @@ class ProducerTable:
         return count
 
     def snapshot(self) -> Steps[list[Any]]:
-        """[format, rows of producer id, epoch, stamp, first, last, offset, first, last, ...], as of now; the
-        quietest come first."""
+        """Encode the current state in steps as [format, rows], least recently active producer first.
+
+        A row has the producer id, epoch and log time, then first sequence, last sequence and offset per batch.
+        """
         now = [(key, each.epoch, each.last_stamp_ms, tuple(each.batches)) for key, each in self._producers.items()]
         rows = ((*whose, *chain.from_iterable(batches)) for *whose, batches in now)
         return settled([SNAPSHOT_FORMAT if len(now) > PIECE_ROWS else 1, pack_rows(rows)])
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Steps[ProducerTable]:
-        """The table that `snapshot` described. Raises ValueError for a format of a newer version."""
+        """Rebuild the table from a snapshot, in steps. Raises NewerVersion for an unknown format."""
         form, producers = snapshot
         if form > SNAPSHOT_FORMAT:
-            raise NewerVersion(f"a producer table of format {form}; this version reads {SNAPSHOT_FORMAT}")
+            raise NewerVersion(
+                f"producer table has format {form}, but this version reads up to {SNAPSHOT_FORMAT}; upgrade "
+                "this node"
+            )
         table = cls()
         for producer_id, epoch, stamp_ms, *flat in unpack_rows(producers):
             batches = deque(zip(flat[::3], flat[1::3], flat[2::3], strict=True), REMEMBERED_BATCHES)
@@ -186,43 +188,42 @@ class ProducerTable:
 
 
 def check_follows(producer_id: int, known_epoch: int, known_last: int, epoch: int, first_sequence: int) -> None:
-    """Whether a batch may follow the last one known. Raises ProducerFenced or SequenceOutOfOrder."""
+    """Check that a batch follows the producer's previous one. Raises ProducerFenced or SequenceOutOfOrder."""
     if epoch < known_epoch:
         raise ProducerFenced(
-            f"producer {producer_id} has epoch {known_epoch} by now and this batch is of epoch {epoch}; "
-            "the batch was not stored: make a new producer",
+            f"producer {producer_id} sent epoch {epoch} but is fenced by epoch {known_epoch}; the batch "
+            "was not stored: create a new producer",
             epoch=known_epoch,
         )
     expected = 0 if epoch > known_epoch else (known_last + 1) % SEQUENCES
     if first_sequence != expected:
         raise SequenceOutOfOrder(
-            f"producer {producer_id} sent sequence number {first_sequence} where {expected} follows; "
-            "the batch was not stored: make a new producer",
+            f"producer {producer_id} sent sequence number {first_sequence}, expected {expected}; the "
+            "batch was not stored: create a new producer",
             expected=expected,
             got=first_sequence,
         )
 
 
 class SpeculativeProducers:
-    """The leader's view: the table, and behind it the batches that are proposed and not applied.
+    """The leader's view of producers: the replicated table plus batches proposed but not yet applied.
 
-    Proposals are applied in order, so a batch is applied when the table has recorded its base offset or a higher
-    one: nobody has to say so.
+    Proposals are applied in order, so a batch counts as applied once the table has reached its base offset.
     """
 
     def __init__(self, table: ProducerTable) -> None:
         self._table = table
-        # By producer id: (epoch, first sequence number, last one) of its batches, in order; none is empty.
+        # By producer id: (epoch, first sequence, last sequence) of each proposed batch. No deque is empty.
         self._proposed: dict[int, deque[tuple[int, int, int]]] = {}
         self._order: deque[tuple[int, int]] = deque()  # (base offset, producer id), ascending
 
     def __len__(self) -> int:
-        """Batches that are proposed and not applied."""
+        """Count the batches proposed but not yet applied."""
         self._settle()
         return len(self._order)
 
     def find(self, header: Sequenced) -> Duplicate | InFlight | None:
-        """Where exactly this batch is already, if anywhere; whether it is in order is `begin`'s question."""
+        """Look up a batch among the stored and proposed ones, without checking the sequence order."""
         self._settle()
         producer_id, epoch, first = header.producer_id, header.producer_epoch, header.base_sequence
         last = last_sequence(first, header.count)
@@ -234,7 +235,7 @@ class SpeculativeProducers:
         return Duplicate(stored) if stored is not None else None
 
     def check(self, header: Sequenced) -> New | Duplicate | InFlight:
-        """What a batch is, now. Raises ProducerFenced or SequenceOutOfOrder."""
+        """Classify a batch as new, duplicate or in flight. Raises ProducerFenced or SequenceOutOfOrder."""
         found = self.find(header)
         if found is not None:
             return found
@@ -247,16 +248,17 @@ class SpeculativeProducers:
         return self._table.check(producer_id, header.producer_epoch, header.base_sequence, header.count)
 
     def begin(self, header: Sequenced, base_offset: int) -> None:
-        """A batch is about to be proposed, with the base offset that it will have when it is applied.
+        """Register a batch that is about to be proposed at `base_offset`.
 
-        Raises ProducerFenced or SequenceOutOfOrder, and OutcomeUnknown for a repetition (which `find` would have
-        found; an idempotent producer may send it again).
+        Raises ProducerFenced or SequenceOutOfOrder. Raises OutcomeUnknown for a duplicate that `find` would have
+        reported; the producer can safely retry it.
         """
         producer_id = header.producer_id
         if not isinstance(self.check(header), New):
             raise OutcomeUnknown(
-                f"producer {producer_id} sent the batch with sequence number {header.base_sequence} twice and the "
-                "first one is stored or about to be; this one was not stored: send it again to learn its offset"
+                f"producer {producer_id} sent the batch with sequence number {header.base_sequence} "
+                "twice, and the first copy is stored or in flight; this copy was not stored: retry to "
+                "get the offset"
             )
         last = last_sequence(header.base_sequence, header.count)
         batch = (header.producer_epoch, header.base_sequence, last)
@@ -264,7 +266,7 @@ class SpeculativeProducers:
         self._order.append((base_offset, producer_id))
 
     def withdraw(self) -> None:
-        """The batch that was begun last will not be proposed."""
+        """Undo the last `begin`, because its batch will not be proposed."""
         _, producer_id = self._order.pop()
         proposed = self._proposed[producer_id]
         proposed.pop()
@@ -272,12 +274,12 @@ class SpeculativeProducers:
             del self._proposed[producer_id]
 
     def reset(self) -> None:
-        """Nothing is proposed any more: the role changed."""
+        """Forget all proposed batches after a change of Raft role."""
         self._proposed.clear()
         self._order.clear()
 
     def _settle(self) -> None:
-        """Forget what has been applied since."""
+        """Forget proposed batches that have been applied."""
         applied = self._table.last_base_offset
         while self._order and self._order[0][0] <= applied:
             _, producer_id = self._order.popleft()

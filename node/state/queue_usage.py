@@ -1,9 +1,7 @@
-"""Who uses a queue, and for how long nobody has: replicated state of its first partition.
+"""A queue's consumers and idle time, replicated in its first partition.
 
-    ATTEND ──> consumers ──CONSUMER_GONE, NODE_RESTARTED──> nobody ──UNUSED, now and then──> over ──> deleted
-
-Only queues that go when nobody uses them keep this, and those of which one consumer wants to be the only one.
-That a queue is over is decided here, in the order of the log: who came before keeps it, who comes later is told.
+Only queues with auto-delete, idle expiry or an exclusive consumer track this. Log order settles the race between
+expiry and a new consumer: an earlier attach keeps the queue alive, and a later one is refused.
 """
 
 from __future__ import annotations
@@ -12,37 +10,37 @@ from collections.abc import Sequence
 from typing import Any
 
 TAKEN = 0
-"""The consumer is one of the queue's."""
+"""The consumer was attached."""
 IS_OVER = 1
 """The queue is about to be deleted."""
 HAS_OTHERS = 2
-"""There are others, and it wants to be the only one."""
+"""Exclusive access was refused because the queue has other consumers."""
 HAS_ONE = 3
-"""Another one is the only one."""
+"""Another consumer has exclusive access."""
 
 
 class Usage:
-    """Changed by commands alone; times are stamps."""
+    """The usage of one queue. Only commands change it, and all times are log times."""
 
     __slots__ = ("consumed", "consumers", "counted_ms", "exclusive", "left", "over", "unused_ms")
 
     def __init__(self) -> None:
         self.consumers: dict[str, None] = {}
         self.exclusive = ""
-        """The consumer that is the only one."""
+        """The id of the exclusive consumer, if any."""
         self.consumed = False
-        """It has had a consumer."""
+        """Whether the queue has ever had a consumer."""
         self.unused_ms = 0
-        """How long nobody has used it while it was served; 0 while somebody does."""
+        """How long the queue has been available but unused. 0 while it is in use."""
         self.counted_ms = 0
-        """Up to when that is counted."""
+        """The log time up to which `unused_ms` is counted."""
         self.over = False
-        """It is to be deleted, whatever comes."""
+        """Whether the queue must be deleted. This is never reset."""
         self.left = ""
-        """The last consumer that has left. Soft: no command reads it, no snapshot has it."""
+        """The consumer that detached last. Not replicated."""
 
     def attend(self, stamp_ms: int, consumer: str, exclusive: bool) -> int:
-        """A consumer comes, perhaps again; TAKEN, or why not."""
+        """Attach a consumer, idempotently. Return ATTACHED or the code of the refusal."""
         if self.over:
             return IS_OVER
         if self.exclusive not in ("", consumer):
@@ -57,7 +55,7 @@ class Usage:
         return TAKEN
 
     def leave(self, stamp_ms: int, consumer: str) -> None:
-        """A consumer is gone, if it was one."""
+        """Detach a consumer, if it is attached."""
         if consumer in self.consumers:
             del self.consumers[consumer]
             self.left = consumer
@@ -66,15 +64,15 @@ class Usage:
             self.touch(stamp_ms)
 
     def touch(self, stamp_ms: int) -> bool:
-        """It is used now; False: too late."""
+        """Reset the idle time. Return False if the queue has already expired."""
         if not self.over:
             self.unused_ms, self.counted_ms = 0, stamp_ms
         return not self.over
 
     def count(self, stamp_ms: int, served_ms: int, limit_ms: int) -> bool:
-        """Nobody may have used it since: whether it is over, which it is after `limit_ms`.
+        """Add elapsed idle time, and return whether the queue has expired by reaching `limit_ms`.
 
-        `served_ms`: since when it is served without a break. What was before that is not counted.
+        The queue has been continuously available since `served_ms`. Earlier time is not added.
         """
         if not self.consumers and not self.over:
             self.unused_ms += max(0, stamp_ms - max(served_ms, self.counted_ms))
@@ -83,7 +81,7 @@ class Usage:
         return self.over
 
     def snapshot(self) -> list[Any]:
-        """Canonical plain data; empty while nothing was ever noted."""
+        """Encode the state canonically. The list is empty if usage was never tracked."""
         if not self.counted_ms:
             return []
         return [
@@ -97,7 +95,6 @@ class Usage:
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Usage:
-        """What `snapshot` described."""
         usage = cls()
         if snapshot:
             consumers, usage.exclusive, usage.consumed, usage.unused_ms, usage.counted_ms, usage.over = snapshot

@@ -1,18 +1,15 @@
-"""Messages of a dead-letter queue on their way back: replicated state, one redrive of a partition at a time.
+"""Replicated state of a redrive, which moves messages out of a dead-letter queue.
 
-    REDRIVE ──> what is asked, up to where ──> the next offset to look at ──REDRIVE_STEP──> outbox of each target
-                                                  │  the leader reads whence they came      ├──REDRIVEN──> moved
-                                                  └─ what has nowhere to go stays <─────────┘
-                                                                    REDRIVE_BACK: the target is deleted
-                                                                    REDRIVE_STOP: what was never sent
-    all looked at ──a limit for all partitions together?──> REDRIVE in the next one ──REDRIVE_PASSED──> over
+A partition runs one redrive at a time. REDRIVE starts it. The leader scans the records, and each REDRIVE_STEP puts
+some into their targets' outboxes. REDRIVEN confirms a move. Records stay if they have no target, if the target is
+deleted (REDRIVE_BACK), or if they are unsent at REDRIVE_STOP. With a limit across partitions, the unused part then
+goes to the next partition (REDRIVE_PASSED).
 
-Each redrive has a producer id of its own, and for each partition of a target an outbox of its own, from whose
-count the sequence numbers follow. So, as with dead letters (node/state/dead_letter_outbox.py), whoever leads after a crash sends the
-same batches again, and the targets know them.
+Each redrive has its own producer id, and one outbox per target partition. As with dead letters, a new leader
+resends the same batches and the targets deduplicate them.
 
-A partition of a target is named with its group ("orders/3/17"). So a queue that is made anew under an old name is
-another target: what may have reached the deleted one is sent to no other, and can stay without being there twice.
+A target's name includes its Raft group ("orders/3/17"), so a recreated queue is a different target. Records that
+may have reached the deleted queue are never sent to the new one, and can stay without being duplicated.
 """
 
 from __future__ import annotations
@@ -26,84 +23,84 @@ from node.state.dead_letter_outbox import GROUP_BITS, OUTBOX_PRODUCERS, Outbox
 from node.structures.ranges import Range, count
 
 ANY_NUMBER = 1 << 60
-"""Limit of a redrive that has none."""
+"""The limit of an unlimited redrive."""
 STAY_RECORDS = 100
-"""Records that were taken, and stay after all, in one step."""
+"""Maximum records that one command takes back out of the outboxes."""
 DELETED = "where it was to go is deleted"
-"""Why records stay though they were taken."""
+"""The reason reported for records whose target was deleted. Snapshots store this text, so it must not change."""
 _REDRIVEN = 0
-"""Why records wait in these outboxes: none of node.delivery.record_state.REASONS."""
+"""The reason code in redrive outboxes. It is not a key of `record_state.REASONS`."""
 
 
 class Order(NamedTuple):
-    """What somebody wants to have taken back."""
+    """The parameters of a redrive. The field order is stored on disk."""
 
     token: str = ""
-    """Drawn by who asks: the same order, sent again, begins nothing new."""
+    """An idempotency token chosen by the caller, so that a retry does not start a second redrive."""
     target: str = ""
-    """Where to; "": each to where it came from."""
+    """The destination. If empty, each message returns to its source."""
     origin: str = ""
-    """Only those that died there last; "": all."""
+    """If set, only messages last dead-lettered from this source are moved."""
     namespace: str = ""
-    """What the name of every target begins with that a message names itself."""
+    """The prefix that a target name taken from a message's headers must have."""
     limit: int = ANY_NUMBER
-    """At most so many."""
+    """The maximum number of messages to move."""
     together: bool = False
-    """In all partitions together, one after the other: what one has not used of the limit is for the next."""
+    """Whether the limit covers all partitions. They then run in turn, each passing on the unused part."""
 
 
 @dataclass(slots=True)
 class Redrive:
-    """The last one of a partition: under way, or over."""
+    """A partition's current or most recent redrive."""
 
     number: int = 0
-    """Counts the partition's redrives; 0: there was none."""
+    """The redrive's sequence number in this partition, or 0 if none has run."""
     order: Order = Order()  # noqa: RUF009 - a tuple
     at: int = 0
-    """The next offset to look at."""
+    """The next offset to scan."""
     before: int = 0
-    """The first offset that it is not about."""
+    """The exclusive end of the scan."""
     left: int = 0
-    """How many more it may take."""
+    """The unused part of the limit."""
     waiting: int = 0
-    """Records that were taken and have not arrived: those in the outboxes."""
+    """The number of records in the outboxes."""
     moved: int = 0
-    """How many have arrived."""
+    """The number of records that their targets have stored."""
     stopped: bool = False
     passed_on: bool = False
-    """The next partition has what is left of a limit for all together."""
+    """Whether the next partition has received the unused part of a shared limit."""
     stayed: dict[str, int] = field(default_factory=dict)
-    """Why, and how many."""
+    """Counts of records that were not moved, by reason."""
     outboxes: dict[str, Outbox] = field(default_factory=dict)
-    """By partition of a target ("orders/3/17"), as long as it is under way."""
+    """Outboxes by target partition ("orders/3/17"), kept until the redrive finishes."""
 
     @property
     def is_looking(self) -> bool:
-        """There may be more to take."""
+        """Whether the scan may still pick more records."""
         return self.at < self.before and self.left > 0 and not self.stopped
 
     @property
     def is_over(self) -> bool:
-        """Nothing more comes of it."""
+        """Whether scanning, moving and passing on the limit are all complete."""
         return not self.is_looking and not self.waiting and not self.is_to_pass_on
 
     @property
     def is_to_pass_on(self) -> bool:
-        """It has done its part, and the next partition is to have what is left of the limit."""
+        """Whether this partition is done and must pass the unused limit to the next one."""
         is_done = not self.is_looking and not self.waiting
         return is_done and self.order.together and not self.passed_on and not self.stopped
 
     def producer_id(self, group: int) -> int:
-        """Whom its batches are from."""
+        """Return the producer id of this redrive's batches."""
         return OUTBOX_PRODUCERS + (self.number << GROUP_BITS) + group
 
     def next(self, order: Order, start: int, before: int, backlog: int) -> Redrive:
-        """The one behind it."""
+        """Create the partition's next redrive."""
         limit = order.limit if order.together else min(order.limit, backlog)
         return Redrive(self.number + 1, order._replace(limit=limit), start, before, limit)
 
     def took(self, target: str, ranges: Iterable[Range], stamp_ms: int) -> None:
-        """These are on their way."""
+        """Add records to a target's outbox and charge them to the limit."""
         taken = [(first, last, _REDRIVEN) for first, last in ranges]
         if taken:
             records = sum(last - first + 1 for first, last, _ in taken)
@@ -112,7 +109,7 @@ class Redrive:
             self.outboxes.setdefault(target, Outbox()).add(taken, stamp_ms)
 
     def arrived(self, target: str, first: int, last: int) -> bool:
-        """These are there; False, and nothing changed, if the target's outbox does not begin with them."""
+        """Confirm a move. Returns False and changes nothing unless the target's outbox starts with the records."""
         outbox = self.outboxes.get(target)
         if outbox is None or not outbox.done(first, last):
             return False
@@ -121,7 +118,7 @@ class Redrive:
         return True
 
     def stay(self, target: str) -> list[Range]:
-        """That target is deleted: which records are not on their way any more, STAY_RECORDS at a time."""
+        """Remove and return up to CANCEL_RECORDS_MAX records bound for a deleted target."""
         outbox = self.outboxes.get(target)
         back = outbox.take_back(STAY_RECORDS, head=True) if outbox is not None else []
         if back:
@@ -130,8 +127,7 @@ class Redrive:
         return back
 
     def stop(self) -> list[Range]:
-        """Take no more; which records are not on their way any more: those that were never sent, STAY_RECORDS at a
-        time."""
+        """Stop scanning, and remove and return up to CANCEL_RECORDS_MAX unsent records."""
         self.stopped |= not self.is_over
         back: list[Range] = []
         for _, outbox in sorted(self.outboxes.items()):
@@ -140,12 +136,12 @@ class Redrive:
         return back
 
     def rest(self) -> None:
-        """Forget what is known of the targets, when it is over."""
+        """Drop the outboxes once the redrive has finished."""
         if self.is_over:
             self.outboxes.clear()
 
     def status(self) -> dict[str, Any]:
-        """For people."""
+        """Describe the progress for clients."""
         waiting: Counter[str] = Counter()
         for target, outbox in sorted(self.outboxes.items()):
             waiting[target.partition("/")[0]] += outbox.records
@@ -161,7 +157,7 @@ class Redrive:
         }
 
     def snapshot(self) -> list[Any]:
-        """Canonical plain lists; [] if there was none."""
+        """Encode the state canonically. The list is empty if no redrive has run."""
         if not self.number:
             return []
         return [
@@ -173,7 +169,6 @@ class Redrive:
 
     @classmethod
     def restored(cls, snapshot: list[Any]) -> Redrive:
-        """What `snapshot` described."""
         if not snapshot:
             return cls()
         number, order, at, before, left, moved, stopped, stayed, outboxes, *passed_on = snapshot

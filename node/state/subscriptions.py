@@ -1,11 +1,7 @@
-"""A topic's shared subscriptions in one partition: replicated state, and the commands that are about them alone.
+"""Replicated state that a topic's shared subscription needs in addition to its leases and acks.
 
-    SHARE ──> Subscribed: the records' states (node/delivery/subscription.py), its own outbox of dead letters ──UNSHARE──> gone
-                 │ SEEK: begins anew at another offset; whoever held records has lost them
-                 └ SIFT: of the next records these do not match its filter, and are done
-
-Leases, acknowledgements and all else are the commands that queues have, too. Which subscriptions there are is for
-the catalogue to say (cluster/catalogue/subscriptions.py); a partition's leader follows it (node/partition/subscription_sync.py).
+The catalogue decides which subscriptions exist (cluster/catalogue/subscriptions.py), and each partition's leader
+follows it (node/partition/subscription_sync.py).
 """
 
 from __future__ import annotations
@@ -23,45 +19,48 @@ from node.structures.run_map import HIGHEST_OFFSET
 QUEUE_SUBSCRIPTION = ""
 """The name of a queue's one shared subscription."""
 NO_FILTER = HIGHEST_OFFSET
-"""`sifted` of a subscription that wants everything."""
+"""The `filtered_until` value of a subscription without a filter."""
 
 
 class Subscribed:
-    """What a partition keeps of one shared subscription of its topic."""
+    """The id, dead-letter outbox and filter progress of a topic's shared subscription in one partition."""
 
     __slots__ = ("outbox", "shared", "subscription_id", "trimmed_records")
 
     def __init__(self, subscription_id: int, shared: SharedSubscription, sifted: int = NO_FILTER) -> None:
         self.subscription_id = subscription_id
-        """The catalogue's; a later subscription of the same name has a higher one."""
+        """The id in the catalogue. A later subscription of the same name has a higher id."""
         self.shared = shared
         self.outbox = Outbox()
         self.trimmed_records = 0
-        """Records that retention took before they were done."""
+        """The number of unsettled records that retention removed."""
         if shared.window.until != sifted:
             shared.window.until = sifted
             shared.window.offer_all()
 
     @property
     def sifted(self) -> int:
-        """Of one with a filter: all records before this offset were held against it."""
+        """The first offset not yet checked against the filter, or NO_FILTER."""
         return self.shared.window.until
 
     def history(self, offset: int) -> RecordState:
-        """What is known of a record that waits to become a dead letter."""
+        """Return the delivery state of a pending dead letter."""
         runs = self.shared.window.runs(offset, offset)
         return runs[0][2] if runs else UNDELIVERED
 
     def held(self, before: int) -> Iterator[Range]:
-        """What somebody may ask for though compaction takes it: what consumers have (all else is passed over when
-        it is leased), and dead letters. Leases from that offset on are left out."""
+        """Yield the ranges that must stay readable even if compacted.
+
+        These are pending dead letters, and leased or locked records below `before`. New leases skip compacted
+        records.
+        """
         for first, last, state in self.shared.window.runs(0, before - 1):
             if state.kind in (LEASED, HELD):
                 yield first, last
         yield from self.outbox.ranges()
 
     def trim(self, start_offset: int) -> None:
-        """Records before that offset are gone."""
+        """Forget the records below `start_offset`, counting unsettled ones as lost to retention."""
         records = self.shared.trim(start_offset)
         self.trimmed_records += records
         self.shared.dropped_now[RETENTION] += records
@@ -79,12 +78,11 @@ class Subscribed:
                 self.shared.dropped_now[RETENTION] += last - first + 1 - tracked
 
     def snapshot(self) -> list[Any]:
-        """Canonical plain values, without those of `shared`."""
+        """Encode the state canonically, except `shared`, which is encoded separately."""
         return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.sifted]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any], shared: SharedSubscription) -> Subscribed:
-        """What `snapshot` described."""
         subscription_id, outbox, trimmed_records, sifted = snapshot
         found = cls(subscription_id, shared, sifted)
         found.outbox, found.trimmed_records = Outbox.restored(outbox), trimmed_records
@@ -94,5 +92,5 @@ class Subscribed:
 def restored_subscriptions(
     snapshots: Mapping[str, Sequence[Any]], shared: Mapping[str, SharedSubscription]
 ) -> dict[str, Subscribed]:
-    """Those of a partition's snapshot."""
+    """Rebuild a topic's subscriptions from a partition snapshot."""
     return {name: Subscribed.restored(snapshot, shared[name]) for name, snapshot in snapshots.items()}

@@ -1,16 +1,11 @@
-"""Milestones: how offsets, bytes and time relate in one partition, in bounded memory.
+"""A sparse index of bounded size that relates a partition's offsets, bytes and times.
 
-    offset     0      812     1650   ...   next
-    bytes      0    96 KB   210 KB   ...  total      each point stands between two batches
-    stamp      -    12:00    12:01   ...    now      and tells about everything before it
-    timestamp  -    11:58    12:01   ...  highest
+Each point lies between two batches and holds the offset, cumulative bytes, log time and highest record timestamp
+so far. Without reading the log, the index estimates its size, and gives conservative offsets for retention and for
+starting a timestamp search.
 
-Answers three questions without reading the log: how many bytes lie between two offsets (interpolated), up to where
-retention may cut, and where to begin to look for a timestamp. The answers err on the safe side.
-
-Every batch adds a point; when there are too many, those are taken out whose neighbours are close in bytes, time
-and offsets, so that what is left is spread over the whole log whatever its rhythm was. A function of what was
-noted and trimmed, and nothing else: replicas agree.
+Every batch adds a point. When the index is full, points whose neighbours are close in bytes, time and offset are
+removed, so the rest cover the whole log under any traffic pattern. The index is deterministic.
 """
 
 from __future__ import annotations
@@ -23,10 +18,11 @@ from typing import Any
 from replication.machine.interface import NewerVersion
 
 MILESTONES_MAX = 1_024
-"""Points per partition: 32 bytes each."""
+"""Maximum points per partition. Each takes 32 bytes."""
 GAPS = MILESTONES_MAX // 12
-"""Thinning keeps two neighbouring points that are further apart than the whole divided by this, in bytes, time or
-offsets; which leaves at most 6 * GAPS points and a few."""
+"""Downsampling keeps a point if its neighbours are more than 1/INTERVALS of the log apart in bytes, time or
+offsets. This leaves at most about 6 * INTERVALS points.
+"""
 
 SNAPSHOT_FORMAT = 1
 """First element of a snapshot."""
@@ -35,34 +31,33 @@ _NO_TIME = -(1 << 63)
 
 
 class Milestones:
-    """The points of one partition."""
+    """The sparse time index of one partition."""
 
     __slots__ = ("_bytes", "_offsets", "_stamps", "_timestamps", "start_offset")
 
     def __init__(self, start_offset: int = 0) -> None:
         self.start_offset = start_offset
-        # Parallel and never falling. The first point lies at or before start_offset, the last one at the end.
+        # Parallel, non-decreasing arrays. The first point is at or before start_offset, the last at the log end.
         self._offsets = array("q", (start_offset,))
         self._bytes = array("q", (0,))
         self._stamps = array("q", (_NO_TIME,))
         self._timestamps = array("q", (_NO_TIME,))
 
     def __len__(self) -> int:
-        """How many points there are."""
         return len(self._offsets)
 
     @property
     def next_offset(self) -> int:
-        """Behind the last record noted."""
+        """The offset after the last indexed record."""
         return self._offsets[-1]
 
     @property
     def live_bytes(self) -> int:
-        """Bytes from the start to the end."""
+        """The estimated size of the log from `start_offset` to its end."""
         return self._bytes[-1] - self._bytes_before(self.start_offset)
 
     def note(self, offset: int, count: int, size_bytes: int, stamp_ms: int, max_timestamp_ms: int) -> None:
-        """A batch of `count` records was stored at `offset`, which is not below `next_offset`."""
+        """Index a batch of `count` records stored at `offset`, which must be at least `next_offset`."""
         self._offsets.append(offset + count)
         self._bytes.append(self._bytes[-1] + size_bytes)
         self._stamps.append(max(stamp_ms, self._stamps[-1]))
@@ -71,11 +66,10 @@ class Milestones:
             self._thin()
 
     def trim_point(self, now_ms: int, retention_ms: int | None, retention_bytes: int | None) -> int:
-        """The offset before which everything may go: the log's new start (or the present one).
+        """Return the start offset that the retention limits allow. A limit of None does not apply.
 
-        `retention_ms`: all before it was stored at least that long ago (by stamps, not the producers' timestamps,
-        which may be anything). `retention_bytes`: at least that much is left behind it. None: no such limit. With
-        both limits the one that cuts more decides.
+        `retention_ms` trims records at least that old by log time, since producer timestamps are arbitrary.
+        `retention_bytes` leaves at least that many bytes. With both limits, the one that trims more wins.
         """
         point = -1
         if retention_ms is not None:
@@ -85,9 +79,9 @@ class Milestones:
         return max(self.start_offset, self._offsets[point] if point >= 0 else 0)
 
     def trim_due_ms(self, retention_ms: int | None, retention_bytes: int | None) -> int | None:
-        """The stamp from which `trim_point` says more than the present start: 0 means now; None: nothing will.
+        """Return the log time at which `trim_point` passes the start offset: 0 if it has, None if it never will.
 
-        Only notes change the answer, so a timer set for it never rings for nothing.
+        The result does not depend on the current time, so a timer set for it always finds work.
         """
         point = bisect_right(self._offsets, self.start_offset)
         if point == len(self._offsets):
@@ -97,20 +91,20 @@ class Milestones:
         return None if retention_ms is None else self._stamps[point] + retention_ms
 
     def stored_by_ms(self, offset: int) -> int:
-        """The stamp by which the record of that offset, which is below `next_offset`, was stored."""
+        """Return an upper bound on the log time at which the record at `offset` (below `next_offset`) was stored."""
         return self._stamps[min(bisect_right(self._offsets, offset), len(self._stamps) - 1)]
 
     def before_timestamp(self, timestamp_ms: int) -> int:
-        """An offset before which every record has a lower timestamp: where to look for the first that has not."""
+        """Return the offset at which to start a timestamp search. All earlier records have lower timestamps."""
         point = bisect_left(self._timestamps, timestamp_ms) - 1
         return max(self.start_offset, self._offsets[max(0, point)])
 
     def trim(self, start_offset: int) -> None:
-        """The log begins there now; nothing changes if it begins later already."""
+        """Advance the start offset and drop obsolete points. A lower offset is ignored."""
         if start_offset <= self.start_offset:
             return
         self.start_offset = start_offset
-        behind = bisect_right(self._offsets, start_offset) - 1  # the points before this one are of no use
+        behind = bisect_right(self._offsets, start_offset) - 1  # the last point at or before the new start
         if behind > 0:
             for column in self._columns():
                 del column[:behind]
@@ -118,15 +112,17 @@ class Milestones:
             self._offsets[-1] = start_offset
 
     def snapshot(self) -> list[Any]:
-        """[format, start offset, offsets, bytes, stamps, timestamps]: each list as differences."""
+        """Encode as [format, start offset, offsets, bytes, log times, timestamps], with delta-encoded lists."""
         return [SNAPSHOT_FORMAT, self.start_offset, *(_differences(column) for column in self._columns())]
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Milestones:
-        """The milestones that `snapshot` described. Raises ValueError for a format of a newer version."""
+        """Rebuild the index from a snapshot. Raises NewerVersion for an unknown format."""
         form, start_offset, *columns = snapshot
         if form != SNAPSHOT_FORMAT:
-            raise NewerVersion(f"milestones of format {form}; this version reads {SNAPSHOT_FORMAT}")
+            raise NewerVersion(
+                f"time index has format {form}, but this version reads {SNAPSHOT_FORMAT}; upgrade this node"
+            )
         milestones = cls(start_offset)
         for column, differences in zip(milestones._columns(), columns, strict=True):
             del column[:]
@@ -140,7 +136,7 @@ class Milestones:
         return self._offsets, self._bytes, self._stamps, self._timestamps
 
     def _bytes_before(self, offset: int) -> int:
-        """Bytes before an offset, as if records between two points had one size."""
+        """Estimate the bytes before an offset by linear interpolation between points."""
         offsets, sizes = self._offsets, self._bytes
         behind = bisect_right(offsets, offset)
         if behind == 0:
@@ -152,7 +148,7 @@ class Milestones:
         return sizes[behind - 1] + size * (offset - offsets[behind - 1]) // span
 
     def _thin(self) -> None:
-        """Take out every point whose neighbours are close enough without it; the first and last stay."""
+        """Remove each point whose neighbours are close together, keeping the first and the last."""
         times = self._stamps
         times_from = times[1]  # the first point may have no time
         measures = (

@@ -1,14 +1,10 @@
-"""Transactions as one partition knows them: which are open, what each has stored and taken, which were given up.
+"""One partition's replicated view of transactions: the open ones, their records and acks, and aborted ranges.
 
-    opened ──batches──> stored, and seen by nobody ──committed──> as if published just now
-       │ └─acknowledged──> held for it                └─given up──> never seen by anybody
-       └─ after its end it is fenced: nothing of it begins again
+A transaction's records stay invisible until it commits, and the records it acknowledges stay locked. The
+coordinator (cluster/transactions/table.py) decides the outcome and resends it until every partition confirms.
 
-Replicated state, changed by commands and batches only. What the whole transaction comes to is decided by its
-coordinator (cluster/transactions/table.py), which has every partition told, again and again until it has answered.
-
-A transaction is a producer id and an epoch. It may be opened until a time that its coordinator sets, by the clock
-of this log, and its end is remembered as long: so an opening that was late on its way opens nothing for good.
+A producer id and an epoch identify a transaction. It may begin here until a deadline in log time, set by the
+coordinator. Its end is remembered until the same deadline, so that a delayed begin cannot reopen it.
 """
 
 from __future__ import annotations
@@ -31,61 +27,63 @@ from plait.wire.header import BatchHeader
 from replication.machine.interface import Steps, settled
 
 OPEN_MAX = 1_000
-"""Transactions open in one partition; further ones wait until some have ended."""
+"""Maximum open transactions per partition."""
 HELD_RECORDS_MAX = 1_000_000
-"""Records that the open transactions of one partition hold back, beyond which no further one is opened; and those
-that one alone may publish there."""
+"""The total of uncommitted records at which a partition refuses new transactions. Also the limit for a single
+transaction.
+"""
 HELD_PIECES_MAX = 5_000
-"""Separate pieces of a partition's log that its open transactions have, beyond which no further one is opened."""
+"""The total of open transactions' ranges at which a partition refuses new transactions."""
 PIECES_MAX = 2_000
-"""Those that one alone may have: ending it touches each."""
+"""Maximum separate ranges of one transaction in a partition. Ending the transaction touches each one."""
 ALL_PIECES = 1 << 30
-"""More than there are."""
+"""A budget large enough to end any transaction in one step."""
 ABORTED_MAX = 1_000_000
-"""Pieces of a topic's partition that were given up and are kept, 16 bytes each; no transaction is opened beyond it
-until retention has removed some."""
+"""Maximum aborted ranges, of 16 bytes each, in a topic partition. At the limit, new transactions are refused until
+retention removes some.
+"""
 FENCES_MAX = 200_000
-"""Transactions that have ended and are remembered, until nothing of them can be on its way."""
+"""Maximum ended transactions remembered in order to fence their delayed requests."""
 RETRY_MS = 100
-"""What is told to whoever meets one of these bounds."""
+"""The retry delay suggested to a client that hits one of these limits."""
 
 
 @dataclass(slots=True)
 class Open:
-    """One transaction that is open here."""
+    """A transaction that is open in this partition."""
 
     epoch: int
     opened_ms: int
     until_ms: int
     records: list[Range] = field(default_factory=list)
-    """What it has published, tidy."""
+    """The normalized ranges of published records."""
     later: list[tuple[int, int, int]] = field(default_factory=list)
-    """(first, last, deliver at): those of them that ask to be delivered later."""
+    """(first, last, delivery time) of records published with a delay."""
     names: list[tuple[str, int, int]] = field(default_factory=list)
-    """(deduplication id, offset, until when): it counts from the commit."""
+    """(deduplication id, offset, expiry) of published records. The ids take effect on commit."""
     taken: dict[str, list[Range]] = field(default_factory=dict)
-    """What it has acknowledged, by subscription, tidy."""
+    """The normalized ranges of acknowledged records, by subscription."""
 
     published: int = 0
-    """How many records."""
+    """The number of published records."""
     wishes: int = 0
-    """How often they begin to ask for something else: each is a piece of its own."""
+    """The number of attribute runs in the published records. Each counts as a separate range."""
     committed: bool | None = None
-    """It has ended, and this is what it came to. What it still has is let go of step by step."""
+    """The outcome, or None until it is known. The records are then released in steps."""
 
     @property
     def pieces(self) -> int:
-        """Of the log, that its end touches."""
+        """The number of separate ranges that ending the transaction touches."""
         return len(self.records) + self.wishes + sum(map(len, self.taken.values()))
 
     def next_records(self) -> tuple[int, int, int]:
-        """What it has published and still has: the first of it that is to be delivered at one time, and when."""
+        """Return the next published run to release as (first, last, delivery time)."""
         (first, last), *_ = self.records
         low, high, deliver_at_ms = self.later[0] if self.later else (last + 1, last, 0)
         return (first, min(last, high), deliver_at_ms) if low <= first else (first, min(last, low - 1), 0)
 
     def forget_records(self, first: int, last: int) -> None:
-        """These, which come first, are not its own any more."""
+        """Remove a released prefix of the published records."""
         self.published -= last - first + 1
         _cut(self.records, last)
         if self.later and self.later[0][1] <= last:
@@ -93,36 +91,39 @@ class Open:
 
 
 class Transactions:
-    """Those of one partition."""
+    """The transactions of one partition."""
 
     def __init__(self, is_queue: bool, shared: Mapping[str, SharedSubscription], dedup: DedupTable) -> None:
-        """`shared`: the partition's subscriptions, as they are at any time. A queue has one, which learns of every
-        record when it is stored; those of a topic may be far behind, and learn when they come to it."""
+        """Keep `shared` as a live view of the partition's subscriptions.
+
+        A queue's subscription locks transactional records as they are stored. A topic's subscriptions may lag, so
+        they find such records on reaching them.
+        """
         self._is_queue = is_queue
         self.open: dict[int, Open] = {}
-        """By producer id."""
+        """Open transactions by producer id."""
         self.aborted = PackedRanges()
-        """Offsets that nobody may see, for those who come to them later: none of a queue."""
+        """Offsets of aborted records, which readers must skip. Always empty for a queue."""
         self.held = PackedRanges()
-        """What the open ones have published."""
+        """Offsets published by open transactions."""
         self._fences = Fences()
         self._shared = shared
         self._dedup = dedup
 
     def stable(self, next_offset: int) -> int:
-        """The offset before which everything is decided: the last stable offset."""
+        """Return the last stable offset: the first offset of any open transaction, or else `next_offset`."""
         first = self.held.first
         return next_offset if first is None else first
 
     @property
     def held_records(self) -> int:
-        """How many records the open ones have published."""
+        """The number of records published by open transactions."""
         return sum(each.published for each in self.open.values())
 
-    # commands
+    # Commands
 
     def begin(self, stamp_ms: int, producer_id: int, epoch: int, until_ms: int) -> PlaitError | None:
-        """A transaction comes to this partition, perhaps again; why it cannot."""
+        """Open a transaction in this partition, idempotently. Return an error if it is refused."""
         known = self.open.get(producer_id)
         if known is not None and known.epoch == epoch and known.committed is None:
             return None
@@ -130,7 +131,7 @@ class Transactions:
         if refused is not None:
             return refused
         if (
-            known is not None  # of an earlier epoch, whose end is under way
+            known is not None  # an earlier epoch is still ending
             or len(self.open) >= OPEN_MAX
             or self.held_records >= HELD_RECORDS_MAX
             or sum(each.pieces for each in self.open.values()) >= HELD_PIECES_MAX
@@ -138,9 +139,9 @@ class Transactions:
             or len(self._fences) >= FENCES_MAX
         ):
             return Overloaded(
-                f"the partition has {len(self.open):,} open transactions, which hold back {self.held_records:,} "
-                f"records, {len(self._fences):,} that ended just now and {len(self.aborted):,} pieces of such "
-                "that were given up, and takes no more now; nothing was done; try again",
+                f"the partition is at a transaction limit: {len(self.open):,} open transactions, "
+                f"{self.held_records:,} uncommitted records, {len(self._fences):,} recently ended "
+                f"transactions, {len(self.aborted):,} aborted ranges; nothing was done; try again",
                 reason="transactions",
                 retry_after_ms=RETRY_MS,
             )
@@ -150,7 +151,7 @@ class Transactions:
     def take(
         self, producer_id: int, epoch: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Settled | PlaitError:
-        """A transaction acknowledges leased records, perhaps again: all of them, or none if any is lost."""
+        """Acknowledge leased records in a transaction, idempotently. If any lease is lost, none is acknowledged."""
         transaction = self._find(producer_id, epoch)
         if transaction is None:
             return _over(producer_id, epoch)
@@ -158,8 +159,9 @@ class Transactions:
         wanted = tidy((*taken, *((first, last) for _, first, last in items)))
         if transaction.pieces - len(taken) + len(wanted) > PIECES_MAX:
             return BadRequest(
-                f"the transaction has {transaction.pieces:,} separate pieces of this partition, {PIECES_MAX:,} is "
-                "the limit; nothing was acknowledged: give it up, and commit more often"
+                f"the transaction has {transaction.pieces:,} separate offset ranges in this partition, "
+                f"and the limit is {PIECES_MAX:,}; nothing was acknowledged: abort it, and commit more "
+                "often"
             )
         shared = self._shared.get(subscription)
         if shared is None:
@@ -178,9 +180,9 @@ class Transactions:
         until_ms: int,
         most: int = ALL_PIECES,
     ) -> bool:
-        """A transaction has ended, as its coordinator says; said twice, it changes nothing.
+        """Apply the coordinator's outcome to about `budget` ranges, and return whether more remain.
 
-        It lets go of about so many pieces; whether it has more. Nothing comes to it from the first time on.
+        The first call fixes the outcome and closes the transaction to further records and acks.
         """
         self._fences.end(stamp_ms, producer_id, epoch, until_ms)
         transaction = self.open.get(producer_id)
@@ -196,27 +198,26 @@ class Transactions:
         del self.open[producer_id]
         return False
 
-    # batches
+    # Batches
 
     def check(self, name: str, header: BatchHeader, wishes: int = 0) -> None:
-        """Whether a transactional batch can be stored now, whose records ask for so many different things. Raises
-        TransactionAborted, BadRequest."""
+        """Check that a transactional batch can be stored. Raises TransactionAborted or BadRequest."""
         transaction = self._find(header.producer_id, header.producer_epoch)
         if transaction is None:
             raise _over(header.producer_id, header.producer_epoch)
         if transaction.pieces + max(1, wishes) > PIECES_MAX or transaction.published >= HELD_RECORDS_MAX:
             raise BadRequest(
-                f"the transaction has {transaction.published:,} records in {name}, in {transaction.pieces:,} "
-                f"pieces, and the batch has {max(1, wishes):,}; the limits are {HELD_RECORDS_MAX:,} and "
-                f"{PIECES_MAX:,}; the batch was not stored: give it up, and publish larger batches or commit more "
-                "often"
+                f"the transaction has {transaction.published:,} records in {transaction.pieces:,} offset "
+                f"ranges of {name}, and the batch adds {max(1, wishes):,} more ranges; the limits are "
+                f"{HELD_RECORDS_MAX:,} records and {PIECES_MAX:,} ranges; the batch was not stored: "
+                "abort the transaction, and publish larger batches or commit more often"
             )
 
     def store(self, header: BatchHeader, specials: Sequence[Special]) -> None:
-        """A transactional batch is stored; `specials`: what its records ask for, by their offsets."""
+        """Track a stored transactional batch. `attributes` must use log offsets."""
         first, last = header.base_offset, header.last_offset
         transaction = self._find(header.producer_id, header.producer_epoch)
-        if transaction is None:  # its end was on its way when the leader took this
+        if transaction is None:  # the transaction's end was in flight when the leader accepted the batch
             self._give_up(first, last)
             for shared in self._there(first):
                 shared.skip(first, last, ABORTED)
@@ -233,23 +234,25 @@ class Transactions:
         for shared in self._there(first):
             transaction_locks.hold(shared, first, last, specials)
 
-    # what else happens to the log
+    # Retention and subscriptions
 
     def trim(self, start_offset: int) -> None:
-        """Records before that are gone."""
+        """Forget aborted ranges below the log's new start offset."""
         self.aborted.remove([(0, start_offset - 1)])
 
     def hide(self, subscription: str) -> None:
-        """A topic's subscription begins, or begins anew: it is to know what it must not see (yet). What was
-        acknowledged of it before counts for nothing: the same records come again, perhaps to others."""
+        """Hide uncommitted records from a topic's subscription after its creation or a seek.
+
+        Its pending transactional acks are dropped, because those records may be redelivered to other consumers.
+        """
         for transaction in self.open.values():
             transaction.taken.pop(subscription, None)
         self._shared[subscription].unseen = (self.aborted, self.held)
 
-    # inside
+    # Helpers
 
     def _find(self, producer_id: int, epoch: int) -> Open | None:
-        """The transaction, if anything may still come to it."""
+        """Return the transaction if it still accepts records and acks."""
         transaction = self.open.get(producer_id)
         if transaction is None or transaction.epoch != epoch or transaction.committed is not None:
             return None
@@ -260,12 +263,11 @@ class Transactions:
             self.aborted.add(first, last)
 
     def _there(self, offset: int) -> list[SharedSubscription]:
-        """The subscriptions that know of everything before what is stored now at that offset."""
+        """Return the subscriptions that must track a new batch at `offset` now instead of on reaching it."""
         return [each for each in self._shared.values() if each.unseen is None or each.window.end >= offset]
 
     def _count_names(self, stamp_ms: int, transaction: Open, most: int) -> int:
-        """The deduplication ids of what is committed, before any of it is delivered; how many pieces are left to
-        let go of in this step."""
+        """Deduplicate committed records before any is delivered. Return the remaining budget."""
         names = transaction.names[:most] if transaction.committed else []
         for name, offset, until_ms in names:
             if self._dedup.record(name, offset, stamp_ms, until_ms) is not None:
@@ -275,7 +277,7 @@ class Transactions:
         return most - len(names)
 
     def _let_go_of_records(self, stamp_ms: int, transaction: Open, most: int) -> int:
-        """What it has published can be delivered, or nobody ever sees it; as above."""
+        """Make published records visible on commit, or discard them on abort. Return the remaining budget."""
         while most > 0 and transaction.records:
             first, last, deliver_at_ms = transaction.next_records()
             last = min([last, *(shared.stretch(first, most) - 1 for shared in self._shared.values())])
@@ -292,9 +294,9 @@ class Transactions:
         return most
 
     def _let_go_of_taken(self, stamp_ms: int, transaction: Open, most: int) -> None:
-        """What it has acknowledged is done, or comes back: about so many pieces."""
+        """Finish acknowledged records on commit, or requeue them on abort, until `budget` is spent."""
         while most > 0 and transaction.taken:
-            subscription = min(transaction.taken)  # the same on all replicas, also on one that was restored
+            subscription = min(transaction.taken)  # dict order may differ on a restored replica
             ranges, shared = transaction.taken[subscription], self._shared.get(subscription)
             if not ranges or shared is None:
                 del transaction.taken[subscription]
@@ -308,10 +310,10 @@ class Transactions:
             else:
                 transaction_locks.give_back(shared, stamp_ms, first, last)
 
-    # snapshots
+    # Snapshots
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Canonical plain values, as of now; [] where there is nothing to tell."""
+        """Encode the current state canonically, in steps. The list is empty if there is no transaction state."""
         if not (self.open or self.aborted or self._fences):
             return settled([])
         rows = [
@@ -332,7 +334,7 @@ class Transactions:
         return settled([rows, self.aborted.snapshot(), self._fences.snapshot()])
 
     def restore(self, snapshot: Sequence[Any]) -> Steps[None]:
-        """Become what `snapshot` described."""
+        """Replace the state with a snapshot's, in steps."""
         rows, aborted, fences = snapshot or ([], b"", [])
         self.open = {
             producer_id: Open(
@@ -357,14 +359,14 @@ class Transactions:
 
 def _over(producer_id: int, epoch: int) -> TransactionAborted:
     return TransactionAborted(
-        f"the transaction of producer {producer_id}, epoch {epoch} is not open in this partition: it has ended, "
-        "or was never brought there; nothing was done: begin a new one",
+        f"the transaction of producer {producer_id}, epoch {epoch} is not open in this partition: it has "
+        "ended or never included the partition; nothing was done: begin a new transaction",
         epoch=epoch,
     )
 
 
 def _cut(ranges: list[Range], until: int) -> None:
-    """Take out of a tidy list what its first range has up to that offset."""
+    """Remove the offsets up to and including `until` from the first range."""
     _, last = ranges[0]
     if last <= until:
         del ranges[0]

@@ -1,4 +1,4 @@
-"""Forgetting a great deal takes time, too: a million numbers some 50 ms. So it is done in pieces."""
+"""Free large containers in chunks so the event loop is not blocked. A million integers take about 50 ms."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from replication.machine.time_slice import Turns
 from replication.runtime.environment import Clock
 
 DISCARD_NUMBERS = 16_384
-"""Numbers that `discard` forgets at a time, about 1 ms."""
+"""The number of integers that one `free_chunk` call frees, which takes about 1 ms."""
 BLOCK_NUMBERS = 512
-"""What a block in a list of blocks counts for."""
+"""The cost, in integers, of freeing one block of a list of blocks."""
 NAME_NUMBERS = 16
-"""What a name counts for; more numbers than that are forgotten for themselves."""
+"""The cost, in integers, of freeing one dict item. Longer values are freed separately."""
 
 Remains = list[Any] | dict[str, deque[int]] | deque[int]
-"""Numbers; blocks of numbers, BLOCK_NUMBERS each at the most; numbers by name."""
+"""A container to free: integers, blocks of up to BLOCK_COST integers, or integers by name."""
 
 
 async def discard_all(remains: list[Remains], clock: Clock) -> None:
-    """Forget all that lies there, with turns for others."""
+    """Free all the containers, yielding to the event loop between time slices."""
     turns = Turns(clock)
     while remains:
         discard(remains)
@@ -28,7 +28,7 @@ async def discard_all(remains: list[Remains], clock: Clock) -> None:
 
 
 def discard(remains: list[Remains]) -> None:
-    """Forget some of what lies there: about DISCARD_NUMBERS numbers."""
+    """Free about CHUNK_INTS integers, removing emptied containers from the list."""
     left = DISCARD_NUMBERS
     while remains and left > 0:
         last = remains[-1]
@@ -41,7 +41,7 @@ def discard(remains: list[Remains]) -> None:
                 remains.append(numbers)
         elif isinstance(last, deque):
             last.pop()
-            left -= 8  # one by one it takes so much longer
+            left -= 8  # popping single items is about eight times slower
         elif isinstance(last[-1], list):
             last.pop()
             left -= BLOCK_NUMBERS

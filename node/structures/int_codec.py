@@ -1,4 +1,4 @@
-"""Numbers as bytes, in snapshots and commands: 64 bits each, little endian, whatever the machine."""
+"""Encode integer arrays for snapshots and commands as 64-bit little-endian values on every platform."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from array import array
 
 
 def pack(numbers: array[int]) -> bytes:
-    """The numbers, of type "q", as bytes."""
+    """Encode an array with type code "q"."""
     return _little(numbers).tobytes()
 
 
 def unpack(data: bytes) -> array[int]:
-    """What `pack` was given. Raises ValueError for bytes that are no numbers."""
+    """Decode an integer array. Raises ValueError unless the length is a multiple of 8."""
     numbers = array("q")
     numbers.frombytes(data)
     return _little(numbers)

@@ -1,8 +1,7 @@
-"""A set of offsets as ranges of which there may be very many: 16 bytes each, in memory and in snapshots.
+"""A compact offset set that takes 16 bytes per range, in memory and in snapshots.
 
-    edges   first, last + 1, first, last + 1, ...   membership changes at each
-
-What is added or taken out lies near one of the ends, mostly: all that is behind it has to be moved.
+One array holds the edges: first, last + 1, first, last + 1, and so on. An update shifts all later edges, so the
+set suits workloads that mostly change it near one end.
 """
 
 from __future__ import annotations
@@ -17,23 +16,23 @@ from node.structures.run_map import HIGHEST_OFFSET
 
 
 class PackedRanges:
-    """As RangeSet is, but that asking takes a little longer."""
+    """A mutable offset set that is smaller than `RangeSet` but slightly slower to query."""
 
     __slots__ = ("_edges",)
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
-        """The ranges are tidy."""
+        """Build the set from normalized ranges."""
         self._edges = array("q", edges_of(ranges))
 
     def __len__(self) -> int:
-        """How many ranges there are."""
+        """Count the ranges, not the offsets."""
         return len(self._edges) // 2
 
     def __bool__(self) -> bool:
         return bool(self._edges)
 
     def __iter__(self) -> Iterator[Range]:
-        """The ranges in order; the set must not change meanwhile."""
+        """Iterate over the ranges in order. The set must not change during iteration."""
         edges = self._edges
         for at in range(0, len(edges), 2):
             yield edges[at], edges[at + 1] - 1
@@ -47,14 +46,14 @@ class PackedRanges:
         return self._edges[0] if self._edges else None
 
     def add(self, first: int, last: int) -> None:
-        """Put a range in, which is not empty."""
+        """Add a non-empty range."""
         low = bisect_left(self._edges, first)
         high = bisect_right(self._edges, last + 1, low)
         edge = [] if low % 2 else [first]
         self._edges[low:high] = array("q", edge if high % 2 else [*edge, last + 1])
 
     def remove(self, ranges: Sequence[Range]) -> None:
-        """Take out what the set has of these, which are tidy: what lies behind them is moved once."""
+        """Remove normalized ranges, shifting the later edges only once."""
         if ranges:
             at = bisect_right(self._edges, ranges[0][0])
             at -= at % 2
@@ -62,39 +61,37 @@ class PackedRanges:
             self._edges[at : at + 2 * len(touched)] = array("q", edges_of(subtract(touched, ranges)))
 
     def overlapping(self, first: int, last: int) -> list[Range]:
-        """The whole ranges that have an offset in first..last."""
+        """Return the unclipped ranges that overlap first..last."""
         edges = self._edges
         low, high = bisect_right(edges, first), bisect_right(edges, last)
         return [(edges[at], edges[at + 1] - 1) for at in range(low - low % 2, high, 2)]
 
     def pieces(self, first: int, last: int) -> int:
-        """How many those are."""
+        """Count the ranges that overlap first..last."""
         return pieces_of(self._edges, first, last)
 
     def stretch(self, first: int, ranges: int) -> int:
-        """An offset up to which, from `first` on, there are at most so many ranges."""
+        """Return the exclusive end of a span that starts at `first` and has at most `ranges` ranges."""
         return stretch_of(self._edges, first, ranges)
 
     def snapshot(self) -> bytes:
-        """Canonical bytes."""
         return pack(self._edges)
 
     @classmethod
     def restored(cls, snapshot: bytes) -> PackedRanges:
-        """What `snapshot` described."""
         found = cls()
         found._edges = unpack(snapshot)
         return found
 
 
 def pieces_of(edges: array[int], first: int, last: int) -> int:
-    """How many ranges with these edges have an offset in first..last."""
+    """Count the ranges of an edge array that overlap first..last."""
     low, high = bisect_right(edges, first), bisect_right(edges, last)
     return (high + high % 2 - low + low % 2) // 2
 
 
 def stretch_of(edges: array[int], first: int, ranges: int) -> int:
-    """An offset up to which, from `first` on, there are at most so many ranges with these edges."""
+    """Return the exclusive end of a span that starts at `first` and has at most `ranges` ranges of `edges`."""
     at = bisect_right(edges, first)
     at += 2 * ranges - at % 2
     return edges[at] if at < len(edges) else HIGHEST_OFFSET

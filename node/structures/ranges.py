@@ -1,7 +1,7 @@
-"""Sets of offsets as ranges (first, last), both included: the measure of everything that is kept in pieces.
+"""Sets of offsets, represented as inclusive (first, last) ranges.
 
-A list of ranges is *tidy* when it is sorted and no two ranges touch or overlap; all functions here take and
-give tidy lists unless they say otherwise. `RangeSet` is the set that changes.
+A list of ranges is *normalized* if it is sorted and no two ranges touch or overlap. The functions here take and
+return normalized lists unless they say otherwise. `RangeSet` is the mutable form.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from typing import overload
 from node.structures.incremental_free import Remains
 
 Range = tuple[int, int]
-"""(first, last), both included."""
+"""(first offset, last offset), both inclusive."""
 
 BLOCK_EDGES_MAX = 1_024
-"""Edges of ranges in one block of a RangeSet; a larger one is cut in pieces of half of that."""
+"""Maximum edges in one block of a `RangeSet`. A larger block is split into blocks of half this size."""
 
 
 def tidy(ranges: Iterable[Range]) -> list[Range]:
-    """Any ranges, in any order and overlapping, as a tidy list of the same offsets. Empty ranges vanish."""
+    """Sort arbitrary ranges, merge those that touch or overlap, and drop empty ones."""
     result: list[Range] = []
     for first, last in sorted(ranges):
         if first > last:
@@ -35,7 +35,7 @@ def tidy(ranges: Iterable[Range]) -> list[Range]:
 
 
 def extend(ranges: list[Range], first: int, last: int) -> None:
-    """Append a range that lies behind all of `ranges` (not necessarily apart from the last one)."""
+    """Append a range that lies after all of `ranges`, merging it with the last one if they touch."""
     if ranges and ranges[-1][1] + 1 == first:
         ranges[-1] = (ranges[-1][0], last)
     else:
@@ -43,12 +43,12 @@ def extend(ranges: list[Range], first: int, last: int) -> None:
 
 
 def count(ranges: Iterable[Range]) -> int:
-    """How many offsets a tidy list holds."""
+    """Count the offsets in normalized ranges."""
     return sum(last - first + 1 for first, last in ranges)
 
 
 def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
-    """The offsets that are in both."""
+    """Return the offsets that are in both lists."""
     result: list[Range] = []
     i = j = 0
     while i < len(left) and j < len(right):
@@ -64,7 +64,7 @@ def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
 
 
 def subtract(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
-    """The offsets of `left` that are not in `right`."""
+    """Return the offsets of `left` that are not in `right`."""
     result: list[Range] = []
     j = 0
     for first, last in left:
@@ -82,12 +82,12 @@ def subtract(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
 
 
 def edges_of(ranges: Iterable[Range]) -> list[int]:
-    """Where membership changes: first, last + 1 of each range."""
+    """Flatten ranges into their edges: first and last + 1 of each."""
     return [edge for first, last in ranges for edge in (first, last + 1)]
 
 
 class Ranges(Sequence[Range]):
-    """Sorted ranges that do not touch, as one array of edges [first, last + 1, ...]: never changed once made."""
+    """An immutable sequence of normalized ranges, stored as one array of edges [first, last + 1, ...]."""
 
     __slots__ = ("_edges",)
 
@@ -114,25 +114,25 @@ class Ranges(Sequence[Range]):
 
 
 class RangeSet:
-    """A set of offsets that costs memory per range.
+    """A mutable set of offsets whose memory use grows with the number of ranges.
 
-    Kept as sorted edges, where membership changes: [first, last + 1, first, last + 1, ...]. An even index opens a
-    range and an odd one closes it, so adding or removing a range is two bisections and one slice. They lie in
-    blocks of whole ranges, of bounded size, so that a change among half a million ranges moves one block only.
+    The set stores sorted edges [first, last + 1, ...]. An even index opens a range and an odd index closes it, so
+    an update takes two bisections and one slice assignment. The edges are split into bounded blocks of whole
+    ranges, so an update shifts only one block.
     """
 
     __slots__ = ("_blocks", "_count", "_starts")
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
-        # Only the first block may be empty, and only if it is the last one, too.
+        # A block may be empty only if it is the only block.
         self._blocks: list[list[int]] = [[]]
-        self._starts: list[int] = [-1]  # _blocks[b][0] == _starts[b], but for the first: that is below everything
+        self._starts: list[int] = [-1]  # the first edge of each block, but -1 for block 0
         self._count = 0
         for first, last in ranges:
             self.add(first, last)
 
     def __len__(self) -> int:
-        """How many ranges (not offsets) there are."""
+        """Count the ranges, not the offsets."""
         return sum(map(len, self._blocks)) // 2
 
     def __bool__(self) -> bool:
@@ -142,7 +142,7 @@ class RangeSet:
         return bisect_right(self._blocks[bisect_right(self._starts, offset) - 1], offset) % 2 == 1
 
     def __iter__(self) -> Iterator[Range]:
-        """The ranges in order; the set must not change meanwhile."""
+        """Iterate over the ranges in order. The set must not change during iteration."""
         for edges in self._blocks:
             for at in range(0, len(edges), 2):
                 yield edges[at], edges[at + 1] - 1
@@ -150,14 +150,14 @@ class RangeSet:
     def __eq__(self, other: object) -> bool:
         return isinstance(other, RangeSet) and list(self) == list(other)
 
-    __hash__ = None  # type: ignore[assignment]  # mutable, as list and set do it
+    __hash__ = None  # type: ignore[assignment]  # mutable, so unhashable
 
     def __repr__(self) -> str:
         return f"RangeSet({list(self)})"
 
     @property
     def count(self) -> int:
-        """How many offsets are in the set."""
+        """The number of offsets in the set."""
         return self._count
 
     @property
@@ -171,7 +171,7 @@ class RangeSet:
         return self._blocks[-1][-1] - 1 if self._count else None
 
     def add(self, first: int, last: int) -> int:
-        """Put a range in; returns how many of its offsets were not there before."""
+        """Add a range, and return the number of new offsets."""
         if first > last:
             return 0
         block = self._block_of(first, last + 1)
@@ -188,7 +188,7 @@ class RangeSet:
         return fresh
 
     def remove(self, first: int, last: int) -> int:
-        """Take a range out; returns how many of its offsets were there."""
+        """Remove a range, and return the number of offsets removed."""
         if first > last or not self._count:
             return 0
         block = self._block_of(first, last + 1)
@@ -206,7 +206,7 @@ class RangeSet:
         return gone
 
     def _block_of(self, first: int, behind: int) -> int:
-        """The one block that has all ranges that touch this one; if several have them, they become one."""
+        """Return the index of the block with all ranges that touch [first, stop), merging blocks if needed."""
         starts = self._starts
         block = bisect_right(starts, first) - 1
         if block + 1 < len(starts) and starts[block + 1] <= behind:
@@ -216,7 +216,7 @@ class RangeSet:
         return block
 
     def _changed(self, block: int) -> None:
-        """Edges of a block were put in or taken out."""
+        """Delete, split or reindex a block after its edges have changed."""
         edges = self._blocks[block]
         if not edges and len(self._blocks) > 1:
             del self._blocks[block], self._starts[block]
@@ -229,28 +229,27 @@ class RangeSet:
             self._starts[block] = edges[0]
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
         return [self._blocks, self._starts]
 
     def clear(self) -> None:
-        """Take everything out."""
         self._blocks, self._starts, self._count = [[]], [-1], 0
 
     def fill(self, ranges: Iterable[Range]) -> None:
-        """Hold exactly a tidy list of ranges."""
+        """Replace the contents with normalized ranges."""
         edges = edges_of(ranges)
         self._blocks, self._starts = [edges], [-1]
         self._count = sum(edges[1::2]) - sum(edges[::2])
         self._changed(0)
 
     def covers(self, first: int, last: int) -> bool:
-        """Whether every offset of the range is in the set."""
+        """Return whether every offset of first..last is in the set."""
         edges = self._blocks[bisect_right(self._starts, first) - 1]
         at = bisect_right(edges, first)
         return at % 2 == 1 and last < edges[at]
 
     def ranges_from(self, offset: int) -> Iterator[Range]:
-        """The ranges in order from `offset` on; one that begins before it is cut. No changes meanwhile."""
+        """Iterate over the ranges, clipped to start at `offset`. The set must not change during iteration."""
         block = bisect_right(self._starts, offset) - 1
         edges = self._blocks[block]
         at = bisect_right(edges, offset)
@@ -264,7 +263,7 @@ class RangeSet:
             at = 0
 
     def within(self, first: int, last: int) -> list[Range]:
-        """What the set has of a range."""
+        """Return the parts of first..last that are in the set."""
         result: list[Range] = []
         for low, high in self.ranges_from(first):
             if low > last:
@@ -273,11 +272,11 @@ class RangeSet:
         return result
 
     def missing(self, first: int, last: int) -> list[Range]:
-        """What the set does not have of a range."""
+        """Return the parts of first..last that are not in the set."""
         return subtract([(first, last)], self.within(first, last)) if first <= last else []
 
     def take(self, limit: int, ranges_max: int) -> list[Range]:
-        """Take out the lowest offsets, at most `limit` of them, in at most so many ranges."""
+        """Remove and return up to `limit` of the lowest offsets, in at most `ranges_max` ranges."""
         taken: list[Range] = []
         while limit > 0 and len(taken) < ranges_max and self._count:
             edges = self._blocks[0]
@@ -297,7 +296,7 @@ class RangeSet:
 
 
 def _covered(edges: list[int], low: int, high: int, first: int, last: int) -> int:
-    """How many of first..last are in the set, given that edges[low:high] are the edges from first to last + 1."""
+    """Count the set's offsets in first..last, where edges[low:high] are the edges from first to last + 1."""
     if low == high:
         return last - first + 1 if low % 2 else 0
     inside = 0

@@ -1,7 +1,7 @@
-"""What comes from a node in pieces that may overtake each other is taken in the order in which it was sent.
+"""Restore the send order of messages from a peer that may arrive out of order.
 
-A sender numbers what it sends from 0 on within a stream. When something went wrong it waits until nothing is under
-way any more and begins a new stream, with a higher number; what is left of the old one is refused. Pure.
+The sender numbers the messages of a stream from 0. After a failure, it waits until nothing is in flight and starts
+a stream with a higher number. Remaining messages of the old stream are refused.
 """
 
 from __future__ import annotations
@@ -11,27 +11,27 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 HELD_MAX = 1_024
-"""Pieces that may wait for one that was sent before them; more than a sender has under way."""
+"""Maximum messages buffered while an earlier one is missing. This exceeds a sender's in-flight limit."""
 
 StreamNumber = tuple[int, int]
-"""(the sender's incarnation, number of its stream)."""
+"""(the sender's incarnation, its stream counter)."""
 
 
 class Stream(Generic[T]):
-    """The latest stream of one sender to one receiver."""
+    """Reorders the latest stream from one sender to one receiver."""
 
     __slots__ = ("_held", "broken", "next", "number")
 
     def __init__(self) -> None:
         self.number: StreamNumber = (0, 0)
         self.next = 0
-        """The place of the piece that is taken next."""
+        """The sequence number of the next message to release."""
         self.broken = False
-        """A piece was refused: so is everything behind it."""
+        """Whether a message was refused, in which case all later ones are refused too."""
         self._held: dict[int, T] = {}
 
     def begin(self, number: StreamNumber) -> list[T]:
-        """A piece of that stream has come. If it is a new one, the old one ends: what was held of it."""
+        """Switch to stream `number` if it is newer, and return the messages left over from the old stream."""
         if number <= self.number:
             return []
         left, self._held = list(self._held.values()), {}
@@ -39,11 +39,11 @@ class Stream(Generic[T]):
         return left
 
     def accepts(self, number: StreamNumber, place: int) -> bool:
-        """Whether a piece may still be taken."""
+        """Return whether a message belongs to the current, unbroken stream and fits in the buffer."""
         return number == self.number and not self.broken and self.next <= place < self.next + HELD_MAX
 
     def take(self, place: int, piece: T) -> list[T]:
-        """A piece that is accepted: what can be taken now, in order."""
+        """Buffer an accepted message, and return the messages that are now in order."""
         self._held[place] = piece
         ready: list[T] = []
         while self.next in self._held:
@@ -52,7 +52,7 @@ class Stream(Generic[T]):
         return ready
 
     def end(self) -> list[T]:
-        """A piece was refused: what was held behind it, to be refused as well."""
+        """Mark the stream as broken, and return the buffered messages for the caller to refuse."""
         self.broken = True
         left, self._held = list(self._held.values()), {}
         return left

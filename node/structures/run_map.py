@@ -1,15 +1,13 @@
-"""A map from offsets to values that is stored as runs: neighbours with equal values are one run.
+"""A run-length encoded map from offsets to values: adjacent offsets with equal values form one run.
 
-    offsets   0 ........ 9 10 .... 14 15 ....... 29 30 ...
-    values    none         A          none          B ...
-    boundaries       -1: none, 10: A, 15: none, 30: B, ...
+    offsets      0 ........ 9 10 .... 14 15 ....... 29 30 ...
+    values       None         A          None          B ...
+    boundaries   -1: None, 10: A, 15: None, 30: B, ...
 
-What is stored is boundaries: "from here on the value is ...". Two neighbouring boundaries never have equal values,
-so the form is canonical: the same contents, reached in whatever way, are stored in the same boundaries. They lie
-in blocks of bounded size, so that a change in the middle of half a million runs moves one block only.
+The map stores the boundaries at which the value changes. Adjacent boundaries never have equal values, so equal
+contents have equal boundaries. They are split into bounded blocks, so an update shifts only one block.
 
-A map can be frozen at once, however large it is: the blocks are both maps' from then on, and one that is to change
-is copied first.
+`freeze` takes a cheap snapshot by sharing the blocks, which the map then copies on write.
 """
 
 from __future__ import annotations
@@ -27,17 +25,17 @@ from replication.machine.interface import Steps, finished
 V = TypeVar("V")
 
 BLOCK_BOUNDARIES_MAX = 512
-"""Boundaries in one block; a larger one is split in halves."""
+"""Maximum boundaries in one block. A larger block is split in half."""
 
 UNPACKED_BYTES = 3 * 8 * 512
-"""Bytes of packed runs that are looked at together: three numbers for each run."""
+"""The number of bytes decoded at a time. A packed run is three 8-byte integers."""
 
 HIGHEST_OFFSET = (1 << 63) - 1
-"""No offset is above it."""
+"""The largest possible offset."""
 
 
 class FrozenRuns(Generic[V]):
-    """What a map was at one moment. It is gone through in steps, while the map changes."""
+    """An immutable view of a `RunMap`, which can be read in steps while the map changes."""
 
     __slots__ = ("_ends", "_gaps", "_keys", "_values", "count")
 
@@ -49,10 +47,10 @@ class FrozenRuns(Generic[V]):
         self._values = values
         self._gaps = gaps
         self.count = count
-        """How many runs there are."""
+        """The number of runs."""
 
     def values(self) -> Steps[list[V]]:
-        """The values that there are, each once, in the order in which the runs have them."""
+        """Collect the distinct values in order of first appearance."""
         found: dict[V | None, None] = {}
         for values in self._values:
             found.update(dict.fromkeys(values))
@@ -61,7 +59,7 @@ class FrozenRuns(Generic[V]):
         return cast("list[V]", list(found))
 
     def packed(self, numbers: Callable[[V], int]) -> Steps[bytes]:
-        """The runs as bytes: gap, length and number of the value of each. A gap is what lies between two runs."""
+        """Encode each run as three integers: the gap since the previous run, its length and `numbers(value)`."""
         pieces: list[bytes] = []
         behind = 0
         for keys, values, end, gaps in zip(self._keys, self._values, self._ends, self._gaps, strict=True):
@@ -72,7 +70,7 @@ class FrozenRuns(Generic[V]):
                     if value is not None:
                         flat.extend((first - behind, next_first - first, numbers(value)))
                         behind = next_first
-            else:  # one run after the other, as is usual where there are many
+            else:  # fast path for a block of contiguous runs, which is typical of large maps
                 flat.frombytes(bytes(3 * flat.itemsize * len(keys)))
                 flat[0] = keys[0] - behind
                 flat[1::3] = array("q", map(sub, following, keys))
@@ -84,7 +82,7 @@ class FrozenRuns(Generic[V]):
 
 
 class RunMap(Generic[V]):
-    """Offsets (0 and up) to values; offsets that were given none have the value None."""
+    """Maps non-negative offsets to values. Unassigned offsets have the value None."""
 
     __slots__ = ("_count", "_gaps", "_keys", "_owned", "_starts", "_values")
 
@@ -94,16 +92,16 @@ class RunMap(Generic[V]):
         self._starts: list[int] = [-1]
         self._keys: list[list[int]] = [[-1]]
         self._values: list[list[V | None]] = [[None]]
-        self._gaps = [1]  # of each block: how many of its values are None
-        self._owned = [True]  # of each block: it is this map's alone, and may be changed
+        self._gaps = [1]  # per block, the number of None values
+        self._owned = [True]  # per block, False if it is shared with a frozen view
         self._count = 0
 
     def __len__(self) -> int:
-        """How many runs there are (of values other than None)."""
+        """Count the runs whose value is not None."""
         return self._count
 
     def __iter__(self) -> Iterator[tuple[int, int, V]]:
-        """All runs (first, last, value) in order. The map must not change meanwhile."""
+        """Iterate over the (first, last, value) runs in order. The map must not change during iteration."""
         first = -1
         value: V | None = None
         for keys, values in zip(self._keys, self._values, strict=True):
@@ -113,15 +111,14 @@ class RunMap(Generic[V]):
                 first, value = key, following
 
     def clear(self) -> None:
-        """Give every offset the value None."""
-        self.__init__()  # type: ignore[misc]  # one place says what empty means
+        self.__init__()  # type: ignore[misc]  # keeps the empty state defined in one place
 
     def fill(self, runs: Iterable[tuple[int, int, V]]) -> None:
-        """Hold exactly these runs (first, last, value), sorted and apart unless their values differ."""
+        """Replace the contents with sorted (first, last, value) runs. Touching runs must have different values."""
         finished(self.filled(runs))
 
     def filled(self, runs: Iterable[tuple[int, int, V]]) -> Steps[None]:
-        """The same in steps; until the last one it is not to be used."""
+        """Replace the contents like `fill`, in steps. The map is unusable until the last step."""
         self.clear()
         half = BLOCK_BOUNDARIES_MAX // 2
         keys, values = self._keys[0], self._values[0]
@@ -145,19 +142,19 @@ class RunMap(Generic[V]):
         self._count_last()
 
     def _count_last(self) -> None:
-        """The last block is filled."""
+        """Update the counters after the last block has been filled."""
         values = self._values[-1]
         gaps = values.count(None)
         self._gaps[len(self._values) - 1 :] = [gaps]
         self._count += len(values) - gaps
 
     def freeze(self) -> FrozenRuns[V]:
-        """What the map is now, whatever becomes of it."""
+        """Return a view of the current contents that later changes do not affect."""
         self._owned = [False] * len(self._keys)
         return FrozenRuns(self._starts, self._keys[:], self._values[:], self._gaps[:], self._count)
 
     def edges(self) -> array[int]:
-        """Where offsets have a value: first, last + 1 of each range."""
+        """Return the edges (first, last + 1) of each range of offsets that have a value."""
         edges = array("q")
         inside = False
         for keys, values, gaps in zip(self._keys, self._values, self._gaps, strict=True):
@@ -172,41 +169,40 @@ class RunMap(Generic[V]):
         return edges
 
     def get(self, offset: int) -> V | None:
-        """The value of one offset."""
         block = bisect_right(self._starts, offset) - 1
         return self._values[block][bisect_right(self._keys[block], offset) - 1]
 
     def first_offset(self) -> int | None:
-        """The lowest offset that has a value, or None."""
+        """Return the lowest offset that has a value, if any."""
         if len(self._keys[0]) > 1:
             return self._keys[0][1]
         return self._starts[1] if len(self._starts) > 1 else None
 
     def count_before(self, offset: int) -> int:
-        """How many runs begin before an offset."""
+        """Count the runs that begin before `offset`."""
         block = bisect_left(self._starts, offset) - 1
         part = self._values[block][: bisect_left(self._keys[block], offset)]
         return sum(map(len, self._keys[:block])) - sum(self._gaps[:block]) + len(part) - part.count(None)
 
     def none_from(self, last: int) -> int:
-        """The offset from which on, up to `last`, none has a value; last + 1: that one has."""
+        """Return the start of the unassigned range that ends at `last`, or `last` + 1 if `last` has a value."""
         block = bisect_right(self._starts, last) - 1
         at = bisect_right(self._keys[block], last) - 1
         return last + 1 if self._values[block][at] is not None else max(0, self._keys[block][at])
 
     def changes(self, first: int, last: int) -> int:
-        """How often the value changes within first..last."""
+        """Count how often the value changes within first..last."""
         block, end_block = bisect_right(self._starts, first) - 1, bisect_right(self._starts, last) - 1
         before = bisect_right(self._keys[block], first)
         inside = sum(map(len, self._keys[block:end_block])) if block < end_block else 0
         return inside + bisect_right(self._keys[end_block], last) - before
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The map is unusable afterwards."""
         return [self._keys, self._values, self._starts]
 
     def stretch(self, first: int, runs: int) -> int:
-        """An offset up to which, from `first` on, there are at most so many runs and one more."""
+        """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
         block = bisect_right(self._starts, first) - 1
         at = bisect_right(self._keys[block], first) + runs
         while at >= len(self._keys[block]):
@@ -217,7 +213,7 @@ class RunMap(Generic[V]):
         return self._keys[block][at]
 
     def overlapping(self, first: int, last: int) -> list[tuple[int, int, V]]:
-        """The whole runs that have at least one offset in first..last, in order."""
+        """Return the unclipped runs that overlap first..last, in order."""
         block = bisect_right(self._starts, first) - 1
         keys = self._keys[block]
         values = self._values[block]
@@ -242,7 +238,7 @@ class RunMap(Generic[V]):
             at = 0
 
     def runs_from(self, first: int) -> Iterator[tuple[int, int, V]]:
-        """The whole runs that have an offset from `first` on, in order. The map must not change meanwhile."""
+        """Iterate over unclipped runs that end at or after `first`. The map must not change during iteration."""
         block = bisect_right(self._starts, first) - 1
         at = bisect_right(self._keys[block], first) - 1
         for number in range(block, len(self._starts)):
@@ -255,11 +251,11 @@ class RunMap(Generic[V]):
             at = 0
 
     def within(self, first: int, last: int) -> list[tuple[int, int, V]]:
-        """The runs of first..last, in order, cut to it."""
+        """Return the runs in order, clipped to first..last."""
         block = bisect_right(self._starts, first) - 1
         keys = self._keys[block]
         at = bisect_right(keys, first)
-        if at < len(keys) and first <= last < keys[at]:  # one value for all, as is usual
+        if at < len(keys) and first <= last < keys[at]:  # fast path: the whole range has one value
             whole = self._values[block][at - 1]
             return [(first, last, whole)] if whole is not None else []
         found = self.overlapping(first, last)
@@ -273,13 +269,13 @@ class RunMap(Generic[V]):
         return found
 
     def assign(self, first: int, last: int, value: V | None) -> None:
-        """Give all of first..last (not empty) one value."""
+        """Set every offset of the non-empty range first..last to `value`."""
         if first >= self._keys[-1][-1] and value is not None and len(self._keys[-1]) > 1:
             self._append(first, last + 1, value)
             return
         starts = self._starts
         behind = last + 1
-        # The block that has a boundary strictly below `first`: what lies before the range is known from it.
+        # Start in the block with a boundary strictly below `first`, which gives the value before the range.
         block = bisect_left(starts, first) - 1
         if not self._owned[block]:
             self._own(block)
@@ -316,7 +312,7 @@ class RunMap(Generic[V]):
             self._split(block)
 
     def _append(self, first: int, behind: int, value: V) -> None:
-        """The same behind all runs, where the last block has more than one boundary."""
+        """Assign a range after all existing runs. The last block must have more than one boundary."""
         if not self._owned[-1]:
             self._own(-1)
         keys, values = self._keys[-1], self._values[-1]
@@ -324,7 +320,7 @@ class RunMap(Generic[V]):
             keys.append(first)
             values.append(value)
             self._gaps[-1] += 1
-        elif values[-2] == value:  # the last run becomes longer
+        elif values[-2] == value:  # extend the last run
             keys[-1] = behind
             return
         else:
@@ -336,7 +332,7 @@ class RunMap(Generic[V]):
             self._split(len(self._keys) - 1)
 
     def _own(self, block: int) -> None:
-        """A frozen map has the block, too: this one goes on with a copy."""
+        """Copy a block that is shared with a frozen view, so that it can be changed."""
         self._keys[block] = self._keys[block][:]
         self._values[block] = self._values[block][:]
         self._owned[block] = True
@@ -347,7 +343,7 @@ class RunMap(Generic[V]):
         self._count -= len(gone) - gaps
 
     def _cut(self, block: int, low: int, end_block: int, high: int) -> None:
-        """Remove the boundaries from `low` of one block to before `high` of a later one."""
+        """Remove the boundaries from index `low` of `block` up to, but excluding, index `high` of `end_block`."""
         self._uncount(block, self._values[block][low:])
         for each in range(block + 1, end_block):
             self._count -= len(self._keys[each]) - self._gaps[each]
@@ -366,7 +362,7 @@ class RunMap(Generic[V]):
         del self._starts[gone], self._keys[gone], self._values[gone], self._gaps[gone], self._owned[gone]
 
     def _split(self, block: int) -> None:
-        """Such a block was changed just now, and is this map's alone."""
+        """Split an oversized block in half. The block must not be shared with a frozen view."""
         keys = self._keys[block]
         values = self._values[block]
         half = len(keys) // 2
@@ -382,8 +378,10 @@ class RunMap(Generic[V]):
 
 
 def unpacked(data: bytes) -> Iterator[tuple[int, int, int]]:
-    """The runs that `RunMap.packed` has packed, one by one: a million at once would take 160 MB. Raises ValueError
-    for bytes that are none."""
+    """Decode the output of `FrozenRuns.packed` lazily, since a list of a million runs would take 160 MB.
+
+    Raises ValueError for malformed data.
+    """
     behind = 0
     for at in range(0, len(data), UNPACKED_BYTES):
         flat = unpack(data[at : at + UNPACKED_BYTES])

@@ -1,4 +1,4 @@
-"""Numbers in order, each once, in blocks of bounded size: a change of a million moves one block only."""
+"""A sorted set of integers, split into bounded blocks so that an update shifts only one block."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from replication.machine.interface import Steps
 from replication.machine.snapshot_rows import in_order
 
 BLOCK_NUMBERS_MAX = 512
-"""Numbers in one block; a larger one is split in halves."""
+"""Maximum integers in one block. A larger block is split in half."""
 
 
 class SortedNumbers:
-    """A set of whole numbers that knows its smallest one."""
+    """A sorted integer set with constant-time access to its minimum."""
 
     __slots__ = ("_blocks", "_starts")
 
     def __init__(self) -> None:
-        self._blocks: list[list[int]] = []  # none is empty
-        self._starts: list[int] = []  # the first one of each
+        self._blocks: list[list[int]] = []  # no block is empty
+        self._starts: list[int] = []  # the first integer of each block
 
     @classmethod
     def of(cls, numbers: Iterable[int]) -> Steps[SortedNumbers]:
-        """Of numbers in any order, each once; in steps."""
+        """Build a set in steps from distinct integers in any order."""
         found = cls()
         ordered = yield from in_order(numbers)
         while block := list(islice(ordered, BLOCK_NUMBERS_MAX // 2)):
@@ -36,11 +36,11 @@ class SortedNumbers:
 
     @property
     def first(self) -> int | None:
-        """The smallest one."""
+        """The smallest integer, or None if the set is empty."""
         return self._starts[0] if self._starts else None
 
     def until(self, number: int) -> Iterator[int]:
-        """Those up to that one, in order. They must not change meanwhile."""
+        """Iterate in order up to and including `number`. The set must not change during iteration."""
         for block in self._blocks:
             for each in block:
                 if each > number:
@@ -48,13 +48,12 @@ class SortedNumbers:
                 yield each
 
     def remains(self) -> list[Remains]:
-        """What it consists of, for `discard`; it is not used any more."""
+        """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
         return [self._blocks, self._starts]
 
     def add(self, number: int) -> None:
-        """Put one in, if it is not there."""
         place = bisect_right(self._starts, number) - 1
-        if place < 0:  # it is the smallest one, or the first
+        if place < 0:  # a new minimum, or the set is empty
             self._blocks[:1] = [[number, *(self._blocks[0] if self._blocks else ())]]
             self._starts[:1] = [number]
             place = 0
@@ -69,7 +68,7 @@ class SortedNumbers:
             del block[half:]
 
     def remove(self, low: int, high: int) -> None:
-        """Take out those from `low` to `high`, both included."""
+        """Remove the integers from `low` to `high`, inclusive."""
         place = max(0, bisect_right(self._starts, low) - 1)
         while place < len(self._starts) and self._starts[place] <= high:
             block = self._blocks[place]

@@ -8,11 +8,11 @@ from node.state.handlers.interface import State
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
 
 LOST_LETTERS = 100
-"""Runs of dead letters that are gone at a time, where there is no queue for them any more."""
+"""Maximum runs of pending dead letters that one command discards after the dead-letter queue was unset."""
 
 
 def direct(state: State, _: int, stamp: int, queue: str, version: int = 0) -> None:
-    """Some of the dead letters that go nowhere are gone; while there are others, the leader says so again."""
+    """Set the dead-letter queue. An empty name discards a chunk of the outbox; the leader repeats the command."""
     state.outbox.direct(queue, version)
     shared, left = state.shared.get(QUEUE_SUBSCRIPTION), LOST_LETTERS
     while shared is not None and state.outbox and not state.outbox.direction.queue and left > 0:
@@ -27,7 +27,7 @@ def dead_lettered(state: State, _: int, stamp: int, subscription: str, first: in
 
 
 def letters_dropped(state: State, _: int, stamp: int, subscription: str, first: int, last: int) -> None:
-    """Nothing, if the outbox does not begin with them."""
+    """Discard dead letters that would cycle forever. Does nothing unless they are at the head of the outbox."""
     why = GONE + state.outbox.head().why if state.outbox else 0
     if state.outbox.done(first, last, sent=False):
         shared = state.shared[subscription]

@@ -15,7 +15,7 @@ from node.state.transactions import Transactions
 
 
 class State(Protocol):
-    """Implemented by `State`, which documents the members."""
+    """Implemented by `PartitionState`, which documents the members."""
 
     start_offset: int
     next_offset: int

@@ -18,7 +18,6 @@ def due(state: State, _: int, stamp: int) -> None:
 
 
 def due_step(state: State, _: int, stamp: int, *step: Any) -> bool:
-    """Command.DUE_STEP."""
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
         runs -= shared.due_runs(stamp, runs, loss)[1]
@@ -32,7 +31,6 @@ def consumer_gone(state: State, _: int, stamp: int, consumer: str) -> None:
 
 
 def consumer_gone_step(state: State, _: int, stamp: int, consumer: str, *step: Any) -> bool:
-    """Command.CONSUMER_GONE_STEP."""
     loss, runs = _loss_and_runs(step)
     state.usage.leave(stamp, consumer)
     for shared in _in_order(state):
@@ -50,7 +48,6 @@ def node_restarted(state: State, _: int, stamp: int, node: int, incarnation: int
 
 
 def node_restarted_step(state: State, _: int, stamp: int, node: int, incarnation: int, *step: Any) -> bool:
-    """Command.NODE_RESTARTED_STEP."""
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
         for consumer in shared.consumers():
@@ -63,16 +60,16 @@ def node_restarted_step(state: State, _: int, stamp: int, node: int, incarnation
 
 
 def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
-    """The last arguments of a step. Entries from before feature level 6 have no loss."""
+    """Decode a step's trailing arguments. Entries from before feature level 6 have no `Loss`."""
     return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
 
 
 def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
-    """Whether it is a client of an earlier life of that node."""
+    """Return whether the consumer attached through an earlier incarnation of `node`."""
     owner, life = (int(part) for part in consumer.split(".")[:2])
     return owner == node and life < incarnation
 
 
 def _in_order(state: State) -> list[SharedSubscription]:
-    """The subscriptions, as all replicas go through them, also one that was restored."""
+    """Return the subscriptions sorted by name, so that all replicas spend a step's budget identically."""
     return [state.shared[name] for name in sorted(state.shared)]

@@ -37,7 +37,7 @@ def claim_idle(
     limit: int,
     counts: bool,
 ) -> tuple[int, list[tuple[int, int, int]]]:
-    """(lease id, what it has now), as for LEASE."""
+    """Return the lease id and the claimed (first, last, deliveries) runs."""
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
@@ -55,7 +55,6 @@ def make_durable(
     lease_id: int,
     leased_ms: int,
 ) -> None:
-    """That lease holds what is not done of these."""
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
@@ -65,7 +64,6 @@ def ack(state: State, _: int, stamp: int, subscription: str, items: list[LeaseIt
 
 
 def ack_soft(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
-    """As ACK, of leases that only the leader knows."""
     return state.shared[subscription].ack_soft(stamp, items)
 
 
@@ -90,7 +88,6 @@ def reject(state: State, _: int, stamp: int, subscription: str, items: list[Leas
 
 
 def drop_undecodable(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> None:
-    """Command.DROP_UNDECODABLE."""
     shared = state.shared.get(subscription)
     if shared is not None:
         shared.dropped_now[UNDECODABLE] += shared.ack(stamp, items).records

@@ -11,7 +11,7 @@ from node.state.handlers.interface import State
 from node.structures.incremental_free import discard
 
 Keeps = tuple[int | None, int | None]
-"""Records and bytes that a queue may have; None: any number."""
+"""A queue's (maximum records, maximum bytes). None means unlimited."""
 
 
 def configure(state: State, _: int, stamp: int, subscription: str, rules: list[Any]) -> None:
@@ -20,14 +20,14 @@ def configure(state: State, _: int, stamp: int, subscription: str, rules: list[A
 
 
 def heed(state: State, _: int, stamp: int, version: int) -> None:
-    """Nothing, if it comes behind a later one."""
+    """Raise the catalogue version that a leader needs before it may serve."""
     state.heeded_version = max(state.heeded_version, version)
 
 
 def purge_step(
     state: State, _: int, stamp: int, subscription: str, first: int, before: int, leased: bool
 ) -> tuple[int, int, bool]:
-    """How many records are gone; from which offset on to go on; whether it is over."""
+    """Return (records dropped, offset to resume at, whether the purge is complete)."""
     shared = state.shared.get(subscription)
     if shared is None:
         return 0, before, True
@@ -40,20 +40,18 @@ def purge_step(
 
 
 def drop(state: State, _: int, stamp: int, subscription: str, *which: Any) -> None:
-    """Command.DROP."""
     shared = state.shared[subscription]
     shared.dropped_now[OVERFLOW] += overflow.drop_oldest(shared, stamp, *_surplus(state, subscription, *which))
 
 
 def dead_letter(state: State, _: int, stamp: int, subscription: str, *which: Any) -> None:
-    """Command.DEAD_LETTER."""
     overflow.give_up_oldest(state.shared[subscription], stamp, *_surplus(state, subscription, *which))
 
 
 def _surplus(
     state: State, subscription: str, records: int, before: int, keeps: Keeps | None = None
 ) -> tuple[int, int]:
-    """How many of the oldest records go, and before which offset all of them lie."""
+    """Return how many of the oldest records to evict, and the offset that they all lie below."""
     before = min(before, state.next_offset)
     if keeps is None:
         return records, before

@@ -12,14 +12,14 @@ from plait.wire.errors import InUse, PlaitError
 
 
 def redrive(state: State, _: int, stamp: int, subscription: str, order: list[Any]) -> int | PlaitError:
-    """How many records it takes at the most; the same order again changes nothing."""
+    """Start a redrive and return its record limit. A retry with the same token changes nothing."""
     last, wanted = state.redrive, Order(*order)
     if last.number and last.order.token == wanted.token:
         return last.order.limit
     if not last.is_over:
         return InUse(
-            f"a redrive is under way: {last.moved:,} messages have arrived, {last.waiting:,} are on their way; "
-            "no other was begun: wait until it is over, or stop it"
+            f"a redrive is already running ({last.moved:,} messages moved, {last.waiting:,} in flight); "
+            "wait for it to finish, or stop it"
         )
     state.redrive = last.next(wanted, state.start_offset, state.next_offset, state.backlog_records())
     return state.redrive.order.limit
@@ -36,7 +36,7 @@ def redrive_step(
     picks: list[tuple[str, list[Range]]],
     stayed: list[tuple[str, int]],
 ) -> None:
-    """Nothing, if it is not at that offset (any more)."""
+    """Advance the scan and put the picked records into their targets' outboxes. A stale step is ignored."""
     redrive, shared = state.redrive, state.shared[subscription]
     if (redrive.number, redrive.at) != (number, at) or not redrive.is_looking:
         return
@@ -52,14 +52,17 @@ def redrive_step(
 def redriven(
     state: State, _: int, stamp: int, subscription: str, number: int, target: str, first: int, last: int
 ) -> None:
-    """They are in their target."""
+    """Finish records that the redrive's target has stored."""
     if state.redrive.number == number and state.redrive.arrived(target, first, last):
         state.shared[subscription].given_up(first, last)
         state.redrive.rest()
 
 
 def redrive_stop(state: State, _: int, stamp: int, subscription: str) -> bool:
-    """Whether all is given back that was not sent; what may have been sent arrives."""
+    """Stop the redrive and unlock a chunk of its unsent records. Return True when none are left.
+
+    Records that may already have been sent are still moved.
+    """
     back = state.redrive.stop()
     for first, last in back:
         redrive_locks.take_back(state.shared[subscription], first, last)
@@ -68,7 +71,7 @@ def redrive_stop(state: State, _: int, stamp: int, subscription: str) -> bool:
 
 
 def redrive_back(state: State, _: int, stamp: int, subscription: str, number: int, target: str) -> None:
-    """Nothing that was on its way there is anywhere else."""
+    """Unlock a chunk of the records whose target partition was deleted."""
     if state.redrive.number == number:
         for first, last in state.redrive.stay(target):
             redrive_locks.take_back(state.shared[subscription], first, last)
@@ -76,7 +79,7 @@ def redrive_back(state: State, _: int, stamp: int, subscription: str, number: in
 
 
 def redrive_passed(state: State, _: int, stamp: int, subscription: str, number: int) -> None:
-    """Nothing, if there is another one by now."""
+    """Record that the next partition has received the unused limit. Ignored if a newer redrive has started."""
     if state.redrive.number == number:
         state.redrive.passed_on = True
         state.redrive.rest()

@@ -11,20 +11,20 @@ def trim(state: State, _: int, stamp: int, offset: int) -> None:
 
 
 def trim_letters(state: State, _: int, stamp: int, offset: int, lost: int) -> None:
-    """Dead letters of a topic that nobody takes hold up its retention no longer."""
+    """Drop the pending dead letters below `lost`, which were blocking retention, then trim to `offset`."""
     for subscribed in state.subscribed.values():
         subscribed.drop_dead_letters(lost)
     state.trim(offset)
 
 
 def compact(state: State, _: int, stamp_ms: int, ranges: bytes) -> None:
-    """Command.COMPACT."""
+    """Record the ranges that compaction removed."""
     start = state.start_offset
     gone = [(max(first, start), last) for first, last in unpacked(ranges) if last >= start]
     state.compacted.take(gone)
-    state.transactions.aborted.remove(gone)  # nobody meets them any more
+    state.transactions.aborted.remove(gone)  # readers can no longer reach these records
 
 
 def compacted(state: State, _: int, stamp_ms: int, until: int, tombstones: int, before_ms: int) -> None:
-    """Command.COMPACTED."""
+    """Record the end of a compaction pass."""
     state.compacted.passed(until, stamp_ms, tombstones, before_ms)

@@ -28,7 +28,7 @@ def share(
     rules: list[Any],
     has_filter: bool,
 ) -> bool:
-    """Whether there is such a subscription now that was not there before."""
+    """Create a subscription, replacing an older one of the same name. Return whether it was created."""
     found = state.subscribed.get(name)
     if found is not None and found.subscription_id >= subscription_id:
         return False
@@ -77,9 +77,9 @@ def sift(
 ) -> bool:
     found = state.subscribed.get(name)
     if found is None or (found.subscription_id, found.sifted) != (subscription_id, first):
-        return False  # it was sought, or trimmed, since somebody looked at these records
+        return False  # a seek or trim happened after the leader scanned these records
     for low, high in unwanted:
-        # leased: by a choice made for the subscription that had this name before
+        # They may be leased, by a selection made for an earlier subscription of the same name.
         found.shared.drop(stamp, high, low, leased=True)
     found.shared.window.sifted_to(behind)
     return True
@@ -94,6 +94,8 @@ def lettered(state: State, _: int, stamp: int, name: str, subscription_id: int, 
 
 
 def _within(state: State, offset: int) -> int:
-    """The nearest offset that there is. The end is where readers find it, too: what transactions publish that are
-    open is there with their commits only, and comes behind it."""
+    """Clamp an offset to the log.
+
+    An offset past the end becomes the last stable offset, so open transactions' records are delivered on commit.
+    """
     return max(offset, state.start_offset) if offset <= state.next_offset else state.readable_next
