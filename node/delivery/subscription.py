@@ -630,7 +630,7 @@ class SharedSubscription:
         )
 
     def costs(self, first: int, last: int) -> int:
-        """Estimate the work of changing first..last: the state runs, attribute runs and transactions it touches."""
+        """Estimate the work of changing first..last: the runs, attributes and transactions it touches."""
         if first == last:
             return 1
         found = (

@@ -50,7 +50,7 @@ class OpenBatch:
         """Offset deltas of the remaining records if the batch was rewritten with gaps, otherwise None."""
 
     def run(self, first: int, last: int) -> RecordRun | None:
-        """Slice first..last, which must be in this batch, up to the first gap. Return None if `first` is in a gap."""
+        """Slice first..last of this batch, up to the first gap. Return None if `first` is in a gap."""
         deltas, at, until = self.deltas, first - self.first, last - self.first
         if deltas is None:
             return run_of(self.header, self.body, self.starts, at, until)

@@ -69,7 +69,7 @@ class Command(IntEnum):
     DROP = 9
     """(subscription, records, before, [max records, max bytes]): drop the oldest unleased records below `before`
     until the queue is within the limits, where None means unlimited.
-    
+
     Entries from before DEPTH_FEATURE have no limits. They drop `records` records, which may include records with
     attributes past `before`.
     """
@@ -149,7 +149,7 @@ class Command(IntEnum):
     """(consumer, loss, runs): one bounded step of CONSUMER_GONE."""
     NODE_RESTARTED_STEP = 67
     """(node, incarnation, loss, runs): one bounded step of NODE_RESTARTED.
-    
+
     Before ACCOUNTING_FEATURE, this command and the previous two have no `loss` argument.
     """
     RELEASE = 68

@@ -103,7 +103,7 @@ class OriginTable:
         self._expire(stamp_ms)
 
     def snapshot(self) -> list[Any]:
-        """Encode as [format, [[incarnation, highest, time, request, offset, time, ...], ...]], in eviction order."""
+        """Encode as [format, [[incarnation, highest, time, request, offset, time, ...], ...]], idlest first."""
         return [
             SNAPSHOT_FORMAT,
             [

@@ -91,7 +91,7 @@ class Milestones:
         return None if retention_ms is None else self._stamps[point] + retention_ms
 
     def stored_by_ms(self, offset: int) -> int:
-        """Return an upper bound on the log time at which the record at `offset` (below `next_offset`) was stored."""
+        """Return an upper bound on the log time at which the existing record at `offset` was stored."""
         return self._stamps[min(bisect_right(self._offsets, offset), len(self._stamps) - 1)]
 
     def before_timestamp(self, timestamp_ms: int) -> int:

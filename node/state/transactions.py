@@ -151,7 +151,7 @@ class Transactions:
     def take(
         self, producer_id: int, epoch: int, subscription: str, items: Sequence[Sequence[int]]
     ) -> Settled | PlaitError:
-        """Acknowledge leased records in a transaction, idempotently. If any lease is lost, none is acknowledged."""
+        """Acknowledge leased records in a transaction, idempotently: all, or none if any lease is lost."""
         transaction = self._find(producer_id, epoch)
         if transaction is None:
             return _over(producer_id, epoch)
