@@ -163,7 +163,7 @@ async def test_whoever_begins_in_some_partitions_only_is_told_so(plait_broker: P
         await under_way(dead)
         with pytest.raises(plait.InUse, match="in 1 of 2 partitions"):
             await dead.redrive(to="small")
-        with pytest.raises(plait.InUse, match="no other was begun"):
+        with pytest.raises(plait.InUse, match="a redrive is already running"):
             await dead.redrive(to="small", limit=1)
         assert await take(small, 2) == [b"in the way", b"1"]
 
