@@ -161,7 +161,7 @@ async def test_whoever_begins_in_some_partitions_only_is_told_so(plait_broker: P
         await dead.publish(b"1", key=key)
         await dead.redrive(to="small", wait=False)
         await under_way(dead)
-        with pytest.raises(plait.InUse, match="in 1 of 2 partitions"):
+        with pytest.raises(plait.InUse, match="in only 1 of 2 partitions"):
             await dead.redrive(to="small")
         with pytest.raises(plait.InUse, match="a redrive is already running"):
             await dead.redrive(to="small", limit=1)

@@ -15,7 +15,16 @@ from node.delivery.attributes import Special
 from node.delivery.claim import claim
 from node.delivery.overflow import drop_oldest, give_up_oldest
 from node.delivery.purge import purge
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED, SCHEDULED, Rules
+from node.delivery.record_state import (
+    DEAD_LETTER_PENDING,
+    DELAYED,
+    LEASED,
+    NEVER_MS,
+    OVERFLOW,
+    RETURNED,
+    SCHEDULED,
+    Rules,
+)
 from node.delivery.redrive_locks import take_back, take_out
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
@@ -187,7 +196,7 @@ class History:
         gone = self.model.of(*HELD_BY_NOBODY)[: a % 3]
         assert self.both(give_up_oldest, self.stamp, a % 3, self.next_offset) == len(gone)
         for offset in gone:
-            self.model.finish(offset, DEAD_LETTER_PENDING, shared.OVERFLOW)
+            self.model.finish(offset, DEAD_LETTER_PENDING, OVERFLOW)
 
     def given_up(self, a: int, b: int) -> None:
         waiting = self.model.of(DEAD_LETTER_PENDING)[:1]
