@@ -320,12 +320,12 @@ class Session:
     def _request(self, head: list[Any], payload: memoryview) -> None:
         correlation = messages.correlation_of(head)
         if not correlation:
-            raise BadRequest("the request needs a correlation id from 1 to 2**32-1; closing the connection")
+            raise BadRequest("the request needs a correlation id from 1 to 2**32-1; the connection ends")
         try:
             request = messages.parse_request(head)
             kind = request.KIND
             if not self.established and kind != messages.HELLO:
-                raise BadRequest("the first request must be HELLO; closing the connection")
+                raise BadRequest("the first request must be HELLO; the connection ends")
             if payload and kind != messages.PUBLISH:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
             self.consumers.heard(request)

@@ -11,7 +11,7 @@ from plait.wire.filters import Filter
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer, Clock, Tasks
 
-LOOK_BYTES = 8 << 20
+SCAN_BYTES = 8 << 20
 """Decompressed bytes after which a request stops scanning and responds, even without a match."""
 NS_PER_MS = 1_000_000
 
@@ -46,9 +46,9 @@ async def fetch_filtered(
             if matching is not None:
                 batches.append(matching)
                 room_bytes -= len(matching)
-            if room_bytes <= 0 or offset <= header.last_offset or turns.opened_bytes >= LOOK_BYTES:
+            if room_bytes <= 0 or offset <= header.last_offset or turns.opened_bytes >= SCAN_BYTES:
                 break  # the next request continues from here
         else:
             offset = max(offset, found.next_offset)  # skip compacted and aborted records
-        if batches or not found.batches or turns.opened_bytes >= LOOK_BYTES or clock.monotonic_ns() >= deadline_ns:
+        if batches or not found.batches or turns.opened_bytes >= SCAN_BYTES or clock.monotonic_ns() >= deadline_ns:
             return Fetched(found.start_offset, found.end_offset, offset, batches)
