@@ -45,7 +45,7 @@ async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> 
         broker = node.broker
         await broker.admin.create("topic", "events", {}).wait()
         await broker.publisher.publish("events", 0, encode_batch([b"a"], 500), "c").wait()
-        with patch("node.broker.facade.check_batch"):  # older brokers stored it unchecked
+        with patch("node.broker.publisher.check_batch"):  # older brokers stored it unchecked
             await broker.publisher.publish("events", 0, resealed(rubbish), "c").wait()
         with trio.fail_after(60):
             assert (await broker.reader.locate("events", 0, 900).wait()).offset == 1

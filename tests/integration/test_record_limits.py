@@ -123,7 +123,7 @@ async def test_stored_records_over_the_limits_stay_readable(tmp_path: Path) -> N
     (tmp_path / "data").mkdir()
     async with running_node(tmp_path / "data") as node:
         await node.broker.admin.create("topic", "old", {"retention_ms": None}).wait()
-        with patch("node.broker.facade.check_batch"):  # older brokers stored it unchecked
+        with patch("node.broker.publisher.check_batch"):  # older brokers stored it unchecked
             await node.broker.publisher.publish("old", 0, builder.build(), "c").wait()
     with BrokerProcess(tmp_path) as broker:
         async with plait.connect(broker.address) as client:

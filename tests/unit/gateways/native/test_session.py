@@ -140,7 +140,7 @@ def test_what_makes_the_stream_meaningless_ends_the_connection(sent: bytes) -> N
     answers = talk.heard()
     assert errors(answers) == [(0, "bad_request")]
     assert isinstance(answers[0], Failed)
-    assert "closing the connection" in answers[0].message
+    assert "connection ends" in answers[0].message
     assert talk.session.closing
     assert not talk.broker.asked
 

@@ -153,7 +153,7 @@ async def test_others_have_their_turns_while_many_small_batches_are_looked_at(nu
 async def test_what_batches_have_counts_and_not_how_well_they_were_compressed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(filtered_fetch, "LOOK_BYTES", 50_000)
+    monkeypatch.setattr(filtered_fetch, "SCAN_BYTES", 50_000)
     log = Log([batch_of(at, [False], "gzip", 20_000) for at in range(10)], at_once=10)
     assert (await fetch_filtered(log.fetch, WANTED, 0, 1 << 20, 0, TrioClock())).next_offset == 3
 
