@@ -106,7 +106,7 @@ class Acting:
             except PlaitError as error:
                 if not begun:
                     raise
-                where = f"the redrive started in {begun} of {len(queue.groups)} partitions only"
+                where = f"the redrive started in only {begun} of {len(queue.groups)} partitions"
                 raise type(error)(f"{where}: {error.message}", **error.details)
         return await self._statuses(queue)
 
