@@ -1,0 +1,1 @@
+"""Transport between the nodes of a cluster."""

@@ -1,20 +1,17 @@
-"""Proofs that both ends of a connection know the cluster's secret, which neither of them says.
+"""Mutual authentication of peer handshakes with the cluster secret, which is never transmitted.
 
-    dialler ── HELLO    {nonce d, proof of HELLO} ──────────────> acceptor     no proof: it is told nothing
-            <── WELCOME {nonce a, proof of HELLO, WELCOME} ──                  covers d: said now, to this dialler
-            ── CONFIRM  {proof of HELLO, WELCOME, CONFIRM} ──>                 covers a: the dialler is there now
+    dialer ── HELLO    {nonce d, proof of HELLO} ──────────> acceptor
+           <── WELCOME {nonce a, proof of HELLO, WELCOME} ──
+           ── CONFIRM  {proof of HELLO, WELCOME, CONFIRM} ──>
 
-    proof = HMAC-SHA-256(key, role, 0, all words said until here and this one without its proof)
+    proof = HMAC-SHA-256(key, role, 0, all earlier messages and this one without its proof)
 
-A proof is good for one word of one connection: copied, sent back to whoever said it, moved to another pair of
-nodes or put under other words, it is wrong. The first word alone may be a copy of one that was said before:
-whoever hears it must do nothing for it that a repetition could turn to harm. An acceptor proves nothing to those
-who have not, so nobody who only reaches the port gets anything to try secrets on.
+A proof is valid for one message of one connection, so it cannot be reflected, redirected or attached to other
+content. Only the first message can be replayed, so any action that is unsafe to repeat must wait for the third. An
+acceptor sends no proof to an unauthenticated dialer, which denies it material for offline guessing.
 
-For any handshake: its words are lists of plain data that end with a map, the extras. Each side makes one `Proofs`
-for each connection, passes what it is going to say through `say` and what it has read through `hear`, in order;
-what asks for something goes into the third word, or is done when that one has come. Nothing behind the handshake
-is covered (docs/security.md). Pure.
+A handshake message is a list that ends with a map of extras. Each side creates one `Authenticator` per connection
+and passes messages through `sign` and `verify` in order. Later traffic is not authenticated.
 """
 
 from __future__ import annotations
@@ -29,20 +26,20 @@ from plait.wire.frames import encode_plain
 from replication.peers.protocol import Refusal
 
 NONCE = "nonce"
-"""The extra of a side's first word that no other connection has."""
+"""Extras key of the per-connection nonce in each side's first message."""
 PROOF = "proof"
-"""The extra that is over everything said until then."""
+"""Extras key of the HMAC over the handshake transcript."""
 SECRET = "secret"
-"""Code of the refusal of whoever does not know the cluster's secret, or knows one where there is none."""
+"""Refusal code for a wrong, missing or unexpected cluster secret."""
 DIALLER = "dialler"
 ACCEPTOR = "acceptor"
 
 NONCE_BYTES = 32
-"""Size of a nonce."""
+"""Size of a handshake nonce."""
 STRETCH_BYTES_MAX = 64 << 20
-"""Memory that making a key of a secret may take; it takes 16 MiB, for some 60 ms, once."""
+"""Memory limit for key derivation, which runs once and takes 16 MiB for about 60 ms."""
 STRETCH_ROUNDS = 1 << 14
-"""scrypt's cost (RFC 7914): whoever tries secrets on proofs that were overheard pays it for each."""
+"""scrypt cost (RFC 7914), which slows down guessing the secret from captured handshakes."""
 _SALT = b"plait: cluster secret, version 1"
 _WAY_OUT = (
     "give all nodes of the cluster the same --cluster-secret-file (or --cluster-secret); the connection ends"
@@ -50,46 +47,46 @@ _WAY_OUT = (
 
 
 class ClusterKey:
-    """A cluster's secret as a key. Neither can be seen in what it prints."""
+    """A key derived from the cluster secret. Its repr reveals neither."""
 
     def __init__(self, secret: bytes) -> None:
-        assert secret, "without a secret there is no key"
+        assert secret, "the cluster secret must not be empty"
         self._key = _stretched(secret)
 
     def proof(self, role: str, transcript: bytes) -> bytes:
-        """That someone in this role, who knows the secret, said all of this."""
+        """Return the HMAC of a handshake transcript for the given role."""
         return hmac.digest(self._key, b"%b\0%b" % (role.encode(), transcript), "sha256")
 
     def is_proof(self, role: str, transcript: bytes, proof: object) -> bool:
-        """Whether it is; what is wrong with one that is not cannot be told, nor from the time that it takes."""
+        """Verify a proof in constant time."""
         return type(proof) is bytes and hmac.compare_digest(proof, self.proof(role, transcript))
 
     def nonce(self, random: Random) -> bytes:
-        """A new one. What `random` gives later cannot be foretold from those that were seen."""
+        """Return a fresh nonce that does not reveal the state of `random`."""
         return self.proof(NONCE, random.randbytes(NONCE_BYTES))
 
 
 def key_of(secret: bytes) -> ClusterKey | None:
-    """None where there is no secret. Takes a moment."""
+    """Derive the cluster key, or return None for an empty secret. Blocks while scrypt runs."""
     return ClusterKey(secret) if secret else None
 
 
 class Proofs:
-    """One side's part in one handshake: puts proofs into its words, and judges those of the other side's.
+    """Signs outgoing and verifies incoming messages for one side of a handshake.
 
-    Without a key: changes nothing, and refuses words that come with a proof.
+    Without a key, it leaves outgoing messages unchanged and rejects incoming ones that carry a proof.
     """
 
     def __init__(self, key: ClusterKey | None, role: str, random: Random) -> None:
         self._key = key
         self._role = role
         self._nonce = key.nonce(random) if key is not None else b""
-        self._told = False  # the nonce
-        self._proven = False  # the other side has
+        self._told = False
+        self._proven = False
         self._transcript = b""
 
     def say(self, word: list[Any]) -> list[Any]:
-        """The word as it is to be sent: with this side's proof, if it is one's turn to prove anything."""
+        """Return the message with a proof added. An acceptor signs only after verifying the dialer."""
         if self._key is None or (self._role == ACCEPTOR and not self._proven):
             return word
         extras = dict(word[-1])
@@ -101,13 +98,13 @@ class Proofs:
         return whole
 
     def hear(self, word: list[Any]) -> None:
-        """The other side said this. Raises Refusal if it does not prove that it knows the secret."""
+        """Verify a received message. Raises Refusal if authentication fails."""
         fault = self._fault(word)
         if fault:
             raise Refusal(SECRET, fault)
 
     def believes(self, word: list[Any]) -> bool:
-        """As `hear`, of a word that is heard out either way: whether it may be acted upon."""
+        """Verify a received message and return the result instead of raising."""
         return not self._fault(word)
 
     def _fault(self, word: list[Any]) -> str:
@@ -120,7 +117,7 @@ class Proofs:
         bare = {name: value for name, value in extras.items() if name != PROOF}
         other = DIALLER if self._role == ACCEPTOR else ACCEPTOR
         if not self._key.is_proof(other, self._transcript + encode_plain([*word[:-1], bare]), proof):
-            return f"your cluster secret is another one than mine: {_WAY_OUT}"
+            return f"your cluster secret differs from mine: {_WAY_OUT}"
         self._transcript += encode_plain(word)
         self._proven = True
         return ""

@@ -1,4 +1,4 @@
-"""Groups that want to campaign, with the clock beside: gives free places to those in line (campaigns.py)."""
+"""Actor that grants free election slots to waiting Raft groups."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replication.runtime.actor import Actor, Host, MailboxFull
 
 
 class Line(Actor):
-    """Its mailbox only wakes it: who waits is in `Campaigns`."""
+    """Drives a `CampaignLimiter` with the clock. Mailbox messages only wake the actor."""
 
     def __init__(self, host: Host, campaigns: Campaigns) -> None:
         super().__init__(host, "peers/campaigns")
@@ -18,7 +18,7 @@ class Line(Actor):
         self._turns: dict[int, Callable[[], None]] = {}
 
     def may_start(self, group: int, turn: Callable[[], None]) -> bool:
-        """Whether it may; else `turn` is called when it may."""
+        """Return whether the group may campaign now. If not, the callback runs when it gets a slot."""
         may = self._campaigns.may_start(group, self.host.clock.monotonic_ns())
         if may:
             self._turns.pop(group, None)
@@ -28,18 +28,18 @@ class Line(Actor):
         return may
 
     def ended(self, group: int) -> None:
-        """It has no place any more, and does not stand in line."""
+        """Release the group's slot or remove it from the queue."""
         self._turns.pop(group, None)
         self._campaigns.ended(group)
         if self._campaigns.waiting and not self._scheduled:
             self.post(None)
 
     def handle(self, messages: list[Any]) -> None:
-        """Give free places to those in line."""
+        """Grant free slots to waiting groups."""
         while (group := self._campaigns.next(self.host.clock.monotonic_ns())) is not None:
             try:
                 self._turns.pop(group)()
-            except MailboxFull:  # it has more urgent things to do
+            except MailboxFull:  # the group is overloaded, so pass the slot on
                 self._campaigns.ended(group)
         self._wait()
 

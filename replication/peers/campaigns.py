@@ -1,35 +1,32 @@
-"""How many groups of a node may campaign at one time: after a node's death thousands want to. Pure.
+"""Limits concurrent elections on a node, since a peer's failure can trigger thousands.
 
-    may_start ── a place is free ──> True, and it is taken
-              └─ none is ──────────> False, and the group stands in line: `next` gives it its turn
-
-A place is given back by `ended`, or falls free by itself after a while, so that nobody can keep it by mistake.
+Groups wait for a slot in FIFO order. Slots expire if they are not released, so they cannot leak.
 """
 
 from __future__ import annotations
 
 
 class Campaigns:
-    """Places and the line in front of them."""
+    """Election slots and the queue of groups waiting for one."""
 
     def __init__(self, places: int, hold_ns: int) -> None:
         self._places = places
         self._hold_ns = hold_ns
-        self._running: dict[int, int] = {}  # group: when its place falls free; in that order, all hold as long
+        self._running: dict[int, int] = {}  # group -> slot expiry, in expiry order
         self._line: dict[int, None] = {}
 
     @property
     def running(self) -> int:
-        """Places that are taken."""
+        """Number of slots in use."""
         return len(self._running)
 
     @property
     def waiting(self) -> int:
-        """Groups in line."""
+        """Number of groups waiting for a slot."""
         return len(self._line)
 
     def may_start(self, group: int, now_ns: int) -> bool:
-        """Whether the group may campaign now; else it stands in line. Asking again changes nothing."""
+        """Take a slot and return True, or queue the group and return False. Idempotent."""
         self._expire(now_ns)
         if group in self._running:
             return True
@@ -41,12 +38,12 @@ class Campaigns:
         return False
 
     def ended(self, group: int) -> None:
-        """The group has a leader, gave up, or is gone: neither running nor in line."""
+        """Release the group's slot or remove it from the queue."""
         self._running.pop(group, None)
         self._line.pop(group, None)
 
     def next(self, now_ns: int) -> int | None:
-        """A group whose turn has come, with its place taken; None: no place is free, or nobody is in line."""
+        """Grant a slot to the first waiting group and return its id, or None if there is no slot or no group."""
         self._expire(now_ns)
         if not self._line or len(self._running) >= self._places:
             return None
@@ -56,7 +53,7 @@ class Campaigns:
         return group
 
     def next_deadline_ns(self) -> int | None:
-        """When to call `next` although nobody called `ended`."""
+        """Return when the next slot expires, or None if no group is waiting for one to expire."""
         return next(iter(self._running.values())) if self._line and self._running else None
 
     def _expire(self, now_ns: int) -> None:

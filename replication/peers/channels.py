@@ -1,11 +1,8 @@
-"""Questions and answers on named channels: what waits, what is under way, and the frames that carry it. Pure.
+"""Request/response multiplexing over named channels on the bulk connection, without I/O.
 
-    ask ──> ASK, MORE, MORE ──> whole ──> serve(channel, head, payload) ──> promise
-    promise <── whole <── ANSWER, MORE_ANSWER, ... or FAILED <──────────────────┘
-
-Payloads travel in pieces that take turns; whatever fits into one piece goes before the pieces of larger ones,
-which are sure of one piece in each frame. What nobody waits for any more is called off with FORGET. Numbers and
-answers belong to one connection: with it, all of them end.
+A request is an ASK item followed by MORE items. Its response is ANSWER followed by MORE_ANSWER, or FAILED. FORGET
+cancels a request. Payloads are sent in interleaved chunks. Single-chunk payloads go first, but every frame carries
+at least one chunk of a waiting larger payload. All pending requests fail when the connection ends.
 """
 
 from __future__ import annotations
@@ -40,20 +37,20 @@ FAILED = 5
 FORGET = 6
 
 ASK_HEAD_BYTES_MAX = 64 << 10
-"""Largest head of a question or an answer, as encoded."""
+"""Maximum encoded size of a request or response header."""
 FRAME_HEADS_BYTES = 64 << 10
-"""Heads from which on a frame is not filled up any more."""
+"""Total header size at which a frame is considered full."""
 CHANNEL_LENGTH_MAX = 64
-"""Characters of a channel's name."""
+"""Maximum characters in a channel name."""
 ITEM_BYTES = 64
-"""What an item's words count for, beside its head."""
+"""Estimated overhead of a frame item, excluding its header."""
 WAITING_MAX = 65_536
-"""Items that wait to be sent; a peer that asks on and takes no answers is cut off beyond."""
+"""Maximum queued items. A peer that exceeds it by not reading its responses is disconnected."""
 
 Answer = tuple[list[Any], Sequence[Buffer]]
-"""What a server gives: head and payload."""
+"""Header and payload returned by a request handler."""
 Heard = tuple[list[Any], memoryview]
-"""What the asker gets: head and payload."""
+"""Header and payload of a response, as the caller receives them."""
 Serve = Callable[[str, list[Any], memoryview], Promise[Answer]]
 
 _SHAPES: dict[int, tuple[type, ...]] = {
@@ -67,19 +64,19 @@ _SHAPES: dict[int, tuple[type, ...]] = {
 
 
 class _Outgoing:
-    """A payload on its way out, and the words of its first piece."""
+    """A payload being sent in chunks, with the fields of its first item."""
 
     __slots__ = ("first", "left_bytes", "more", "number", "parts", "total_bytes")
 
     def __init__(self, first: list[Any], more: int, payload: Sequence[Buffer]) -> None:
-        self.first: list[Any] | None = first  # None: it was sent
+        self.first: list[Any] | None = first  # None once sent
         self.more = more
         self.number: int = first[1]
         self.parts = deque(memoryview(part).cast("B") for part in payload if len(part))
         self.total_bytes = self.left_bytes = sum(map(len, self.parts))
 
     def cut(self, size_bytes: int, parts: list[Buffer]) -> list[Any]:
-        """The next piece: its words; its bytes are added to `parts`."""
+        """Append the next chunk's bytes to `parts` and return its item fields."""
         here = min(size_bytes, self.left_bytes)
         self.left_bytes -= here
         words = [self.more, self.number, here] if self.first is None else self._opening(here)
@@ -93,7 +90,7 @@ class _Outgoing:
         return words
 
     def withdraw(self) -> None:
-        """Send no more of it: it is skipped when its turn comes."""
+        """Discard the unsent chunks and mark the payload to be skipped in the queue."""
         self.parts.clear()
         self.number = self.left_bytes = 0
 
@@ -105,7 +102,7 @@ class _Outgoing:
 
 
 class _Incoming:
-    """A payload on its way in."""
+    """A payload being reassembled from chunks."""
 
     __slots__ = ("channel", "got_bytes", "head", "pieces", "total_bytes")
 
@@ -117,20 +114,20 @@ class _Incoming:
         self.pieces: list[memoryview] = []
 
     def add(self, piece: memoryview) -> bool:
-        """Whether it is whole now. Raises BadRequest."""
+        """Add a chunk and return whether the payload is complete. Raises BadRequest if it is too long."""
         self.got_bytes += len(piece)
         if self.got_bytes > self.total_bytes:
-            raise _malformed("a payload that is longer than was said")
+            raise _malformed("a payload that is longer than declared")
         self.pieces.append(piece)
         return self.got_bytes == self.total_bytes
 
     def payload(self) -> memoryview:
-        """All of it; copied only if it came in pieces."""
+        """Return the complete payload, copying only if it arrived in several chunks."""
         return self.pieces[0] if len(self.pieces) == 1 else memoryview(b"".join(self.pieces))
 
 
 class _Question:
-    """One that was asked here and is not answered yet."""
+    """An outgoing request that awaits its response."""
 
     __slots__ = ("outgoing", "promise", "size_bytes")
 
@@ -141,56 +138,56 @@ class _Question:
 
     @property
     def sent(self) -> bool:
-        """All of it was handed to the network."""
+        """Whether the whole request was handed to the network."""
         return self.outgoing.first is None and not self.outgoing.left_bytes
 
 
 class Channels:
-    """Both directions of one link."""
+    """Pending requests and responses in both directions of one peer link."""
 
     def __init__(self, node: int, settings: PeerSettings, serve: Serve) -> None:
         self._node = node
         self._settings = settings
         self._serve = serve
-        self._number = 0  # of the last question; never used again in this process
+        self._number = 0  # last request id; never reused
         self._questions: dict[int, _Question] = {}
         self._question_bytes = 0
-        self._deadlines: list[tuple[int, int]] = []  # heap of (deadline_ns, number); those answered stay in it
+        self._deadlines: list[tuple[int, int]] = []  # heap of (deadline_ns, request id), pruned lazily
         self._small: deque[_Outgoing] = deque()
         self._large: deque[_Outgoing] = deque()
         self._answers_in: dict[int, _Incoming] = {}
         self._asks_in: dict[int, _Incoming] = {}
-        self._serving: dict[int, int] = {}  # number: bytes of the question, until its answer was handed over
-        self._worked_on: dict[int, Promise[Answer]] = {}  # number: the answer that is to be given
+        self._serving: dict[int, int] = {}  # request id -> bytes charged until its response is sent
+        self._worked_on: dict[int, Promise[Answer]] = {}  # request id -> pending handler result
         self._served_bytes = 0
-        self._generation = 0  # of the connection
+        self._generation = 0  # incremented when the connection is lost
 
     @property
     def outstanding(self) -> int:
-        """Questions asked here and not answered."""
+        """Number of outgoing requests that await a response."""
         return len(self._questions)
 
     @property
     def serving(self) -> int:
-        """Questions of the other side that are not answered."""
+        """Number of incoming requests that await a response."""
         return len(self._serving)
 
-    # asking
+    # outgoing requests
 
     def ask(self, channel: str, head: list[Any], payload: Sequence[Buffer], deadline_ns: int) -> Promise[Heard]:
-        """A promise of the answer. Raises BadRequest for what can never be sent.
+        """Queue a request and return a promise of the response. Raises BadRequest if it is invalid or too large.
 
-        Rejected with Unavailable if the question was not sent whole, OutcomeUnknown if it was, Overloaded when too
-        much is outstanding, or with what the other side failed with.
+        On a timeout or disconnect, the promise fails with OutcomeUnknown if the request was fully sent, otherwise
+        with Unavailable. It can also fail with Overloaded or with the remote handler's error.
         """
         encoded = _encode_head(head)
-        assert 0 < len(channel) <= CHANNEL_LENGTH_MAX, "channels have short names"
+        assert 0 < len(channel) <= CHANNEL_LENGTH_MAX, "invalid channel name length"
         outgoing = _Outgoing([ASK, self._number + 1, channel, encoded], MORE, payload)
         self._check_size(outgoing.total_bytes)
         busy_bytes = self._question_bytes + outgoing.total_bytes
         full = len(self._questions) >= self._settings.asks_max or len(self._small) >= WAITING_MAX
         if full or (self._questions and busy_bytes > self._settings.ask_bytes):
-            return rejected(_overloaded(f"too much is being asked of node {self._node}"))
+            return rejected(_overloaded(f"too many requests are in flight to node {self._node}"))
         self._number += 1
         promise: Promise[Heard] = Promise()
         self._questions[self._number] = _Question(promise, outgoing)
@@ -201,22 +198,22 @@ class Channels:
         return promise
 
     def next_deadline_ns(self) -> int | None:
-        """When to call `expire` next."""
+        """Return when to call `expire` next, or None if no request is pending."""
         while self._deadlines and self._deadlines[0][1] not in self._questions:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None
 
     def expire(self, now_ns: int) -> None:
-        """Give up questions whose time is over."""
+        """Fail and cancel the requests whose deadline has passed."""
         while (deadline_ns := self.next_deadline_ns()) is not None and deadline_ns <= now_ns:
             number = self._deadlines[0][1]
             begun = self._questions[number].outgoing.first is None
-            self._fail(number, "no answer came in time")
+            self._fail(number, "no response arrived in time")
             if begun:
                 self._have_forgotten(number)
 
     def reset(self) -> None:
-        """The connection is gone: nothing of what was under way will be heard of."""
+        """Fail all outgoing requests and abandon incoming ones after the connection is lost."""
         self._generation += 1
         self._small.clear()
         self._large.clear()
@@ -232,11 +229,11 @@ class Channels:
         self._deadlines.clear()
 
     def _call_off(self, number: int) -> None:
-        """Nobody waits for that answer any more."""
+        """Cancel a request that its caller abandoned."""
         if number not in self._questions:
             return
         begun = self._questions[number].outgoing.first is None
-        self._end(number).reject(Closed(f"node {self._node} was asked, and nobody waits for the answer any more"))
+        self._end(number).reject(Closed(f"the request to node {self._node} was cancelled"))
         if begun:
             self._have_forgotten(number)
 
@@ -245,10 +242,10 @@ class Channels:
 
     def _fail(self, number: int, why: str) -> None:
         if self._questions[number].sent:
-            what = "what was asked may or may not have been done"
+            what = "the request may or may not have been executed"
             error: PlaitError = OutcomeUnknown(f"node {self._node}: {why}; {what}")
         else:
-            error = Unavailable(f"node {self._node}: {why} and the question was not sent; nothing was done")
+            error = Unavailable(f"node {self._node}: {why} and the request was not sent; nothing was done")
         self._end(number).reject(error)
 
     def _end(self, number: int) -> Promise[Heard]:
@@ -262,13 +259,13 @@ class Channels:
     # sending
 
     def take(self) -> tuple[list[Any], list[Buffer]] | None:
-        """Words and raw bytes of the next frame; None: nothing waits."""
+        """Return the items and raw bytes of the next frame, or None if nothing is queued."""
         words: list[Any] = []
         parts: list[Buffer] = []
         left_bytes, left_heads = self._settings.bulk_frame_bytes, FRAME_HEADS_BYTES
         while self._small and left_bytes > 0 and left_heads > 0:
             left_bytes, left_heads = self._cut(self._small.popleft(), words, parts, left_bytes, left_heads)
-        left_bytes = max(left_bytes, 1)  # one piece at least
+        left_bytes = max(left_bytes, 1)  # always send at least one chunk of a large payload
         while self._large and left_bytes > 0:
             outgoing = self._large.popleft()
             left_bytes, left_heads = self._cut(outgoing, words, parts, left_bytes, left_heads)
@@ -297,24 +294,24 @@ class Channels:
         if size_bytes > most:
             raise BadRequest(f"a payload of {size_bytes} bytes is over the limit of {most}; it was not sent")
 
-    # hearing
+    # receiving
 
     def hear(self, words: list[Any], raw: memoryview) -> None:
-        """Take a frame. Raises BadRequest: the connection must end."""
+        """Process a received frame. Raises BadRequest if the connection must be closed."""
         if len(self._small) > WAITING_MAX:
-            raise BadRequest("a peer asks and asks and takes no answers; the connection ends")
+            raise BadRequest("a peer keeps sending requests without reading responses; the connection ends")
         at = 0
         for item in words:
             at = self._hear_item(item, raw, at)
         if at != len(raw):
-            raise _malformed("pieces that do not cover its bytes")
+            raise _malformed("chunk sizes that do not add up to the frame size")
 
     def _hear_item(self, item: Any, raw: memoryview, at: int) -> int:
         shape = _SHAPES.get(item[0]) if type(item) is list and item and type(item[0]) is int else None
         if shape is None or tuple(map(type, item)) != shape:
             raise _malformed("an item that this version does not know")
         if any(type(field) is int and not 0 <= field <= NUMBER_MAX for field in item):
-            raise _malformed("a number that is none")
+            raise _malformed("an integer out of range")
         what, number = item[:2]
         if what == FORGET:
             self._forget(number)
@@ -325,12 +322,12 @@ class Channels:
             return at
         end = at + int(item[-1])
         if end > len(raw):
-            raise _malformed("a piece that is larger than its frame")
+            raise _malformed("a chunk that is larger than its frame")
         self._hear_piece(what, number, item, raw[at:end])
         return end
 
     def _forget(self, number: int) -> None:
-        """The asker has given up, or went away. What is being sent already is sent."""
+        """Cancel an incoming request. A response that is already queued is still sent."""
         answer = self._worked_on.pop(number, None)
         if answer is not None or self._asks_in.pop(number, None) is not None:
             self._served_bytes -= self._serving.pop(number)
@@ -344,7 +341,7 @@ class Channels:
         elif what == ANSWER and number in self._questions:
             self._answers_in[number] = _Incoming("", _decode_head(item[2]), self._sound_total(item[3]))
         incoming = table.get(number)
-        if incoming is None or not incoming.add(piece):  # refused or given up before; or not whole yet
+        if incoming is None or not incoming.add(piece):  # rejected, cancelled or still incomplete
             return
         del table[number]
         if table is self._answers_in:
@@ -355,12 +352,12 @@ class Channels:
     def _open_ask(self, number: int, item: list[Any]) -> None:
         channel, head, total_bytes = item[2], _decode_head(item[3]), self._sound_total(item[4])
         if number in self._serving or not 0 < len(channel) <= CHANNEL_LENGTH_MAX:
-            raise _malformed("a question that cannot be")
+            raise _malformed("a duplicate request id or an invalid channel name")
         busy_bytes = self._served_bytes + total_bytes
         if len(self._serving) >= self._settings.asks_max or (
             self._serving and busy_bytes > self._settings.ask_bytes
         ):
-            self._refuse(number, _overloaded("this node has too many questions to answer"))
+            self._refuse(number, _overloaded("this node has too many peer requests in progress"))
             return
         self._serving[number] = total_bytes
         self._served_bytes = busy_bytes
@@ -371,7 +368,7 @@ class Channels:
             raise _malformed(f"a payload of {total_bytes} bytes")
         return total_bytes
 
-    # answering
+    # responding
 
     def _answer(self, number: int, incoming: _Incoming) -> None:
         promise = self._serve(incoming.channel, incoming.head, incoming.payload())
@@ -391,7 +388,7 @@ class Channels:
             outgoing = _Outgoing([ANSWER, number, _encode_head(head)], MORE_ANSWER, payload)
             self._check_size(outgoing.total_bytes)
         except (PlaitError, TypeError, ValueError) as error:
-            self._refuse(number, InternalError(f"the answer cannot be sent: {error}"))
+            self._refuse(number, InternalError(f"the response cannot be sent: {error}"))
             return
         self._served_bytes += outgoing.total_bytes - self._serving[number]
         self._serving[number] = outgoing.total_bytes
@@ -399,14 +396,14 @@ class Channels:
 
     def _refuse(self, number: int, error: Exception) -> None:
         if not isinstance(error, PlaitError):
-            error = InternalError("a defect of the node that was asked; its log has the details")
+            error = InternalError("internal error on the remote node; its log has the details")
         self._served_bytes -= self._serving.pop(number, 0)
         details = {}
         try:
             encode_plain(error.details)
             details = error.details
         except (TypeError, ValueError):
-            pass  # the message says it as well
+            pass  # the message carries the same information
         self._queue(_Outgoing([FAILED, number, error.code, error.message, details], FAILED, ()))
 
 
@@ -414,10 +411,10 @@ def _encode_head(head: list[Any]) -> bytes:
     try:
         encoded = encode_plain(head)
     except TypeError as error:
-        raise BadRequest(f"the head cannot be sent: {error}; nothing was done") from None
+        raise BadRequest(f"the header cannot be sent: {error}; nothing was done") from None
     if len(encoded) > ASK_HEAD_BYTES_MAX:
         raise BadRequest(
-            f"a head of {len(encoded)} bytes is over the limit of {ASK_HEAD_BYTES_MAX}; nothing was done"
+            f"a header of {len(encoded)} bytes is over the limit of {ASK_HEAD_BYTES_MAX}; nothing was done"
         )
     return encoded
 
@@ -425,7 +422,7 @@ def _encode_head(head: list[Any]) -> bytes:
 def _decode_head(encoded: bytes) -> list[Any]:
     head = decode_plain(encoded)
     if type(head) is not list:
-        raise _malformed("a head that is no list")
+        raise _malformed("a header that is not a list")
     return head
 
 

@@ -1,11 +1,10 @@
-"""Raft messages as the words and raw bytes of a frame, and back. Pure, and on the hot path.
+"""Wire encoding of Raft messages. This is on the replication hot path.
 
-    words of a message = [tag, group, field, ...]        entries of an Append: their count, and bytes in the frame
-    raw bytes          = records | payloads | records | payloads | ...         (one pair for each Append, in order)
+    message   = [tag, group, field, ...]       an Append ends with the count and byte size of its entries
+    raw bytes = records | payloads | ...       one pair for each Append, in order
 
-Records and payloads are those of the write-ahead log (storage/format.py): a leader encodes entries once, for its
-own log, and followers write what came. Large payloads become views of the frame, small ones are copied out of it.
-The frame's checksum (protocol.seal) covers all of it; those of records and payloads are for who reads the log.
+Entries use the write-ahead log format (storage/wal_format.py), so the leader encodes them once and followers write
+them as received. The frame checksum protects them in transit. Their own checksums are for log readers.
 """
 
 from __future__ import annotations
@@ -27,9 +26,11 @@ from replication.storage.entry_batch import Encoded, Run, encoded, payload_bytes
 from replication.storage.wal_format import ENTRY, RECORD_BYTES, decode_rows
 
 COPY_BYTES = 2_048
-"""Mean size of entries up to which they are copied out of the frame: views would cost more than a small copy, keep
-the whole frame alive, and be one more object for the garbage collector to look at (measured: a third of the time
-for 650 entries of 100 bytes)."""
+"""Mean entry size up to which payloads are copied out of the frame instead of referenced.
+
+A memoryview costs more than a small copy, keeps the frame alive and adds garbage collector work (measured: a third
+of the time for 650 entries of 100 bytes).
+"""
 
 KINDS: tuple[type[Any], ...] = (
     raft.VoteRequest,
@@ -45,7 +46,7 @@ KINDS: tuple[type[Any], ...] = (
     raft.Removed,
     raft.Lost,
 )
-"""A message's tag is its place in here, from 1. Never reordered; new kinds come with a new protocol version."""
+"""Message types in wire tag order, starting at 1. Never reorder; a new type needs a new protocol version."""
 
 _APPEND = KINDS.index(Append) + 1
 _SHAPES: dict[int, list[type]] = {
@@ -59,16 +60,16 @@ _READ: dict[type[Any], tuple[int, Callable[[Any], tuple[Any, ...]]]] = {
 }
 
 Addressed = tuple[int, Message]
-"""A group's id and a message to its replica."""
+"""A Raft group id and a message for that group."""
 
 
 def payload_bytes(message: Message) -> int:
-    """Payload that the message brings into a frame."""
+    """Return the payload size of an Append, or 0 for other messages."""
     return payload_bytes_of(message.entries) if type(message) is Append else 0
 
 
 def encode_message(group: int, message: Message, parts: list[Buffer]) -> list[Any]:
-    """The words of a message; its raw bytes are added to `parts`. Raises ValueError if it cannot be sent."""
+    """Return a message's fields and append its raw bytes to `parts`. Raises ValueError if it is invalid."""
     if type(message) is Append:
         return _encode_append(group, message, parts)
     tag, read = _READ[type(message)]
@@ -76,7 +77,7 @@ def encode_message(group: int, message: Message, parts: list[Buffer]) -> list[An
 
 
 def decode_messages(words: Sequence[Any], raw: memoryview) -> list[Addressed]:
-    """The messages that these are. Raises BadRequest: the frame is to be thrown away whole."""
+    """Decode a frame's messages. Raises BadRequest if any is malformed, which invalidates the whole frame."""
     batch: list[Addressed] = []
     at = 0
     for row in words:
@@ -84,14 +85,14 @@ def decode_messages(words: Sequence[Any], raw: memoryview) -> list[Addressed]:
         if type(tag) is not int or tag not in _SHAPES:
             raise _malformed("a message of a kind that this version does not know")
         if list(map(type, row)) != _SHAPES[tag] or min(row) < 0 or max(row) > NUMBER_MAX:
-            raise _malformed(f"fields of {KINDS[tag - 1].__name__} that are none")
+            raise _malformed(f"invalid {KINDS[tag - 1].__name__} fields")
         if tag == _APPEND:
             batch.append(_decode_append(row, raw, at))
             at += row[-1]
         else:
             batch.append((row[1], _MAKE[tag](*row[2:])))
     if at != len(raw):
-        raise _malformed("its messages do not cover its bytes")
+        raise _malformed("message sizes that do not add up to the frame size")
     return batch
 
 
@@ -104,7 +105,7 @@ def _encode_append(group: int, message: Append, parts: list[Buffer]) -> list[Any
         try:
             found = encoded(group, entries)
         except struct.error as error:
-            raise ValueError(f"entries behind {message.previous_index} cannot be sent: {error}") from None
+            raise ValueError(f"entries after {message.previous_index} cannot be sent: {error}") from None
         parts.append(found.records)
         parts += found.payloads
         size_bytes = len(found.records) + found.payload_bytes
@@ -121,24 +122,21 @@ def _decode_append(row: list[Any], raw: memoryview, at: int) -> Addressed:
 
 
 def decode_run(group: int, previous_index: int, count: int, raw: memoryview) -> Run:
-    """The entries of `count` records of that group and the payloads behind them, which must be all of `raw`.
-
-    Raises BadRequest.
-    """
+    """Decode `count` log records and their payloads, which must fill `raw` exactly. Raises BadRequest."""
     start = RECORD_BYTES * count
     if count <= 0 or start > len(raw):
-        raise _malformed("more records of entries than what holds them")
+        raise _malformed("an entry count that does not fit its size")
     data = raw if len(raw) > COPY_BYTES * count else bytes(raw)
     types, kinds, flags, spans, groups, indexes, terms, marks, lengths, _, _ = zip(
         *decode_rows(raw, count), strict=True
     )
     if {*zip(types, flags, groups, strict=True)} != {(ENTRY, 0, group)}:
-        raise _malformed("records that are not of this group's entries")
+        raise _malformed("records that are not entries of this group")
     if indexes != tuple(range(previous_index + 1, previous_index + 1 + count)):
         raise _malformed("an append with gaps")
     ends = list(accumulate(lengths, initial=start))
     if ends[-1] != len(raw):
-        raise _malformed("records of entries that do not cover their payloads")
+        raise _malformed("entry lengths that do not add up to the payload size")
     payloads = [data[begin:end] for begin, end in pairwise(ends)]
     entries = map(Entry, indexes, terms, kinds, marks, spans, payloads)
     return Run(entries, Encoded(group, bytes(data[:start]), (memoryview(data)[start:],), len(data) - start))

@@ -1,9 +1,7 @@
-"""One established connection between two nodes: a task that reads and one that writes; and the handshake's I/O.
+"""I/O for a peer connection: the handshake, then one reader task and one writer task.
 
-    stream ──reader──> End.hear      End.next_frame ──writer──> stream
-
-The link that it belongs to (link.py) decides everything. What waits is asked for when the writer can send, so all
-that is posted in one turn of the loop leaves in one frame, and so does what came up while the last one was sent.
+The owning link makes all decisions. The writer pulls a frame whenever it can send, which batches the messages
+queued in one event loop iteration or during the previous send.
 """
 
 from __future__ import annotations
@@ -24,29 +22,29 @@ _logger = structlog.get_logger("plait.peers")
 
 T = TypeVar("T")
 READ_BYTES_MIN = 16 * 1024
-"""Bytes asked of the socket at once while the peer sends little."""
+"""Socket read size under light traffic."""
 READ_BYTES_MAX = 256 * 1024
-"""Bytes asked of the socket at once while the peer sends much."""
+"""Socket read size under heavy traffic."""
 SEND_BYTES = 256 * 1024
-"""Bytes handed to the socket at once; the time that the peer has to take them is `stall_ms`."""
+"""Maximum bytes per socket write. The peer must accept each write within `stall_ms`."""
 HANDSHAKE_READ_BYTES = 4_096
-"""Bytes asked of the socket at once before the peer is known."""
+"""Socket read size during the handshake."""
 HOLD_NS = 2_000_000
-"""Time for which one read's frames may hold the loop before the others have a turn."""
+"""Time spent processing received frames before yielding to the event loop."""
 
 
 class End(Protocol):
-    """What a connection asks of its link."""
+    """The link interface that a connection uses to exchange frames."""
 
     def next_frame(self, connection: Connection) -> Buffer | None:
-        """What to send now; None: nothing, `notify` will be called."""
+        """Return the next frame to send, or None to make the writer wait for `notify`."""
 
     def hear(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
-        """A frame came. Raises BadRequest to end the connection."""
+        """Handle a received frame. Raises BadRequest to close the connection."""
 
 
 class Connection:
-    """An established connection; `run` until it ends."""
+    """A peer connection that has completed its handshake."""
 
     def __init__(
         self,
@@ -57,10 +55,10 @@ class Connection:
         stall_ms: int,
         first: bytes = b"",
     ) -> None:
-        """`reader` may hold what came behind the handshake; `first` is sent before any frame."""
+        """`reader` may hold bytes received after the handshake. `first` is sent before any frame."""
         self.kind = kind
         self.heard_ns = clock.monotonic_ns()
-        """When anything came the last time."""
+        """When data was last received."""
         self.bytes_received = 0
         self.bytes_sent = 0
         self._stream = stream
@@ -72,16 +70,16 @@ class Connection:
         self._wake: trio.Event | None = None
 
     def notify(self) -> None:
-        """There may be something to send."""
+        """Wake the writer to check for frames to send."""
         if self._wake is not None:
             self._wake.set()
 
     def close(self) -> None:
-        """End it; nothing is read or sent any more."""
+        """Stop reading and writing."""
         self._scope.cancel()
 
     async def run(self, end: End) -> None:
-        """Read and write until either side ends it, breaks the rules, or stalls."""
+        """Read and write until the connection closes, stalls or sees a protocol error."""
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -89,17 +87,17 @@ class Connection:
                     await self._read(end)
                     nursery.cancel_scope.cancel()
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the peer is gone; its link finds out why
+            pass  # the peer disconnected; the link decides whether it is down
         except* BadRequest as broken:
             _logger.warning("peer breaks the rules", kind=self.kind, error=str(broken.exceptions[0]))
-        except* Exception as errors:  # a defect met on one connection must not end the node with all the others
+        except* Exception as errors:  # a bug on one connection must not crash the node
             _logger.error("peer connection failed", kind=self.kind, exc_info=errors)
         finally:
             await trio.aclose_forcefully(self._stream)
 
     async def _read(self, end: End) -> None:
         size_bytes = READ_BYTES_MIN
-        self._take(end)  # what came behind the handshake
+        self._take(end)  # frames that arrived with the handshake
         while data := await self._stream.receive_some(size_bytes):
             size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)
             self.heard_ns = began_ns = self._clock.monotonic_ns()
@@ -140,26 +138,26 @@ class Connection:
 
 
 async def next_word(stream: trio.abc.Stream, hearing: Hearing) -> list[Any]:
-    """The next word of a handshake. Raises Refusal, and trio.BrokenResourceError when the other side leaves."""
+    """Read the next handshake message. Raises Refusal, or trio.BrokenResourceError on disconnect."""
     while (head := hearing.word()) is None:
         data = await stream.receive_some(HANDSHAKE_READ_BYTES)
         if not data:
-            raise trio.BrokenResourceError("the other side left during the handshake")
+            raise trio.BrokenResourceError("the peer disconnected during the handshake")
         hearing.feed(data)
     return head
 
 
 async def say_word(stream: trio.abc.Stream, proofs: Proofs, word: list[Any]) -> None:
-    """Say a word of a handshake, with this side's proof. Raises trio.BrokenResourceError."""
+    """Sign and send a handshake message. Raises trio.BrokenResourceError."""
     await stream.send_all(encode_word(proofs.say(word)))
 
 
 async def hear_word(
     stream: trio.abc.Stream, hearing: Hearing, proofs: Proofs, read: Callable[[list[Any]], T]
 ) -> T:
-    """The next word, as `read` reads it, once it is proven.
+    """Receive a handshake message, parse it with `read` and authenticate it.
 
-    Raises Refusal (Told when the other side refuses), trio.BrokenResourceError.
+    Raises Refusal (RemoteRefusal if the peer refused) or trio.BrokenResourceError.
     """
     word = await next_word(stream, hearing)
     try:
@@ -172,7 +170,7 @@ async def hear_word(
 
 
 async def say_no(stream: trio.abc.Stream, refusal: Refusal, proofs: Proofs) -> None:
-    """Tell the other side why, and wait until it has seen it or says something."""
+    """Send a refusal and drain the stream until the peer closes it, so that the refusal is not lost."""
     try:
         await say_word(stream, proofs, refusal.word())
         if isinstance(stream, trio.abc.HalfCloseableStream):
@@ -180,13 +178,13 @@ async def say_no(stream: trio.abc.Stream, refusal: Refusal, proofs: Proofs) -> N
         while await stream.receive_some(HANDSHAKE_READ_BYTES):
             pass
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        pass  # it left: it does not want to know
+        pass  # the peer already disconnected
 
 
 def was_refused(error: BaseException | None) -> bool:
-    """Whether nobody listens at an address that answers: the process there is gone.
+    """Return whether connecting failed with "connection refused", which means that the process is gone.
 
-    A name may stand for several addresses; then every one of them must say so.
+    If the host name has several addresses, all of them must have refused.
     """
     if isinstance(error, ExceptionGroup):
         return all(was_refused(one) for one in error.exceptions)

@@ -1,14 +1,12 @@
-"""Dialling: how two nodes come to one connection of a kind, whichever of them begins.
+"""Outgoing peer connections, with exponential backoff.
 
-    no connection ──(a pause that grows)──> connect ──> HELLO ──WELCOME──> adopted; CONFIRM goes first on it
+Either node dials when it has no connection. These rules leave exactly one connection if both dial at once:
 
-A side dials while it has no connection. That two who dial at once end with one, and not with none or two:
-
-- while its own HELLO is out, the lower node id refuses the other's ("crossed"), and the higher one gives up its
-  own attempt and welcomes the other's;
-- nobody says HELLO while it has welcomed the other's and waits for the CONFIRM;
-- an acceptor takes a connection for real at the CONFIRM only, and a dialler one that is WELCOME only while it has
-  none: what one side has given up replaces nothing at the other.
+- While its own HELLO is in flight, the node with the lower id refuses the other's ("crossed"). The node with the
+  higher id cancels its attempt and accepts.
+- A node sends no HELLO while it waits for the peer's CONFIRM.
+- An acceptor adopts a connection only on CONFIRM, and a dialer only if it still has none. An abandoned attempt
+  therefore never replaces a live connection.
 """
 
 from __future__ import annotations
@@ -39,31 +37,31 @@ _logger = structlog.get_logger("plait.peers")
 
 NS_PER_MS = 1_000_000
 CROSSED = "crossed"
-"""Code of the refusal of one of two connections that were dialled at once."""
+"""Refusal code for the losing connection when both nodes dial at once."""
 DOUBLINGS_MAX = 16
-"""Failures in a row that still count: more do not make the pause longer."""
+"""Maximum number of times that the reconnect backoff doubles."""
 
 
 class Link(Protocol):
-    """What a dialler asks of its link."""
+    """The part of `PeerLink` that a dialer uses."""
 
     node: int
 
     def has(self, kind: str) -> bool:
-        """There is a connection of that kind."""
+        """Return whether a connection of this kind exists."""
 
     def adopt(self, connection: Connection, who: Identity, process: int) -> None:
-        """From now on this is the connection of its kind. Raises Refusal."""
+        """Make this the active connection of its kind. Raises Refusal."""
 
     async def run(self, connection: Connection) -> None:
-        """Run a connection that was adopted, until it ends."""
+        """Run an adopted connection until it closes."""
 
     def address_refused(self) -> None:
-        """Nobody listens at the node's address."""
+        """Handle "connection refused" from the peer's address."""
 
 
 class House(Protocol):
-    """What a dialler asks of the node's `Peers`."""
+    """The part of `Peers` that a dialer uses."""
 
     environment: Environment
     identity: Identity
@@ -71,23 +69,23 @@ class House(Protocol):
     settings: PeerSettings
 
     def proofs(self, role: str) -> Proofs:
-        """For one handshake, in which this node has that role."""
+        """Create an authenticator for one handshake in the given role."""
 
     def seen(self, node: int) -> Life:
-        """The last life of that node that was seen."""
+        """Return the last known incarnation of a node."""
 
     async def meet(self, who: Identity) -> None:
-        """Remember that life of the node for good, before anything is made of it. Raises Refusal."""
+        """Persist a peer's incarnation before its connection is used. Raises Refusal."""
 
     def is_welcome(self, node: int, kind: str) -> bool:
-        """A connection of that node and kind was welcomed and waits for its CONFIRM."""
+        """Return whether an incoming connection of this node and kind awaits its CONFIRM."""
 
     def refused(self, node: int, refusal: Refusal) -> None:
-        """The node will not have this one, or this one not the node."""
+        """Record a handshake that either side refused."""
 
 
 class Dialler:
-    """Keeps up one kind of connection to one node."""
+    """Maintains one kind of connection to one node."""
 
     def __init__(self, link: Link, kind: str, house: House) -> None:
         self._link = link
@@ -95,7 +93,7 @@ class Dialler:
         self._house = house
         self._settings = house.settings
         self._address: tuple[str, int] | None = None
-        self._failures = 0  # in a row
+        self._failures = 0  # consecutive
         self._hello_out = False
         self._wanted = trio.Event()
         self._life = trio.CancelScope()
@@ -103,7 +101,7 @@ class Dialler:
         self._attempt = trio.CancelScope()
 
     def begin(self, address: tuple[str, int]) -> None:
-        """Dial this address from now on, at once if there is no connection."""
+        """Set the address to dial and reset the backoff."""
         first, self._address = self._address is None, address
         self._failures = 0
         self._pausing.cancel()
@@ -112,28 +110,27 @@ class Dialler:
             self._house.environment.tasks.spawn(f"peer {self._link.node} {self._kind}", self._keep)
 
     def stop(self) -> None:
-        """Dial no more."""
         self._life.cancel()
 
     def wake(self) -> None:
-        """There may be a need for a connection."""
+        """Recheck whether a connection is needed."""
         self._wanted.set()
 
     def ended(self, lasted: bool) -> None:
-        """A connection ended; one that had hardly begun counts as a failure."""
+        """Update the backoff after a connection closed. A short-lived connection counts as a failure."""
         self._failures = 0 if lasted else self._failures + 1
 
-    # the other side dials
+    # incoming connections
 
     def may_greet(self) -> None:
-        """Whether the other side's HELLO may be welcomed now. Raises Refusal."""
+        """Resolve a simultaneous dial: raise Refusal if this node's attempt wins, otherwise cancel the attempt."""
         if not self._hello_out:
             return
         if self._house.identity.node_id < self._link.node:
-            raise Refusal(CROSSED, "both sides dialled at once, and mine goes on: it has the lower node id")
+            raise Refusal(CROSSED, "both nodes dialed at once; the connection from the lower node id is kept")
         self._attempt.cancel()
 
-    # this side dials
+    # outgoing connections
 
     async def _keep(self) -> None:
         with self._life:
@@ -182,7 +179,7 @@ class Dialler:
         return connection
 
     async def _connect(self) -> trio.abc.Stream | None:
-        assert self._address is not None, "a dialler begins with an address"
+        assert self._address is not None, "the address must be set before dialing"
         try:
             with trio.fail_after(self._settings.connect_ms / 1_000):
                 return await self._house.environment.network.connect(*self._address)
@@ -195,8 +192,8 @@ class Dialler:
         return None
 
     async def _introduce(self, stream: trio.abc.Stream) -> Connection | None:
-        """A connection that the link has adopted; None if it is not to be."""
-        if not self._needed():  # the other side was quicker
+        """Run the handshake and return the adopted connection, or None if it was refused or is no longer needed."""
+        if not self._needed():  # the peer connected first
             return None
         house, node = self._house, self._link.node
         self._hello_out = True
@@ -207,7 +204,7 @@ class Dialler:
             welcome = await hear_word(stream, hearing, proofs, read_welcome)
             judge_welcome(welcome, house.identity, node, house.seen(node))
             await house.meet(welcome.identity)
-            if self._attempt.cancel_called or self._link.has(self._kind):  # the other side was quicker
+            if self._attempt.cancel_called or self._link.has(self._kind):  # the peer connected first
                 return None
             connection = self._connection(stream, hearing, encode_word(proofs.say(confirm_word())))
             self._link.adopt(connection, welcome.identity, welcome.process)

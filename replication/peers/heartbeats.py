@@ -1,12 +1,11 @@
-"""Beats between nodes: who is there, and which groups sleep, so that nobody sleeps through a loss. Pure.
+"""Node heartbeats, which show liveness and detect groups that are quiesced on one side only.
 
-    leader's node ── beat: what I lead asleep with you, count and digest per bucket ──> follower's node: compares
-                  <── beat: wake these buckets ──   differed for `mismatch_beats`, and neither side moved
+Each heartbeat summarizes the quiesced groups that the sender leads and the receiver follows, as a count and digest
+per bucket. A digest is the order-independent sum of 64-bit hashes of (group, term). Only changed buckets are sent,
+and a node that misses a heartbeat requests all of them.
 
-Digests do not depend on order: the sum of a 64-bit mix of (group, term). Groups that fall asleep one after the
-other make the sides differ all the time for a moment; cut into buckets, and counted only while neither side's
-bucket changes, that is not taken for a loss. Only buckets that changed are sent; whoever misses a beat asks for
-all of them.
+Brief mismatches are normal while groups quiesce. Both nodes wake a bucket's groups only after it has differed for
+`mismatch_beats` heartbeats without changing on either side.
 """
 
 from __future__ import annotations
@@ -18,12 +17,12 @@ from typing import Any
 from plait.wire.errors import BadRequest
 
 BUCKETS = 64
-"""Parts that sleeping groups are compared in, by the group's number."""
+"""Number of buckets that quiesced groups are divided into by group id."""
 _MASK = (1 << 64) - 1
 
 
 def mix(group: int, term: int) -> int:
-    """64 well-mixed bits of both (the finaliser of SplitMix64, Steele, Lea and Flood 2014, twice)."""
+    """Hash a group and term to 64 bits with two SplitMix64 finalizer rounds (Steele, Lea and Flood 2014)."""
     return _finalise((_finalise((group + 0x9E3779B97F4A7C15) & _MASK) + term) & _MASK)
 
 
@@ -35,32 +34,32 @@ def _finalise(z: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Beat:
-    """What a node says every `beat_ms` to a node."""
+    """The heartbeat that a node sends to each peer every `beat_ms`."""
 
     sequence: int
-    """From 1 on each connection; rises by one."""
+    """Consecutive number, starting at 1 on each connection."""
     whole: bool
-    """Buckets that are not named in `slept` are empty; else they are as they were."""
+    """If set, buckets missing from `quiesced` are empty. Otherwise they are unchanged."""
     again: bool
-    """A beat is missing: the next one is to be whole."""
+    """Whether the sender missed a heartbeat and needs a full one."""
     wake: list[int]
-    """Buckets in which what the receiver says it leads asleep is not what sleeps here: it is to wake them."""
+    """Mismatched buckets in which the receiver must wake the groups it leads."""
     slept: list[int]
-    """Bucket, count, digest; bucket, count, digest; ... of what the sender leads asleep with a follower here."""
+    """Flattened (bucket, count, digest) triples for the quiesced groups that the sender leads."""
 
     def words(self) -> list[Any]:
-        """As part of a frame's words."""
+        """Encode for a control frame."""
         return [self.sequence, self.whole, self.again, self.wake, self.slept]
 
 
 def read_beat(words: Any) -> Beat:
-    """What `Beat.words` gave. Raises BadRequest."""
+    """Decode a heartbeat from a control frame. Raises BadRequest."""
     match words:
         case [int(sequence), bool(whole), bool(again), [*wake], [*slept]]:
             sound = _numbers([sequence, *wake, *slept]) and len(slept) % 3 == 0
             if sound and all(bucket < BUCKETS for bucket in [*wake, *slept[::3]]):
                 return Beat(sequence, whole, again, wake, slept)
-    raise BadRequest("a peer's beat cannot be read; the connection ends")
+    raise BadRequest("a peer's heartbeat cannot be read; the connection ends")
 
 
 def _numbers(found: list[Any]) -> bool:
@@ -68,31 +67,30 @@ def _numbers(found: list[Any]) -> bool:
 
 
 class Sleepers:
-    """Groups that sleep, with a digest for each bucket."""
+    """A set of quiesced groups, with a count and digest per bucket."""
 
     __slots__ = ("changes", "counts", "digests", "terms")
 
     def __init__(self) -> None:
         self.terms: dict[int, int] = {}
         self.changes = 0
-        """Rises with every change: while it stands, nothing needs to be compared anew."""
+        """Change counter, used to skip comparisons when nothing changed."""
         self.counts = [0] * BUCKETS
         self.digests = [0] * BUCKETS
 
     def add(self, group: int, term: int) -> None:
-        """It fell asleep; replaces what was said of it before."""
+        """Add a group, replacing its previous term."""
         self.discard(group)
         self.terms[group] = term
         self._count(group, 1, mix(group, term))
 
     def discard(self, group: int) -> None:
-        """It is awake."""
         term = self.terms.pop(group, None)
         if term is not None:
             self._count(group, -1, -mix(group, term))
 
     def of(self, buckets: Collection[int]) -> list[int]:
-        """The groups of these buckets, in order of group."""
+        """Return the sorted ids of the groups in these buckets."""
         return sorted(group for group in self.terms if group % BUCKETS in buckets)
 
     def _count(self, group: int, one: int, mixed: int) -> None:
@@ -103,27 +101,27 @@ class Sleepers:
 
 
 class Rounds:
-    """Beats to and from one node on one connection. A new connection begins with a new one."""
+    """Heartbeat state for both directions of one connection."""
 
     def __init__(self, led: Sleepers, followed: Sleepers, mismatch_beats: int) -> None:
         self._led = led
-        """Asleep, led here, with a follower there."""
+        """Quiesced groups that this node leads and the peer follows."""
         self._followed = followed
-        """Asleep here, led there."""
+        """Quiesced groups that the peer leads and this node follows."""
         self._mismatch_beats = mismatch_beats
         self._sequence = 0
-        self._heard = 0  # the highest sequence that came
-        self._again = False  # beats are missing; nothing is compared until a whole one came
+        self._heard = 0  # highest sequence received
+        self._again = False  # a heartbeat was missed; skip comparisons until a full one arrives
         self._whole_next = True
         self._said = [(0, 0)] * BUCKETS
         self._theirs = [(0, 0)] * BUCKETS
         self._mine = [(0, 0)] * BUCKETS  # as of the last comparison
-        self._differed = [0] * BUCKETS  # beats in a row, with neither side changed
-        self._led_changes = self._followed_changes = -1  # as of the last look at all buckets
+        self._differed = [0] * BUCKETS  # consecutive mismatches with neither side changing
+        self._led_changes = self._followed_changes = -1  # as of the last full scan
         self._ask_to_wake: list[int] = []
 
     def speak(self) -> Beat:
-        """The next beat to send."""
+        """Build the next heartbeat to send."""
         self._sequence += 1
         whole, self._whole_next = self._whole_next, False
         if whole:
@@ -142,7 +140,7 @@ class Rounds:
         return slept
 
     def hear(self, beat: Beat) -> list[int]:
-        """The groups to wake, in order of group. A beat that comes twice, or behind a later one, says nothing."""
+        """Process a heartbeat and return the groups to wake. Duplicate and stale heartbeats are ignored."""
         if beat.sequence <= self._heard:
             return []
         self._again = not beat.whole and (self._again or beat.sequence != self._heard + 1)
@@ -152,7 +150,7 @@ class Rounds:
         return woken if self._again else woken + self._learn(beat)
 
     def _learn(self, beat: Beat) -> list[int]:
-        """What sleeps here and is not what sleeps there."""
+        """Update the peer's digests and return the locally followed groups in mismatched buckets."""
         still = not beat.whole and not beat.slept and self._followed_changes == self._followed.changes
         if still and self._mine == self._theirs:
             return []
@@ -167,7 +165,7 @@ class Rounds:
         return self._followed.of(dict.fromkeys(lost)) if lost else []
 
     def _compare(self, before: list[tuple[int, int]]) -> list[int]:
-        """Buckets that differed for long enough, with neither side moving."""
+        """Return the buckets that have differed for `mismatch_beats` heartbeats without changing."""
         lost = []
         for bucket, mine in enumerate(zip(self._followed.counts, self._followed.digests, strict=True)):
             moved = mine != self._mine[bucket] or before[bucket] != self._theirs[bucket]

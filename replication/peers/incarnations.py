@@ -1,9 +1,8 @@
-"""How a node's disk is known again: a life is one start of a node on it, and has a mark that was drawn at it.
+"""Node incarnations, used to detect a data directory that was rolled back or replaced.
 
-    start 1, mark a ── start 2, mark b ── start 3, mark c          the disk remembers its latest marks: its past
-                              └─ copied ── start 3, mark d         counts as far, but where c was seen, d is told
-
-The count alone would not do: an older copy of a disk, started often enough, comes to any number. Pure.
+Each start of a node is an incarnation with a sequence number and a random token. The disk keeps its recent tokens,
+and a peer checks that they include the last one it saw. Numbers alone are not enough, because an old copy of a
+disk can reach any number by restarting.
 """
 
 from __future__ import annotations
@@ -13,29 +12,29 @@ from dataclasses import dataclass
 from typing import Any
 
 MARK_BITS = 32
-"""Size of the number that is drawn at a start."""
+"""Size of the random token drawn at each start."""
 PAST_LIVES_MAX = 64
-"""Latest lives that a disk remembers, beside those in which it met another node last."""
+"""Recent incarnations kept on disk, in addition to the last one that each peer saw."""
 PAST_TOLD_MAX = 192
-"""Lives that a node may tell of at a handshake."""
+"""Maximum incarnations listed in a handshake."""
 
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """One start of a node. Life(0, 0) is before all."""
+    """One start of a node. Number 0 precedes all real incarnations."""
 
     number: int
     mark: int = 0
-    """0: it is not known."""
+    """Random token drawn at startup, or 0 if unknown."""
 
     def is_behind(self, former: Life) -> bool:
-        """Whether it can have come behind that one on the same disk."""
+        """Return whether this incarnation can have followed `former` on the same disk."""
         return self.number > former.number or (self.number == former.number and not former.mark)
 
     def is_of(self, number: int, past: Mapping[int, int]) -> bool:
-        """Whether a disk in its life `number`, with that past, has had this life, and not only one of its number.
+        """Return whether this incarnation is in the history `past` of a disk now at incarnation `number`.
 
-        A disk that tells no marks is known by its number alone.
+        If either side has no tokens, only the numbers are compared.
         """
         if number < self.number:
             return False
@@ -43,18 +42,18 @@ class Life:
 
 
 def remembered(past: Mapping[int, int], needed: Collection[int]) -> dict[int, int]:
-    """What is kept of a past: the latest lives, and the needed ones."""
+    """Trim an incarnation history to the most recent entries plus those in `needed`."""
     latest = sorted(past)[-PAST_LIVES_MAX:]
     return {number: past[number] for number in sorted({*latest, *needed} & past.keys())}
 
 
 def encode_past(past: Mapping[int, int]) -> list[int]:
-    """Flat, for a handshake: number, mark, number, mark..."""
+    """Flatten an incarnation history to [number, token, number, token, ...] for a handshake."""
     return [part for number in sorted(past) for part in (number, past[number])]
 
 
 def decode_past(told: Any) -> dict[int, int] | None:
-    """The past of `encode_past`; None for anything else."""
+    """Decode a flattened incarnation history, or return None if it is malformed."""
     if type(told) is not list or len(told) % 2 or len(told) > 2 * PAST_TOLD_MAX:
         return None
     if not all(type(part) is int and 0 <= part < 1 << 63 for part in told):

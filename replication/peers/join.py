@@ -1,13 +1,12 @@
-"""The other first word at a node's door: a node without an id asks to be let in.
+"""The join handshake, by which a new node gets its id from any cluster member.
 
-    newcomer ── JOIN ──> any node of the cluster      my disk, where I am reached
-              <── CHALLENGE ──                         are you there, and do you know the secret? (proof.py)
-              ── CONFIRM ──>
-              <── JOINED ──                            your id, the cluster's name, where its nodes are reached
-                                                       (or REFUSED, with a sentence)
+    new node ── JOIN ──> member      disk id and addresses
+             <── CHALLENGE ──        guards against replay (see auth.py)
+             ── CONFIRM ──>
+             <── JOINED ──           node id, cluster id and peer addresses (or REFUSED)
 
-It may ask as often as it likes: the same disk is always given the same id. A node that has an id already says so,
-and is told whether it is of this cluster. Pure, but for `ask`; docs/peer-protocol.md has the layouts.
+Joining is idempotent: the same disk always gets the same id. A node that already has an id sends it and learns
+whether it belongs to this cluster.
 """
 
 from __future__ import annotations
@@ -33,74 +32,74 @@ from replication.peers.protocol import (
 )
 
 MAGIC = "plait join"
-"""Opens a JOIN."""
+"""Magic string that identifies a JOIN."""
 JOIN = 5
 JOINED = 6
 CHALLENGE = 7
 TEXT_CHARACTERS_MAX = 280
-"""Characters of each text in a JOIN."""
+"""Maximum characters in each string of a JOIN."""
 NODES_MAX = 64
-"""Nodes that a JOINED names."""
+"""Maximum nodes listed in a JOINED."""
 
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """What a newcomer says."""
+    """A node's request to join the cluster."""
 
     disk: int
-    """The number of its data directory."""
+    """Id of the node's data directory."""
     name: str
     peer: str
-    """"host:port" at which other nodes reach it."""
+    """Advertised peer address, as host:port."""
     native: str
-    """"host:port" at which clients reach it; "": it does not say."""
+    """Advertised client address, as host:port, or empty if not given."""
     rack: str
     features: int
     cluster: str = ""
-    """The cluster that it is of already; "": of none."""
+    """Id of the cluster that the node already belongs to, or empty if none."""
     node: int = 0
-    """Its id there."""
+    """The node's existing id, or 0 if none."""
     min_version: int = VERSION_MIN
     max_version: int = VERSION_MAX
     extras: dict[str, Any] = field(default_factory=dict)
 
     def word(self) -> list[Any]:
-        """As the head of a frame."""
+        """Encode as a frame header."""
         head: list[Any] = [JOIN, MAGIC, self.min_version, self.max_version, self.disk, self.name, self.peer]
         return [*head, self.native, self.rack, self.features, self.cluster, self.node, self.extras]
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """What it is told."""
+    """The response to a successful join."""
 
     version: int
     cluster: str
-    """What the nodes call their cluster among themselves."""
+    """The cluster id used in peer handshakes."""
     node: int
-    """Its id from now on."""
+    """The id assigned to the joining node."""
     addresses: Mapping[int, str]
-    """"host:port" of the nodes."""
+    """Peer address (host:port) by node id."""
     extras: dict[str, Any] = field(default_factory=dict)
 
     def word(self) -> list[Any]:
-        """As the head of a frame."""
+        """Encode as a frame header."""
         nodes = [[node, address] for node, address in sorted(self.addresses.items())]
         return [JOINED, self.version, self.cluster, self.node, nodes, self.extras]
 
 
 def challenge_word() -> list[Any]:
-    """The other side's first word, as the head of a frame."""
+    """Return the frame header of a CHALLENGE."""
     return [CHALLENGE, {}]
 
 
 def is_join(head: list[Any]) -> bool:
-    """Whether a first word is a JOIN, and not a HELLO."""
+    """Return whether a connection's first message is a JOIN."""
     return len(head) > 1 and head[0] == JOIN and head[1] == MAGIC
 
 
 def read_join(head: list[Any]) -> Join:
-    """The JOIN in a head. Raises Refusal."""
+    """Parse a JOIN. Raises Refusal."""
     match head[2:]:
         case [int(least), int(most), *_] if least > VERSION_MAX or most < VERSION_MIN:
             mine = f"{VERSION_MIN} to {VERSION_MAX}"
@@ -121,21 +120,24 @@ def read_join(head: list[Any]) -> Join:
             texts, numbers = (name, peer, native, rack, cluster), (least, most, disk, features, node)
             if _sound(numbers) and max(map(len, texts)) <= TEXT_CHARACTERS_MAX:
                 return Join(disk, name, peer, native, rack, features, cluster, node, least, most, extras)
-    raise Refusal("malformed", "what came is no JOIN that this version can read; the connection ends")
+    raise Refusal("malformed", "malformed JOIN message; the connection ends")
 
 
 def read_challenge(head: list[Any]) -> dict[str, Any]:
-    """The extras of a CHALLENGE. Raises Told when it is a REFUSED, Refusal when it is anything else."""
+    """Parse a CHALLENGE and return its extras. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
         case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
             raise Told(code, sentence)
         case [int(kind), dict(extras)] if kind == CHALLENGE:
             return extras
-    raise Refusal("malformed", "a CHALLENGE was to come, and what came is none; the connection ends")
+    raise Refusal(
+        "malformed",
+        "expected a CHALLENGE message; check that --join names a node's peer address, not its client port",
+    )
 
 
 def read_joined(head: list[Any]) -> Joined:
-    """The JOINED in a head. Raises Told when it is a REFUSED, Refusal when it is anything else."""
+    """Parse a JOINED. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
         case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
             raise Told(code, sentence)
@@ -144,7 +146,7 @@ def read_joined(head: list[Any]) -> Joined:
             named = 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
             if named and addresses is not None and _sound((version, node)) and node:
                 return Joined(version, cluster, node, addresses, extras)
-    raise Refusal("malformed", "a JOINED was to come, and what came is none; the connection ends")
+    raise Refusal("malformed", "expected a valid JOINED message; the connection ends")
 
 
 def _addresses(nodes: list[Any]) -> dict[int, str] | None:
@@ -163,7 +165,7 @@ def _sound(numbers: tuple[int, ...]) -> bool:
 
 
 async def ask(stream: trio.abc.Stream, join: Join, proofs: Proofs) -> Joined:
-    """Say a JOIN over a new connection, which is of no use afterwards. Raises Refusal, and what streams raise."""
+    """Run the join handshake on a new, single-use connection. Raises Refusal or a stream error."""
     hearing = Hearing()
     await say_word(stream, proofs, join.word())
     await hear_word(stream, hearing, proofs, read_challenge)

@@ -1,17 +1,12 @@
-"""The link to one node: an actor that owns both connections, what waits for the node, and whether it is up.
+"""The link to one peer: its connections, send queues and failure detection.
 
-    send ──> Outbox ───┐                        ┌──> Household.deliver ──> group
-    beats ─────────────┼── control connection ──┤
-    ask ──> Channels ──┴── bulk connection ─────┴──> Household.answer
+The control connection carries Raft messages and heartbeats, and the bulk connection carries RPCs. Both are
+bidirectional and either node may dial them. A newly confirmed connection replaces the old one, whose frames are
+then ignored. This is safe because a node dials only after abandoning its previous connection.
 
-There is one connection of each kind, used both ways and dialled by either side (dialling.py). One that is
-confirmed replaces the one before; from that moment on nothing of the old one is heard. That is right because a
-side dials only when it has given up what it had.
-
-**Up** is a node that was heard on the control connection within `silence_ms`; **down** one that was not, or whose
-address answers that nobody listens there any more, or that came back as another process (down, then up). A
-connection that breaks is only made anew: what waits goes out then, and the groups that had spoken on it are told
-that messages may be lost.
+A peer is down if its control connection is silent for `silence_ms` or its address refuses connections. A restarted
+peer is reported down, then up. A broken connection alone only causes a reconnect: queued Raft messages are kept,
+and groups that recently sent appends are notified that those may be lost.
 """
 
 from __future__ import annotations
@@ -22,12 +17,11 @@ from typing import Any, Protocol
 import structlog
 
 from plait.wire.errors import BadRequest, Unavailable
-from replication.peers.auth import Proofs
 from replication.peers.channels import Answer, Channels, Heard
 from replication.peers.codec import decode_messages, encode_message
 from replication.peers.connection import Connection
 from replication.peers.counters import Counters
-from replication.peers.dialer import Dialler
+from replication.peers.dialer import Dialler, House
 from replication.peers.heartbeats import Rounds, Sleepers, read_beat
 from replication.peers.incarnations import Life
 from replication.peers.protocol import (
@@ -44,63 +38,43 @@ from replication.peers.protocol import (
     unseal,
 )
 from replication.peers.send_queue import Outbox
-from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message
 from replication.runtime.actor import Actor, Host, Promise, rejected
-from replication.runtime.environment import Buffer, Environment
+from replication.runtime.environment import Buffer
 
 _logger = structlog.get_logger("plait.peers")
 
 NS_PER_MS = 1_000_000
 REMEMBER_BEATS = 10
-"""Beats for which the groups that sent appends are remembered, so that they hear of a connection that broke."""
+"""Minimum heartbeats after sending an append during which a group is notified of a broken connection."""
 
 
-class Household(Protocol):
-    """What a link asks of the node's `Peers`."""
+class Household(House, Protocol):
+    """The part of `Peers` that a link and its dialers use."""
 
-    environment: Environment
-    identity: Identity
-    process: int
-    settings: PeerSettings
     counters: Counters
 
-    def proofs(self, role: str) -> Proofs:
-        """For one handshake, in which this node has that role."""
-
-    def seen(self, node: int) -> Life:
-        """The last life of that node that was seen."""
-
-    async def meet(self, who: Identity) -> None:
-        """Remember that life of the node for good, before anything is made of it. Raises Refusal."""
-
-    def is_welcome(self, node: int, kind: str) -> bool:
-        """A connection of that node and kind was welcomed and waits for its CONFIRM."""
-
     def saw(self, node: int, life: Life) -> None:
-        """A connection with that life of the node was made."""
+        """Record that this incarnation of the node has connected."""
 
     def node_changed(self, node: int, up: bool) -> None:
-        """It came or went."""
+        """Report that a node came up or went down."""
 
     def deliver(self, node: int, group: int, message: Message) -> None:
-        """A message came."""
+        """Pass a received Raft message to its group."""
 
     def unreachable(self, node: int, groups: Sequence[int]) -> None:
-        """Their messages to the node may be lost."""
+        """Notify groups that their messages to the node may have been lost."""
 
     def wake(self, groups: Sequence[int]) -> None:
-        """They sleep, and are not to."""
+        """Wake these quiesced groups."""
 
     def answer(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        """A question came."""
-
-    def refused(self, node: int, refusal: Refusal) -> None:
-        """The node will not have this one, or this one not the node."""
+        """Dispatch an incoming request to its channel's handler."""
 
 
 class PeerLink(Actor):
-    """Everything between this node and one other."""
+    """Actor that owns all communication with one peer."""
 
     def __init__(self, host: Host, node: int, household: Household, led: Sleepers, followed: Sleepers) -> None:
         super().__init__(host, f"peer/{node}")
@@ -116,30 +90,20 @@ class PeerLink(Actor):
         self._outbox = Outbox(self._settings)
         self._channels = Channels(node, self._settings, self._serve)
         self.diallers = {kind: Dialler(self, kind, household) for kind in KINDS}
-        self._heard_ns = 0  # as of the last control connection that was lost
-        self._came: tuple[Life, int] | None = None  # (life, process) of what is connected, or was the last time
+        self._heard_ns = 0  # last receive time of the previous control connection
+        self._came: tuple[Life, int] | None = None  # (incarnation, process) that last connected
         self._beat_due_ns = 0
         self._bulk_beat_due_ns = 0
         self._beats_to_send = dict.fromkeys(KINDS, False)
-        self._tick_ns = 0  # when the alarm that is set was to ring
+        self._tick_ns = 0  # when the current alarm is due
         self._unreachable: dict[int, None] = {}
-        self._spoke: tuple[dict[int, None], dict[int, None]] = ({}, {})  # groups that sent appends: now, before
+        self._spoke: tuple[dict[int, None], dict[int, None]] = ({}, {})  # append senders: this period, the last
         self._beats_until_turn = REMEMBER_BEATS
 
-    @property
-    def questions_asked(self) -> int:
-        """Of this node, not answered yet."""
-        return self._channels.outstanding
-
-    @property
-    def questions_served(self) -> int:
-        """Of the other node, not answered yet."""
-        return self._channels.serving
-
-    # what this node wants sent
+    # sending
 
     def send(self, group: int, message: Message) -> None:
-        """Never waits; drops where the node is down or too much waits for it."""
+        """Queue a Raft message without blocking. It is dropped if the peer is down or the queue is full."""
         if not self.up:
             self._household.counters.dropped_down += 1
         elif self._outbox.post(group, message):
@@ -153,7 +117,7 @@ class PeerLink(Actor):
             self._unreachable[group] = None
 
     def ask(self, channel: str, head: list[Any], payload: Sequence[Buffer], timeout_ms: int) -> Promise[Heard]:
-        """See Peers.ask."""
+        """Send a request on the bulk connection. See `Peers.call` for the errors."""
         connection = self.connections[BULK]
         if connection is None:
             return rejected(Unavailable(f"node {self.node} is not connected; nothing was done; try again"))
@@ -167,7 +131,7 @@ class PeerLink(Actor):
         return promise
 
     def _notify_bulk(self) -> None:
-        """There may be something to send: an answer, or that a question is called off."""
+        """Wake the bulk writer to send a response or cancellation."""
         connection = self.connections[BULK]
         if connection is not None:
             connection.notify()
@@ -175,11 +139,10 @@ class PeerLink(Actor):
     # connections
 
     def has(self, kind: str) -> bool:
-        """There is a connection of that kind."""
         return self.connections[kind] is not None
 
     def adopt(self, connection: Connection, who: Identity, process: int) -> None:
-        """From now on this is the connection of its kind. Raises Refusal when the other side has lived on."""
+        """Make this the active connection of its kind. Raises Refusal for a removed node or stale incarnation."""
         if self.stopped:
             raise Refusal(FORGOTTEN, f"node {self.node} was removed from this cluster")
         judge_life(who, self._household.seen(self.node))
@@ -204,7 +167,7 @@ class PeerLink(Actor):
         self._set_alarm()
 
     async def run(self, connection: Connection) -> None:
-        """Run a connection that was adopted."""
+        """Run an adopted connection until it closes."""
         began_ns = self._clock.monotonic_ns()
         await connection.run(self)
         lasted = self._clock.monotonic_ns() - began_ns >= self._settings.silence_ms * NS_PER_MS
@@ -213,12 +176,12 @@ class PeerLink(Actor):
             self._drop(connection.kind)
 
     def bytes_now(self) -> tuple[int, int]:
-        """(sent, received) on the connections that stand."""
+        """Return the bytes (sent, received) on the open connections."""
         standing = [connection for connection in self.connections.values() if connection is not None]
         return sum(each.bytes_sent for each in standing), sum(each.bytes_received for each in standing)
 
     def _drop(self, kind: str) -> None:
-        """The connection of this kind is none any more; what was under way on it may be lost."""
+        """Close the connection of this kind and report that its in-flight messages may be lost."""
         connection = self.connections[kind]
         if connection is None:
             return
@@ -243,7 +206,7 @@ class PeerLink(Actor):
             self._household.unreachable(self.node, groups)
 
     def go_down(self, reason: str) -> None:
-        """The node is not there: end its connections, drop what waits for it, tell the groups."""
+        """Mark the peer as down, close its connections, drop its queued messages and notify the groups."""
         was_up, self.up = self.up, False
         self._outbox.clear()
         self._unreachable.clear()
@@ -257,10 +220,9 @@ class PeerLink(Actor):
                 _logger.warning("node is down", node=self.node, reason=reason)
             self._household.node_changed(self.node, False)
 
-    # frames (connection.End)
+    # connection.FrameHandler
 
     def next_frame(self, connection: Connection) -> Buffer | None:
-        """See connection.End."""
         kind = connection.kind
         if self.connections[kind] is not connection:
             return None
@@ -293,7 +255,6 @@ class PeerLink(Actor):
         return seal(CONTROL_WORDS, words, parts)
 
     def hear(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
-        """See connection.End."""
         if self.connections[connection.kind] is not connection:
             self._household.counters.frames_ignored += 1
             return
@@ -304,7 +265,9 @@ class PeerLink(Actor):
             self._channels.hear(words, raw)
             connection.notify()
         else:
-            raise BadRequest("a peer's frame is none of this connection's; the connection ends")
+            raise BadRequest(
+                f"unexpected frame of kind {kind} on a {connection.kind} connection; the connection ends"
+            )
 
     def _hear_control(self, words: list[Any], raw: memoryview) -> None:
         beat = None if words[0] is None else read_beat(words[0])
@@ -325,10 +288,10 @@ class PeerLink(Actor):
         promise.then(lambda _: self._notify_bulk())
         return promise
 
-    # time
+    # timers
 
     def handle(self, messages: list[Any]) -> None:
-        """The mailbox only wakes it: everything is decided by what is there and by the time."""
+        """Report dropped messages and run due timers. Mailbox messages only wake the actor."""
         if self._unreachable:
             groups, self._unreachable = sorted(self._unreachable), {}
             self._household.unreachable(self.node, groups)
@@ -340,7 +303,7 @@ class PeerLink(Actor):
         self._set_alarm()
 
     def _forgive(self, now_ns: int) -> None:
-        """After a pause of this process, what was sent to it meanwhile is still in the socket: not silence."""
+        """Exclude a pause of this process from the peer's silence, since its data may be unread in the socket."""
         late_ns = now_ns - self._tick_ns if self._tick_ns else 0
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
             for connection in self.connections.values():
@@ -385,21 +348,21 @@ class PeerLink(Actor):
         if due and not self.stopped:
             self.host.alarm(self._tick_ns, self, None)
 
-    # dialling
+    # dialing
 
     def connect_to(self, address: tuple[str, int]) -> None:
-        """Keep up both connections from now on, by way of this address."""
+        """Maintain both connections to the peer at this address."""
         self.address = address
         for dialler in self.diallers.values():
             dialler.begin(address)
 
     def address_refused(self) -> None:
-        """Nobody listens at the node's address: its process is gone, unless it is heard all the same."""
+        """Mark the peer as down after "connection refused", unless a control connection is still open."""
         if self.up and self.connections[CONTROL] is None:
             self.go_down("its address refuses connections")
 
     def stop(self) -> None:
-        """End the link; groups are told that the node is down."""
+        """Stop the link and notify the groups that the peer is down."""
         for dialler in self.diallers.values():
             dialler.stop()
         super().stop()
@@ -407,6 +370,6 @@ class PeerLink(Actor):
 
 
 def _next(now_ns: int, every_ms: int) -> int:
-    """The next multiple: all links of a node beat in the same turns, so that an idle node wakes less often."""
+    """Return the next multiple of the interval. Aligned heartbeats let an idle node wake less often."""
     every_ns = every_ms * NS_PER_MS
     return (now_ns // every_ns + 1) * every_ns

@@ -1,7 +1,4 @@
-"""Telling groups about nodes: in order, and in slices, for thousands of groups may be concerned.
-
-node_changed(7, down) ──> queue ──> 256 groups now, 256 in the next turn, ...
-"""
+"""Delivers node events to Raft groups in order, in batches so that the event loop is not blocked."""
 
 from __future__ import annotations
 
@@ -17,32 +14,32 @@ from replication.runtime.actor import Actor, Host, MailboxFull
 _logger = structlog.get_logger("plait.peers")
 
 SLICE_GROUPS = 256
-"""Groups told in one turn."""
+"""Groups notified per actor turn."""
 
 
 class GroupMember(Protocol):
-    """A group's replica, as the links see it. All calls are synchronous, come on the loop, and return at once."""
+    """The replica interface that peer links use. All methods run on the event loop and must not block."""
 
     group: int
 
     def receive(self, node_id: int, message: Message) -> None:
-        """A message came from a replica on that node. May raise MailboxFull: then it is lost, as messages are."""
+        """Accept a Raft message from a node. May raise MailboxFull, which drops the message."""
 
     def node_down(self, node_id: int) -> None:
-        """Nothing is heard of the node any more."""
+        """Handle a node going down."""
 
     def node_up(self, node_id: int) -> None:
-        """The node is there (again); it may have been restarted."""
+        """Handle a node coming up, possibly after a restart."""
 
     def unreachable(self, node_id: int) -> None:
-        """Messages to the node were dropped, or may be lost."""
+        """Handle the possible loss of messages sent to a node."""
 
     def wake(self) -> None:
-        """It sleeps, and somebody else seems not to: it is to wake up."""
+        """Leave quiescence because another replica appears to be awake."""
 
 
 class News(Actor):
-    """Tells the groups of a node what happened. Its mailbox only wakes it: what is to be told waits in here."""
+    """Queues node events and delivers them to the local Raft groups. Mailbox messages only wake the actor."""
 
     def __init__(self, host: Host, members: dict[int, GroupMember]) -> None:
         super().__init__(host, "peers/news")
@@ -50,10 +47,10 @@ class News(Actor):
         self._changes: deque[tuple[int, bool]] = deque()
         self._telling: deque[tuple[int, Callable[[GroupMember], None]]] = deque()
         self.missed = 0
-        """Words that a group had no room for."""
+        """Number of events dropped because a group's mailbox was full."""
 
     def node_changed(self, node: int, up: bool) -> None:
-        """To be told to every group. What was taken back before anybody heard of it is not told."""
+        """Queue an up or down event for all groups, coalescing undelivered events of a flapping node."""
         waiting = [found for found in self._changes if found[0] == node]
         if len(waiting) >= 2 and waiting[0][1] == up:
             for found in waiting[1:]:
@@ -63,15 +60,15 @@ class News(Actor):
         self._go_on()
 
     def unreachable(self, node: int, groups: Iterable[int]) -> None:
-        """To be told to these groups."""
+        """Queue an `unreachable` event for these groups."""
         self._tell(groups, lambda member: member.unreachable(node))
 
     def wake(self, groups: Iterable[int]) -> None:
-        """To be told to these groups."""
+        """Queue a `wake` event for these groups."""
         self._tell(groups, _wake)
 
     def handle(self, messages: list[Any]) -> None:
-        """Tell the next slice."""
+        """Deliver the next batch of events."""
         for _ in range(SLICE_GROUPS):
             if not self._telling and not self._next_change():
                 return
@@ -82,7 +79,7 @@ class News(Actor):
                     tell(member)
                 except MailboxFull:
                     self.missed += 1
-                except Exception as error:  # a defect of one group must not keep the news from the others
+                except Exception as error:  # a bug in one group must not block events for the others
                     _logger.error("group failed at news of a node", group=group, exc_info=error)
         self._go_on()
 

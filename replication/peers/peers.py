@@ -1,9 +1,4 @@
-"""`Peers`: a node's links to the other nodes of its cluster, and the door at which they knock.
-
-group ── send ──> PeerLink (link.py) ──> node                 node ──> PeerLink ──> receive ──> group
-anyone ── ask ──>                                             node ──> serve(channel) ──> anyone
-News (news.py) ── node_up, node_down, unreachable, wake ──> groups
-"""
+"""The peer transport: listens for other nodes and routes Raft messages and RPCs over one link per node."""
 
 from __future__ import annotations
 
@@ -47,16 +42,16 @@ from replication.runtime.environment import Buffer, Environment
 _logger = structlog.get_logger("plait.peers")
 
 ACCEPT_BACKOFF_MS = 100
-"""Milliseconds without accepting after the machine refused a connection (no file descriptors, no memory)."""
+"""Pause after accept() fails, for example for lack of file descriptors or memory."""
 PROCESS_BITS = 62
-"""Size of the number that a process draws for itself."""
+"""Size of the random id that identifies a process."""
 
 Handler = Callable[[int, list[Any], memoryview], Promise[Answer]]
-"""Answers a question of a node: (node, head, payload) to a promise of (head, payload)."""
+"""Request handler: takes (node, header, payload) and returns a promise of (header, payload)."""
 
 
 class Peers:
-    """Links to the other nodes of the cluster. Nothing here waits for a node: what cannot be sent is dropped."""
+    """Links to the other nodes of the cluster. Sending never blocks; undeliverable messages are dropped."""
 
     def __init__(
         self,
@@ -66,28 +61,28 @@ class Peers:
         settings: PeerSettings | None = None,
         key: ClusterKey | None = None,
     ) -> None:
-        """`key`: what the nodes of this cluster prove to each other that they have; None: nothing is proven."""
+        """`key` authenticates handshakes. Without one, peers are not authenticated."""
         self.environment = environment
         self.identity = identity
         self.settings = settings or PeerSettings()
         self.counters = Counters()
         self.process = environment.random.getrandbits(PROCESS_BITS)
         self.lives: dict[int, Life] = {}
-        """The last life seen of each node; whoever keeps it over restarts fills it in first."""
+        """Last known incarnation of each node. The owner loads persisted values before connecting."""
         self.keep: Callable[[int, Life], Awaitable[None]] = _keep_nothing
-        """Awaited before a node is let in in a life that was not seen: it is remembered for good on return."""
+        """Hook that persists a peer's new incarnation before the peer is admitted."""
         self.members_only = False
-        """Whether nodes are turned away to which no link was asked for, and which are none that may be new."""
+        """Whether to refuse unknown nodes, except those whose id shows that they may have just joined."""
         self.on_outlived: Callable[[str], None] = lambda sentence: None
-        """Called with the sentence when a node that was dialled says that this one's disk is an older one."""
+        """Called with the refusal message when a peer reports that this node's disk was rolled back."""
         self.on_forgotten: Callable[[str], None] = lambda sentence: None
-        """The same when it says that this one was removed from the cluster."""
+        """Called with the refusal message when a peer reports that this node was removed from the cluster."""
         self.let_in: Callable[[Join], Awaitable[Joined]] = _let_nobody_in
-        """Awaited for whoever has no id yet, and wants to be a node of this cluster. Raises Refusal."""
+        """Hook that handles a join request. Raises Refusal."""
         self.on_node: list[Callable[[int, bool], None]] = []
-        """Called with every node that comes up or goes down, in the moment in which that is seen."""
+        """Callbacks invoked with (node, up) as soon as a node comes up or goes down."""
         self.refusals: dict[int, str] = {}
-        """Why there is no link to a node, for people: the last refusal's sentence, until it is connected."""
+        """Latest handshake refusal message for each node, cleared when the node connects."""
         self._key = key
         self._host = host
         self._links: dict[int, PeerLink] = {}
@@ -95,19 +90,19 @@ class Peers:
         self._news = News(host, self._members)
         self._handlers: dict[str, Handler] = {}
         self._forgotten: dict[int, None] = {}
-        self._sleepers: dict[int, tuple[Sleepers, Sleepers]] = {}  # node: led here, led there
-        self._asleep: dict[int, list[Sleepers]] = {}  # group: where it is counted
+        self._sleepers: dict[int, tuple[Sleepers, Sleepers]] = {}  # node -> (led here, led there)
+        self._asleep: dict[int, list[Sleepers]] = {}  # group -> the sets that contain it
         self._line = Line(host, Campaigns(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS))
         self._listeners: list[trio.abc.Listener[trio.abc.Stream]] = []
         self._accepting = trio.CancelScope()
         self._knocking: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
         self._knocks = 0
-        self._welcome_now: dict[tuple[int, str], int] = {}  # (node, kind): how many wait for their CONFIRM
+        self._welcome_now: dict[tuple[int, str], int] = {}  # (node, kind) -> handshakes awaiting CONFIRM
 
-    # the door
+    # listener
 
     async def listen(self, host: str, port: int) -> tuple[str, int]:
-        """Let other nodes connect; the (host, port) that they can use. Raises OSError."""
+        """Start accepting peer connections and return the bound (host, port). Raises OSError."""
         listeners = await self.environment.network.listen(host, port)
         self._listeners += listeners
         for listener in listeners:
@@ -115,9 +110,9 @@ class Peers:
         return self.environment.network.address_of(listeners[0])
 
     async def close(self) -> None:
-        """End everything: first the door, so that those who dial again find that this node is gone."""
+        """Close the listeners, then the links, so that peers that redial see at once that this node is gone."""
         self._accepting.cancel()
-        with trio.CancelScope(shield=True):  # closing does not wait, and all of them must be closed
+        with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
             for listener in self._listeners:
                 await listener.aclose()
         for scope in list(self._knocking.values()):
@@ -130,38 +125,38 @@ class Peers:
     # nodes
 
     def connect_to(self, node: int, host: str, port: int) -> None:
-        """Keep up a link to that node from now on, by way of that address (a new one replaces the old one)."""
+        """Maintain a link to a node at this address, replacing any previous address."""
         assert node != self.identity.node_id, "a node has no link to itself"
         self._forgotten.pop(node, None)
         link = self._links.get(node) or self._new_link(node)
         link.connect_to((host, port))
 
     def forget(self, node: int) -> None:
-        """The node is no part of the cluster any more: end the link, and refuse the node from now on."""
+        """Close the link to a removed node and refuse its future connections."""
         self._forgotten[node] = None
         link = self._links.pop(node, None)
         if link is not None:
             link.stop()
 
     def is_up(self, node_id: int) -> bool:
-        """The node was heard of within `silence_ms`. This node itself always is."""
+        """Return whether the node was heard from within `silence_ms`. The local node is always up."""
         link = self._links.get(node_id)
         return link.up if link is not None else node_id == self.identity.node_id
 
     def nodes_up(self) -> list[int]:
-        """All of them, in order, without this one."""
+        """Return the sorted ids of the live peers, excluding this node."""
         return sorted(node for node, link in self._links.items() if link.up)
 
     def link(self, node_id: int) -> PeerLink:
-        """The link to a node, for a look at it. Raises KeyError for a node that is not known."""
+        """Return the link to a node. Raises KeyError if the node is unknown."""
         return self._links[node_id]
 
     def nodes_known(self) -> list[int]:
-        """The nodes to which there is a link, up or not, in order."""
+        """Return the sorted ids of all linked peers, up or down."""
         return sorted(self._links)
 
     def bytes_total(self) -> tuple[int, int]:
-        """(sent, received) since the start, on all connections."""
+        """Return the bytes (sent, received) on all connections since startup."""
         now = [link.bytes_now() for link in self._links.values()]
         counters = self.counters
         return (
@@ -169,28 +164,23 @@ class Peers:
             counters.bytes_received + sum(received for _, received in now),
         )
 
-    @property
-    def knocking(self) -> int:
-        """Connections that have not said who they are yet."""
-        return len(self._knocking)
-
     # groups
 
     def add(self, member: GroupMember) -> None:
-        """Messages for the group go to this member from now on, and it is told which nodes are silent now."""
+        """Register a replica to receive its group's messages, and tell it which nodes are down."""
         self._members[member.group] = member
         for node, link in self._links.items():
             if not link.up:
                 member.node_down(node)
 
     def remove(self, group: int) -> None:
-        """The group has no replica here any more."""
+        """Unregister a group's local replica."""
         self._members.pop(group, None)
         self.awake(group)
         self.campaign_over(group)
 
     def send(self, group_id: int, node_id: int, message: Message) -> None:
-        """Have a message sent to the group's replica on that node, with the end of this turn; or it is dropped."""
+        """Queue a Raft message for the group's replica on a node. Delivery is best effort."""
         link = self._links.get(node_id)
         if link is None:
             self.counters.dropped_down += 1
@@ -198,9 +188,9 @@ class Peers:
             link.send(group_id, message)
 
     def asleep(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
-        """The replica fell asleep. On the leader's node, `follower_nodes` are those that agreed.
+        """Record that a replica quiesced. On the leader, `follower_nodes` lists the nodes that agreed.
 
-        Both sides' counts are compared with every beat; a group that sleeps on one side only is woken (`wake`).
+        Node heartbeats compare these records and wake any group that is quiesced on one side only.
         """
         self.awake(group)
         mine = self.identity.node_id
@@ -213,79 +203,72 @@ class Peers:
         self._asleep[group] = places
 
     def awake(self, group: int) -> None:
-        """The replica sleeps no more. To be called whenever it wakes, for whatever reason."""
+        """Record that a replica left quiescence. Must be called on every wake-up."""
         for sleepers in self._asleep.pop(group, ()):
             sleepers.discard(group)
 
     def may_campaign(self, group: int, turn: Callable[[], None]) -> bool:
-        """Whether the group may campaign now. False: it stands in line, and `turn` is called when it may.
+        """Return whether the group may campaign now. If not, the callback runs when it gets an election slot.
 
-        Either way it has a place then, until `campaign_over`, or until `campaign_ms` have passed.
+        The group holds the slot until `end_campaign` is called or `campaign_ms` has passed.
         """
         may = self._line.may_start(group, turn)
         self.counters.campaigns += may
         return may
 
     def campaign_over(self, group: int) -> None:
-        """The group knows a leader, leads, or gave up: it neither needs its place nor stands in line."""
+        """Release the group's election slot or stop waiting for one."""
         self._line.ended(group)
 
     # channels
 
     def serve(self, channel: str, handler: Handler) -> None:
-        """Have questions on that channel answered. The handler returns at once; what it raises is answered too."""
+        """Register a channel's request handler. It must not block; its exceptions become error responses."""
         self._handlers[channel] = handler
 
     def ask(
         self, node_id: int, channel: str, head: list[Any], payload: Sequence[Buffer] = (), timeout_ms: int = 10_000
     ) -> Promise[Heard]:
-        """Ask a node; a promise of (head, payload). Raises BadRequest for what can never be sent.
+        """Send a request to a node and return a promise of the response's (header, payload).
 
-        Rejected with Unavailable if the question was not sent whole, OutcomeUnknown if it was and no answer came,
-        Overloaded beyond what may be outstanding, and whatever the other side rejects it with. Buffers of the
-        payload must not change until the promise is done.
+        Raises BadRequest if the request is invalid or too large. The promise fails with Unavailable if the request
+        was not fully sent, OutcomeUnknown if it was sent but not answered, Overloaded if too much is in flight, or
+        the remote handler's error. Payload buffers must not change until the promise is done.
         """
         link = self._links.get(node_id)
         if link is None:
             return rejected(Unavailable(f"node {node_id} is not known here; nothing was done"))
         return link.ask(channel, head, payload, timeout_ms)
 
-    # what links ask (link.Household)
+    # link.LinkOwner
 
     def proofs(self, role: str) -> Proofs:
-        """See link.Household."""
         return Proofs(self._key, role, self.environment.random)
 
     def seen(self, node: int) -> Life:
-        """See link.Household."""
         return self.lives.get(node, Life(0))
 
     async def meet(self, who: Identity) -> None:
-        """See dialling.House."""
         if self.seen(who.node_id) == who.life:
             return
         try:
             await self.keep(who.node_id, who.life)
         except OSError as error:
-            raise Refusal("disk", f"this node's disk cannot keep that it met you: {error}") from error
+            raise Refusal("disk", f"cannot persist the incarnation of node {who.node_id}: {error}") from error
 
     def is_welcome(self, node: int, kind: str) -> bool:
-        """See link.Household."""
         return (node, kind) in self._welcome_now
 
     def saw(self, node: int, life: Life) -> None:
-        """See link.Household."""
         self.refusals.pop(node, None)
         self.lives[node] = life
 
     def node_changed(self, node: int, up: bool) -> None:
-        """See link.Household."""
         self._news.node_changed(node, up)
         for told in self.on_node:
             told(node, up)
 
     def deliver(self, node: int, group: int, message: Message) -> None:
-        """See link.Household."""
         member = self._members.get(group)
         if member is None:
             self.counters.unknown_group += 1
@@ -296,15 +279,12 @@ class Peers:
             self.counters.mailbox_full += 1
 
     def unreachable(self, node: int, groups: Sequence[int]) -> None:
-        """See link.Household."""
         self._news.unreachable(node, groups)
 
     def wake(self, groups: Sequence[int]) -> None:
-        """See link.Household."""
         self._news.wake(groups)
 
     def answer(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        """See link.Household."""
         handler = self._handlers.get(channel)
         if handler is None:
             return rejected(
@@ -314,12 +294,11 @@ class Peers:
             return handler(node, head, payload)
         except PlaitError as error:
             return rejected(error)
-        except Exception as error:  # a defect of one handler must not end the link and all that goes over it
+        except Exception as error:  # a bug in one handler must not close the link
             _logger.error("question not answered", node=node, channel=channel, exc_info=error)
             return rejected(error)
 
     def refused(self, node: int, refusal: Refusal) -> None:
-        """See link.Household."""
         self.counters.handshakes_refused += 1
         if self.refusals.get(node) != refusal.sentence:
             self.refusals[node] = refusal.sentence
@@ -330,7 +309,7 @@ class Peers:
             elif refusal.code == FORGOTTEN:
                 self.on_forgotten(refusal.sentence)
 
-    # those who knock
+    # incoming connections
 
     async def _accept(self, listener: trio.abc.Listener[trio.abc.Stream]) -> None:
         clock = self.environment.clock
@@ -338,7 +317,7 @@ class Peers:
             while True:
                 try:
                     stream = await listener.accept()
-                except OSError as error:  # the machine has no room now; those that wait stay in the queue
+                except OSError as error:  # out of resources; pending connections stay in the listen backlog
                     self.counters.accept_errors += 1
                     _logger.warning("cannot accept a node", error=str(error))
                     await clock.sleep_until(clock.monotonic_ns() + ACCEPT_BACKOFF_MS * NS_PER_MS)
@@ -352,7 +331,7 @@ class Peers:
                 self.environment.tasks.spawn("peer knocks", self._meet, stream, self._knocks, scope)
 
     def _push_out(self) -> None:
-        """The oldest goes: who means well is done with its handshake in a moment."""
+        """Cancel the oldest pending handshake, since legitimate peers finish quickly."""
         _, scope = self._knocking.popitem(last=False)
         scope.cancel()
 
@@ -363,7 +342,7 @@ class Peers:
                 met = await self._shake_hands(stream)
             self.counters.handshakes_late += scope.cancelled_caught or limit.cancelled_caught
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # it left, which is its right
+            pass  # the peer disconnected
         finally:
             self._knocking.pop(number, None)
             if met is None:
@@ -375,7 +354,7 @@ class Peers:
     async def _shake_hands(self, stream: trio.abc.Stream) -> tuple[PeerLink, Connection] | None:
         hearing, proofs = Hearing(), self.proofs(ACCEPTOR)
         try:
-            # its proof comes before anything that a stranger could learn or leave something by
+            # Authenticate before revealing or storing anything.
             hello = await hear_word(stream, hearing, proofs, _read_first)
             if isinstance(hello, Join):
                 await self._let_in(stream, hello, hearing, proofs)
@@ -392,7 +371,7 @@ class Peers:
             return None
 
     async def _let_in(self, stream: trio.abc.Stream, join: Join, hearing: Hearing, proofs: Proofs) -> None:
-        """A JOIN may be a copy: nothing is done for it before the newcomer has shown that it is there."""
+        """Handle a JOIN. It could be a replay, so act only after the sender has answered a challenge."""
         await say_word(stream, proofs, challenge_word())
         await hear_word(stream, hearing, proofs, read_confirm)
         joined = await self.let_in(join)
@@ -404,8 +383,8 @@ class Peers:
         if node in self._forgotten:
             raise Refusal(
                 FORGOTTEN,
-                f"node {node} was removed from this cluster: it cannot come back as it was; "
-                "with an empty data directory it can --join as a new node",
+                f"node {node} was removed from this cluster; start it with an empty data directory and "
+                "--join as a new node",
             )
         link = self._links.get(node)
         if link is not None:
@@ -416,8 +395,10 @@ class Peers:
         return version
 
     def _may_be_new(self, node: int) -> bool:
-        """Ids are given in their order: that one may have joined since this node last heard who there is. If it
-        leads by now, nobody but it could tell."""
+        """Return whether the id is above all known ones, so that the node may have joined recently.
+
+        Such a node must be admitted: if it is now the leader, no other node can report the new membership.
+        """
         asked_for = (other for other, link in self._links.items() if link.address is not None)
         return node > max(self.identity.node_id, *asked_for, *self._forgotten, 0)
 
@@ -453,7 +434,7 @@ class Peers:
         return link
 
     def _stranger(self, node: int) -> PeerLink:
-        """A link to a node that comes by itself, in the place of such that are gone. Raises Refusal."""
+        """Create a link for an unknown node, evicting dead unknown nodes at the limit. Raises Refusal if full."""
         if len(self._links) >= self.settings.peers_max:
             for other, link in list(self._links.items()):
                 if link.address is None and not link.up:
@@ -477,8 +458,8 @@ def _read_first(word: list[Any]) -> Hello | Join:
 
 
 async def _let_nobody_in(join: Join) -> Joined:
-    raise Refusal("busy", "this node is not a member of its cluster yet: ask again, or another one")
+    raise Refusal("busy", "this node is not a member of its cluster yet: retry, or try another node")
 
 
 async def _keep_nothing(node: int, life: Life) -> None:
-    """For those who need not know it after their end."""
+    """Default hook for owners that do not persist incarnations."""

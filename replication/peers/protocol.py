@@ -1,18 +1,17 @@
-"""The peer protocol: how two nodes of a cluster get to know each other, and the frames that they exchange then.
+"""The peer protocol's handshake messages and checksummed frames, without I/O.
 
-    dialler ── HELLO ──> acceptor        who I am, whom I mean, which kind of connection
-            <── WELCOME ──               who I am, the version that we speak      (or REFUSED, with a sentence)
-            ── CONFIRM ──>               from now on this connection counts
-            <── sealed frames ──>
+    dialer ── HELLO ──> acceptor      identity, target node and connection kind
+           <── WELCOME ──             identity and negotiated version (or REFUSED)
+           ── CONFIRM ──>             the connection becomes active
+           <── sealed frames ──>
 
-Three steps and not two: an acceptor gives up nothing for a connection whose dialler may have left it already,
-and both sides can prove that they know the cluster's secret, with what is said now (proof.py; the `extras`).
+The third step keeps the acceptor from replacing a connection with one that the dialer has abandoned. It also lets
+both sides authenticate against a fresh nonce (see auth.py).
 
-    frame  = length u32 | head length u16 | head: CBOR array | payload               (plait/wire/frames.py)
-    sealed = head [kind, size of the words]; payload: crc32c u32 | words: CBOR array | raw bytes
+    frame  = length u32 | header length u16 | header: CBOR array | payload      (plait/wire/frames.py)
+    sealed = header [kind, size of fields]; payload: crc32c u32 | fields: CBOR array | raw bytes
 
-The checksum covers kind, size, words and raw bytes: a flipped bit in a commit index is as bad as one in a payload.
-Pure. docs/peer-protocol.md has the layouts.
+The checksum covers kind, size, fields and raw bytes, since a corrupt commit index is as harmful as corrupt data.
 """
 
 from __future__ import annotations
@@ -29,28 +28,28 @@ from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer
 
 VERSION_MIN = 1
-"""Oldest version of the peer protocol that this node speaks."""
+"""Oldest supported peer protocol version."""
 VERSION_MAX = 1
-"""Newest one."""
+"""Newest supported peer protocol version."""
 MAGIC = "plait peer"
-"""Opens a HELLO: whoever says anything else has come to the wrong door."""
+"""Magic string that identifies a HELLO."""
 HANDSHAKE_BYTES_MAX = 4_096
-"""Largest frame of a handshake."""
+"""Maximum size of a handshake frame."""
 FRAME_BYTES_MAX = 80 << 20
-"""Largest frame that is taken from a peer: the largest record, what is around it, and the words."""
+"""Maximum frame size accepted from a peer. Fits the largest record plus overhead."""
 WORDS_BYTES_MAX = 1 << 20
 """Largest CBOR part of a sealed frame."""
 CLUSTER_ID_LENGTH_MAX = 128
-"""Characters of a cluster's id."""
+"""Maximum characters in a cluster id."""
 NUMBER_MAX = (1 << 63) - 1
-"""Largest number that any field holds."""
+"""Maximum value of an integer field."""
 
 PAST = "past"
-"""The extra of HELLO and WELCOME that has the marks of the node's lives: number, mark, number, mark..."""
+"""Extras key of the node's incarnation history in HELLO and WELCOME."""
 OLDER_LIFE = "older_life"
-"""Code of the refusal of a node whose disk was put back to an older state."""
+"""Refusal code for a node whose disk was rolled back."""
 FORGOTTEN = "forgotten"
-"""Code of the refusal of a node that was removed from the cluster."""
+"""Refusal code for a node that was removed from the cluster."""
 
 HELLO = 1
 WELCOME = 2
@@ -60,9 +59,9 @@ CONTROL_WORDS = 10
 BULK_WORDS = 11
 
 CONTROL = "control"
-"""The connection for Raft messages and beats, which never waits behind anything large."""
+"""The connection for Raft messages and heartbeats, kept separate so that bulk transfers cannot delay them."""
 BULK = "bulk"
-"""The connection for questions and answers, in pieces."""
+"""The connection for chunked requests and responses."""
 KINDS = (CONTROL, BULK)
 
 _SEAL = Struct(">BI")
@@ -72,38 +71,38 @@ _FRAME = Struct(">IH")
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who a node is."""
+    """The identity that a node presents in a handshake."""
 
     cluster_id: str
     node_id: int
-    """From 1; never given to another node of the cluster."""
+    """Starts at 1 and is never reused within a cluster."""
     store_life: int
-    """How often this node's store was opened: never falls, unless its disk was put back to an older state."""
+    """Number of times the node's store was opened. Decreases only if the disk is rolled back."""
     past: Mapping[int, int] = field(default_factory=dict, hash=False)
-    """The marks of its latest lives by their numbers; empty: it draws none."""
+    """Tokens of recent incarnations by number, or empty if the node has none."""
 
     @property
     def life(self) -> Life:
-        """This start of it."""
+        """The node's current incarnation."""
         return Life(self.store_life, self.past.get(self.store_life, 0))
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What a dialler says first."""
+    """The dialer's first handshake message."""
 
     identity: Identity
     process: int
-    """Drawn once when a process starts: two lives of equal number are told apart by it."""
+    """Random process id, which distinguishes two incarnations with the same number."""
     kind: str
     target: int
-    """The node that the dialler believes to have reached."""
+    """Id of the node that the dialer expects to reach."""
     min_version: int = VERSION_MIN
     max_version: int = VERSION_MAX
     extras: dict[str, Any] = field(default_factory=dict)
 
     def word(self) -> list[Any]:
-        """As the head of a frame."""
+        """Encode as a frame header."""
         who = self.identity
         head: list[Any] = [HELLO, MAGIC, self.min_version, self.max_version]
         extras = {**self.extras, PAST: encode_past(who.past)} if who.past else self.extras
@@ -112,7 +111,7 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """The acceptor's answer."""
+    """The acceptor's response to HELLO."""
 
     version: int
     identity: Identity
@@ -120,14 +119,14 @@ class Welcome:
     extras: dict[str, Any] = field(default_factory=dict)
 
     def word(self) -> list[Any]:
-        """As the head of a frame."""
+        """Encode as a frame header."""
         who = self.identity
         extras = {**self.extras, PAST: encode_past(who.past)} if who.past else self.extras
         return [WELCOME, self.version, who.cluster_id, who.node_id, who.store_life, self.process, extras]
 
 
 class Refusal(Exception):
-    """A handshake that does not come about: a stable code, and a sentence for people."""
+    """A refused handshake, with a stable code and a human-readable message."""
 
     def __init__(self, code: str, sentence: str) -> None:
         super().__init__(sentence)
@@ -135,42 +134,41 @@ class Refusal(Exception):
         self.sentence = sentence
 
     def word(self) -> list[Any]:
-        """As the head of a frame."""
+        """Encode as a frame header."""
         return [REFUSED, self.code, self.sentence, {}]
 
 
 class Told(Refusal):
-    """The other side refused."""
+    """A refusal received from the peer."""
 
     believed = True
-    """Whether it is known to be one of the cluster's, as far as such can be known."""
+    """Whether the refusal passed the cluster secret check, which is trivial if neither side has a secret."""
 
 
 def confirm_word() -> list[Any]:
-    """The dialler's last word of the handshake, as the head of a frame."""
+    """Return the frame header of a CONFIRM."""
     return [CONFIRM, {}]
 
 
 def encode_word(word: list[Any]) -> bytes:
-    """A word of a handshake as a frame."""
+    """Encode a handshake message as a frame."""
     return b"".join(encode_frame(word))
 
 
-# reading what the other side says
+# parsing
 
 
 class Hearing:
-    """Takes what arrives during a handshake; its reader goes on with the frames behind it."""
+    """Buffers handshake input. The connection reuses `reader` for the frames that follow."""
 
     def __init__(self) -> None:
         self.reader = FrameReader(FRAME_BYTES_MAX)
 
     def feed(self, data: Buffer) -> None:
-        """Take what arrived."""
         self.reader.feed(data)
 
     def word(self) -> list[Any] | None:
-        """The next frame's head once it is whole. Raises Refusal for bytes that can never be a handshake's."""
+        """Return the next handshake message, or None if it is incomplete. Raises Refusal if it is malformed."""
         try:
             for head, payload in self.reader.frames():
                 if payload:
@@ -184,12 +182,12 @@ class Hearing:
 
 
 def read_hello(head: list[Any]) -> Hello:
-    """The HELLO in a head. Raises Refusal."""
+    """Parse a HELLO. Raises Refusal."""
     match head:
         case [int(word), str(magic), *_] if word == HELLO and magic == MAGIC:
             pass
         case _:
-            raise _malformed("this port is for the nodes of a cluster, and what came is not their HELLO")
+            raise _malformed("expected a HELLO message; this port is for the nodes of a cluster")
     match head[2:]:
         case [int(least), int(most), *_] if least > VERSION_MAX or most < VERSION_MIN:
             mine = f"{VERSION_MIN} to {VERSION_MAX}"
@@ -208,11 +206,11 @@ def read_hello(head: list[Any]) -> Hello:
             if type(ext) is dict and name in KINDS and _sound(cluster, node, life, process, target, least, most):
                 who = Identity(cluster, node, life, _past(ext))
                 return Hello(who, process, name, target, least, most, _rest(ext))
-    raise _malformed("a HELLO has versions, cluster, node, life, process, kind, target and extras")
+    raise _malformed("a HELLO needs versions, cluster, node, incarnation, process, kind, target and extras")
 
 
 def read_welcome(head: list[Any]) -> Welcome:
-    """The WELCOME in a head. Raises Told when it is a REFUSED, Refusal when it is anything else."""
+    """Parse a WELCOME. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
         case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
             raise Told(code, sentence)
@@ -225,17 +223,17 @@ def read_welcome(head: list[Any]) -> Welcome:
                         "version", f"you chose version {version} of the peer protocol, which I did not offer"
                     )
                 return Welcome(version, Identity(cluster, node, life, _past(extras)), process, _rest(extras))
-    raise _malformed("a WELCOME was to come, and what came is none")
+    raise _malformed("expected a WELCOME message")
 
 
 def read_confirm(head: list[Any]) -> dict[str, Any]:
-    """The extras of a CONFIRM. Raises Told when it is a REFUSED, Refusal when it is anything else."""
+    """Parse a CONFIRM and return its extras. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
         case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
             raise Told(code, sentence)
         case [int(kind), dict(extras)] if kind == CONFIRM:
             return extras
-    raise _malformed("a CONFIRM was to come, and what came is none")
+    raise _malformed("expected a CONFIRM message")
 
 
 def _sound(cluster: str, *numbers: int) -> bool:
@@ -244,10 +242,10 @@ def _sound(cluster: str, *numbers: int) -> bool:
 
 
 def _past(extras: dict[str, Any]) -> dict[int, int]:
-    """The past among the extras. Raises Refusal."""
+    """Extract the incarnation history from the extras. Raises Refusal."""
     past = decode_past(extras.get(PAST, []))
     if past is None:
-        raise _malformed("the marks of former lives are pairs of numbers")
+        raise _malformed("the incarnation history must be pairs of numbers")
     return past
 
 
@@ -259,11 +257,14 @@ def _malformed(what: str) -> Refusal:
     return Refusal("malformed", f"the handshake cannot be read: {what}; the connection ends")
 
 
-# judging it
+# validation
 
 
 def judge_hello(hello: Hello, mine: Identity, seen: Life) -> int:
-    """The version to speak with this dialler. Raises Refusal. `seen`: the last life of that node that was seen."""
+    """Validate a HELLO and return the protocol version to use. Raises Refusal.
+
+    `seen` is the dialer's last known incarnation.
+    """
     if hello.target != mine.node_id:
         raise Refusal("target", f"you meant node {hello.target}, this is node {mine.node_id}: check the addresses")
     _judge_identity(hello.identity, mine, seen)
@@ -271,7 +272,7 @@ def judge_hello(hello: Hello, mine: Identity, seen: Life) -> int:
 
 
 def judge_welcome(welcome: Welcome, mine: Identity, target: int, seen: Life) -> None:
-    """Raises Refusal where the one who answered is not the one who was meant."""
+    """Raise Refusal unless the WELCOME comes from the expected node, cluster and disk."""
     if welcome.identity.node_id != target:
         found = welcome.identity.node_id
         raise Refusal("target", f"I meant node {target}, but node {found} answered: check the addresses")
@@ -282,21 +283,22 @@ def _judge_identity(theirs: Identity, mine: Identity, seen: Life) -> None:
     if theirs.cluster_id != mine.cluster_id:
         raise Refusal(
             "cluster",
-            f"you are of cluster {theirs.cluster_id!r}, I am of {mine.cluster_id!r}: no node is part of both",
+            f"cluster id mismatch: yours is {theirs.cluster_id!r}, mine is {mine.cluster_id!r}; check "
+            "the addresses",
         )
     if theirs.node_id == mine.node_id:
-        raise Refusal("self", f"you say that you are node {mine.node_id}, and so am I: a node's id is its own")
+        raise Refusal("self", f"both ends claim to be node {mine.node_id}; node ids must be unique")
     judge_life(theirs, seen)
 
 
 def judge_life(theirs: Identity, seen: Life) -> None:
-    """Raises Refusal for a node that comes with another disk than that on which it was seen in that life."""
+    """Raise Refusal if the node's history lacks the incarnation `seen`: its disk was rolled back or replaced."""
     if not seen.is_of(theirs.store_life, theirs.past):
         raise Refusal(
             OLDER_LIFE,
-            f"this node's disk is older than what it was, or another one: node {theirs.node_id} comes in life"
-            f" {theirs.store_life}, and its life {seen.number} was seen, of which this disk does not know;"
-            " what it acknowledged then is not on it: bring the later disk back",
+            f"this node's disk was rolled back or replaced: node {theirs.node_id} is at incarnation "
+            f"{theirs.store_life} and has no record of incarnation {seen.number}, which a peer has seen; "
+            "acknowledged writes may be missing, so restore the newer disk",
         )
 
 
@@ -304,7 +306,7 @@ def judge_life(theirs: Identity, seen: Life) -> None:
 
 
 def seal(kind: int, words: Sequence[Any], parts: Sequence[Buffer] = ()) -> bytearray:
-    """A sealed frame, ready to be sent: the parts are copied once, here."""
+    """Build a checksummed frame, copying the parts once."""
     encoded = encode_plain(list(words))
     (head,) = encode_frame([kind, len(encoded)])
     assert isinstance(head, bytes)
@@ -318,18 +320,18 @@ def seal(kind: int, words: Sequence[Any], parts: Sequence[Buffer] = ()) -> bytea
 
 
 def unseal(head: list[Any], payload: memoryview) -> tuple[int, list[Any], memoryview]:
-    """Kind, words and raw bytes of a sealed frame. Raises BadRequest: nothing of it is to be believed."""
+    """Verify a sealed frame and return its kind, fields and raw bytes. Raises BadRequest if it is corrupt."""
     match head:
         case [int(kind), int(size)] if 0 <= kind <= 255 and 0 < size <= WORDS_BYTES_MAX:
             pass
         case _:
-            raise BadRequest("a peer's frame has a head that says nothing; the connection ends")
+            raise BadRequest("a peer's frame has an invalid header; the connection ends")
     if len(payload) < _CRC.size + size:
-        raise BadRequest("a peer's frame is shorter than its words; the connection ends")
+        raise BadRequest("a peer's frame is shorter than declared; the connection ends")
     body = payload[_CRC.size :]
     if crc32c(body, crc32c(_SEAL.pack(kind, size))) != _CRC.unpack_from(payload)[0]:
-        raise BadRequest("a peer's frame was damaged on its way (checksum); the connection ends")
+        raise BadRequest("a peer's frame was damaged in transit (checksum); the connection ends")
     words = decode_plain(bytes(body[:size]))
     if type(words) is not list:
-        raise BadRequest("a peer's frame has words that are no list; the connection ends")
+        raise BadRequest("a peer's frame has fields that are not a list; the connection ends")
     return kind, words, body[size:]

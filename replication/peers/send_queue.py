@@ -1,11 +1,7 @@
-"""What waits to be sent to one node on the control connection: two lanes, bounded, cut into frames. Pure.
+"""Bounded send queue for a peer's control connection, with two priority levels.
 
-    words    beats, votes, answers: small            all of them go into the next frame
-    appends  entries, and what must not overtake     up to `frame_bytes`; the rest goes into the frames after it
-             them: empty appends, snapshot offers
-
-A beat behind 64 MiB of entries for a slow node would come too late, so words overtake appends; within a frame, and
-within a lane, everything keeps the order in which it was posted.
+Heartbeats, votes and responses go first, so that a backlog of entries cannot delay them. Appends and snapshot
+offers fill each frame up to `frame_bytes`. Order is preserved within a priority level and within a frame.
 """
 
 from __future__ import annotations
@@ -17,25 +13,25 @@ from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Message, SnapshotOffer
 
 FRAME_MESSAGES_MAX = 1_024
-"""Messages of one frame: bounds the time that taking it holds the receiver's loop."""
+"""Maximum messages per frame, which bounds how long decoding blocks the receiver's event loop."""
 
 
 class Outbox:
-    """Messages for one node."""
+    """Raft messages waiting to be sent to one node."""
 
     def __init__(self, settings: PeerSettings) -> None:
         self._settings = settings
         self._words: deque[tuple[int, Addressed]] = deque()
         self._appends: deque[tuple[int, Addressed, int]] = deque()
-        self._number = 0  # of the last message posted: the order across the lanes
+        self._number = 0  # sequence of the last message queued, across both levels
         self.waiting_bytes = 0
-        """Payload of the appends that wait."""
+        """Total payload of the queued appends."""
 
     def __len__(self) -> int:
         return len(self._words) + len(self._appends)
 
     def post(self, group: int, message: Message) -> bool:
-        """Have it sent; False: there is no room, and it was dropped."""
+        """Queue a message. Return False if it was dropped because it does not fit."""
         if len(self) >= self._settings.queue_messages:
             return False
         kind = type(message)
@@ -52,7 +48,7 @@ class Outbox:
         return True
 
     def take(self) -> list[Addressed]:
-        """The messages of the next frame; at least one if any wait."""
+        """Remove and return the messages for the next frame, at least one if any are queued."""
         batch: list[tuple[int, Addressed]] = []
         while self._words and len(batch) < FRAME_MESSAGES_MAX:
             batch.append(self._words.popleft())
@@ -71,7 +67,7 @@ class Outbox:
         return [addressed for _, addressed in batch]
 
     def clear(self) -> list[int]:
-        """Drop everything; the groups whose messages were dropped, in order of group."""
+        """Drop all messages and return the sorted ids of the affected groups."""
         groups = {addressed[0]: None for _, addressed in self._words}
         groups.update((addressed[0], None) for _, addressed, _ in self._appends)
         self._words.clear()

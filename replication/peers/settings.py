@@ -1,4 +1,4 @@
-"""What can be set about the links between the nodes of a cluster."""
+"""Timeouts and limits of the links between nodes."""
 
 from __future__ import annotations
 
@@ -10,49 +10,49 @@ MEBIBYTE = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class PeerSettings:
-    """Times in milliseconds, sizes in bytes. Beat and silence are to be the same on all nodes."""
+    """Peer link settings. `beat_ms` and `silence_ms` must be the same on all nodes."""
 
     beat_ms: int = 200
-    """Time between two beats of a node to a node."""
+    """Interval between node heartbeats."""
     silence_ms: int = 1_000
-    """A node that has not been heard for this long counts as down, and its connections are given up."""
+    """Silence after which a peer is marked as down and its connections are closed."""
     handshake_ms: int = 2_000
-    """A connection that has not said who it is by then is closed."""
+    """Timeout for completing the handshake."""
     connect_ms: int = 2_000
-    """An attempt to connect that has not succeeded by then is given up."""
+    """Timeout for establishing a TCP connection."""
     backoff_min_ms: int = 50
-    """Longest wait before the first attempt to connect again; each failure doubles it."""
+    """Maximum delay before the first reconnect attempt. Doubles with each failure."""
     backoff_max_ms: int = 2_000
-    """Longest wait before any attempt."""
+    """Upper bound of the reconnect delay."""
     stall_ms: int = 10_000
-    """A connection that takes nothing of a frame for this long is closed."""
+    """Time that a write may block before the connection is closed."""
     handshakes_max: int = 64
-    """Connections that have not said who they are yet; one more pushes the oldest out."""
+    """Maximum pending incoming handshakes. A further one evicts the oldest."""
     peers_max: int = 256
-    """Nodes that this one knows or hears of."""
+    """Number of links at which unknown nodes are refused."""
     queue_messages: int = 65_536
-    """Raft messages that wait for one node; more are dropped, and their groups told."""
+    """Maximum Raft messages queued per peer. Further ones are dropped and their groups notified."""
     queue_bytes: int = 64 * MEBIBYTE
-    """Payload of the appends among them; one larger append may wait alone."""
+    """Maximum append payload queued per peer. A larger append is accepted if it is the only one."""
     frame_bytes: int = MEBIBYTE
-    """Payload from which on a control frame is not filled up any more."""
+    """Payload size at which a control frame is considered full."""
     bulk_beat_ms: int = 1_000
-    """Time between two signs of life on the bulk connection."""
+    """Interval between heartbeats on the bulk connection."""
     bulk_silence_ms: int = 5_000
-    """A bulk connection that was silent for this long is given up and made anew; says nothing about the node."""
+    """Silence after which the bulk connection is reopened. This does not mark the peer as down."""
     piece_bytes: int = 64 * KIBIBYTE
-    """A question's or an answer's payload travels in pieces of this size, taking turns with others."""
+    """Chunk size for interleaving request and response payloads."""
     bulk_frame_bytes: int = 256 * KIBIBYTE
-    """Payload from which on a bulk frame is not filled up any more."""
+    """Payload size at which a bulk frame is considered full."""
     asks_max: int = 4_096
-    """Questions to one node that may be unanswered; also of one node to this one."""
+    """Maximum requests in flight per peer and direction."""
     ask_bytes: int = 80 * MEBIBYTE
-    """Their total payload, and that of waiting responses. The largest record must fit beside other requests."""
+    """Maximum payload of in-flight requests and queued responses. Must fit the largest record plus others."""
     payload_bytes_max: int = 72 * MEBIBYTE
-    """Largest payload of a question or an answer: the largest record and what is around it."""
+    """Maximum payload of one request or response. Fits the largest record plus overhead."""
     campaigns_max: int = 256
-    """Groups of this node that may campaign at one time."""
+    """Maximum Raft groups on this node that may campaign at once."""
     campaign_ms: int = 3_000
-    """A campaign that has not ended by then gives its place to the next one."""
+    """Time after which an unfinished campaign loses its election slot."""
     mismatch_beats: int = 5
-    """Beats for which two nodes must differ about who is asleep before those groups are woken."""
+    """Heartbeats for which two nodes must disagree about quiesced groups before those groups are woken."""

@@ -1,0 +1,1 @@
+"""The Raft consensus algorithm, without I/O."""

@@ -1,9 +1,8 @@
-"""How the members of a group change (dissertation, chapter 4).
+"""Membership changes by joint consensus (Ongaro's dissertation, chapter 4).
 
-    begin ──> entry: joint or learners only ──committed──> (joint: the second step) ──committed──> done
-
-A membership is in force from the moment that its entry stands in the log, and no longer when it is truncated. One
-change at a time, and only behind a committed entry of the leader's own term.
+Changing voters takes two entries: the joint membership and, once that commits, the final one. Changing only
+learners takes one. A membership takes effect when its entry is appended and reverts if the entry is truncated. A
+leader runs one change at a time, and only after committing an entry of its own term.
 """
 
 from __future__ import annotations
@@ -23,16 +22,20 @@ if TYPE_CHECKING:
 
 
 def begin(core: RaftCore, now_ns: int, voters: Mapping[int, int], learners: Mapping[int, int]) -> int:
-    """Append the first step. Raises BadRequest for members that can never be, Unavailable for not now."""
+    """Append the first entry of a membership change and return its index.
+
+    Raises BadRequest for an invalid membership and Unavailable if the change cannot start yet.
+    """
     if not voters or voters.keys() & learners.keys() or len(voters) + len(learners) > MEMBERS_MAX:
         raise BadRequest(
-            f"a group has one to {MEMBERS_MAX} members, at least one of them a voter, and none is both voter and "
-            "learner; nothing was changed; name other members"
+            f"invalid membership (voters {sorted(voters)}, learners {sorted(learners)}): a group needs 1 "
+            f"to {MEMBERS_MAX} members and at least one voter, and no replica can be both voter and "
+            "learner"
         )
     if core.commit < core.first_of_term:
         raise Unavailable("the leader is new; the members were not changed; try again")
     if core.membership_index > core.commit or core.membership.joint:
-        raise Unavailable("another change of members is under way; the members were not changed; try again")
+        raise Unavailable("another membership change is in progress; the members were not changed; try again")
     for voter in voters:
         _check_caught_up(core, now_ns, voter)
     quiescence.stir(core, now_ns)
@@ -40,7 +43,7 @@ def begin(core: RaftCore, now_ns: int, voters: Mapping[int, int], learners: Mapp
 
 
 def appended(core: RaftCore, now_ns: int, entries: Sequence[Entry]) -> None:
-    """Entries stand in the log: memberships among them are in force."""
+    """Put any memberships among the newly appended entries into effect."""
     found = [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
     if found:
         core.memberships += [(entry.index, decode_membership(entry.payload)) for entry in found]
@@ -49,13 +52,13 @@ def appended(core: RaftCore, now_ns: int, entries: Sequence[Entry]) -> None:
 
 
 def belongs(core: RaftCore) -> None:
-    """What was removed takes part again when a membership names it: it may be the only voter of the group."""
+    """Clear `removed` if the membership includes this replica again. It may be the group's only voter."""
     if core.replica in core.membership:
         core.removed = False
 
 
 def truncated(core: RaftCore, index: int) -> None:
-    """Entries behind `index` are gone: the membership before them is in force again."""
+    """Revert the memberships whose entries came after `index` and were truncated."""
     changed = False
     while core.memberships and core.memberships[-1][0] > index:
         core.memberships.pop()
@@ -65,14 +68,14 @@ def truncated(core: RaftCore, index: int) -> None:
 
 
 def effective(core: RaftCore, now_ns: int) -> None:
-    """Another membership is in force."""
+    """Report the new membership to the driver and update the leader's progress tracking."""
     core.output.membership = core.membership
     if core.role is Role.LEADER:
         leader.track(core, now_ns)
 
 
 def committed(core: RaftCore, now_ns: int) -> None:
-    """The leader's commit moved on: go on with a change that it covers."""
+    """Continue or finish a membership change after the leader's commit index advanced."""
     if core.membership_index > core.commit:
         return
     if core.membership.joint:
@@ -87,14 +90,14 @@ def committed(core: RaftCore, now_ns: int) -> None:
 
 
 def remind(core: RaftCore, request: VoteRequest) -> None:
-    """Whoever campaigns without being a member was not reached when it was told, and would do so for ever."""
+    """Resend Removed to a non-member that missed it and would otherwise campaign forever."""
     known = request.source in core.membership or core.membership_index > core.commit
     if core.role is Role.LEADER and not known and request.term <= core.term + 1:
         core.send(Removed(core.replica, request.source, core.term, core.membership_index))
 
 
 def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
-    """A committed membership does not have this replica any more: it disturbs nobody from now on."""
+    """Stop campaigning, because a committed membership no longer includes this replica."""
     if removed.index > core.membership_index or core.replica not in core.membership:
         core.removed = True
         core.election_ns = None
@@ -113,13 +116,17 @@ def _append(core: RaftCore, now_ns: int, membership: Membership) -> int:
 
 
 def _check_caught_up(core: RaftCore, now_ns: int, voter: int) -> None:
-    """A new voter must be a learner that is there, and has nearly everything, in a log that is whole: else the
-    group could lose its quorum to it, or be left with nobody who may lead."""
+    """Raise Unavailable unless a new voter is a live, undamaged learner that has nearly caught up.
+
+    Promoting any other replica could cost the group its quorum or leave it without an electable leader.
+    """
     if core.membership.is_voter(voter):
         return
     progress = core.progress.get(voter)
     if progress is None or voter not in core.membership.learners:
-        raise Unavailable(f"replica {voter} is no learner yet; the members were not changed; add it as one first")
+        raise Unavailable(
+            f"replica {voter} is not a learner yet; the members were not changed; add it as a learner first"
+        )
     lacks = core.log.last_index - progress.match
     if progress.pace is not Pace.REPLICATE or lacks > core.settings.promotion_entries:
         raise Unavailable(
@@ -128,4 +135,4 @@ def _check_caught_up(core: RaftCore, now_ns: int, voter: int) -> None:
     silent = progress.node in core.down or not leader.hears(core, now_ns, progress)
     if silent or progress.damaged:
         why = "has damaged storage" if progress.damaged else "is silent"
-        raise Unavailable(f"replica {voter} {why}; the members were not changed; try again when that is over")
+        raise Unavailable(f"replica {voter} {why}; the members were not changed; try again when it has recovered")

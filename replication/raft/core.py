@@ -1,14 +1,13 @@
-"""One replica of a Raft group: what it must do about what happens. No clock, no I/O, no tasks.
+"""The Raft state machine of one replica, without clocks, I/O or tasks.
 
     step, tick, propose, read_index, persisted, ... ──> RaftCore ──> take() -> Output
                                                            └──> log (visible at once, durable later)
 
-After Ongaro and Ousterhout 2014 and Ongaro's dissertation (chapters 3, 4, 6, 9), with pre-votes and a leader that
-watches its quorum always on. This module holds the state and the doors; what happens behind them is told in
-elections.py, leading.py, following.py, changes.py and sleeping.py.
+Follows Ongaro and Ousterhout 2014 and Ongaro's dissertation (chapters 3, 4, 6, 9), with PreVote and CheckQuorum
+always on. This module holds the state and the inputs. The logic is in elections.py, leader.py, follower.py,
+conf_change.py and quiescence.py.
 
-Nothing that promises durability leaves before the disk has it: votes, requests for votes, and answers to appends
-wait in `held` for the number of the write that they speak of.
+Votes, vote requests and append responses wait in `held` until the write they depend on is durable.
 """
 
 from __future__ import annotations
@@ -21,8 +20,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from plait.wire.errors import NotLeader, Overloaded
 from replication.machine.interface import Entry, Proposal, Role
-from replication.raft import conf_change, elections, follower, quiescence
-from replication.raft import leader as leading
+from replication.raft import conf_change, elections, follower, leader, quiescence
 from replication.raft.log import Log, Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import (
@@ -49,11 +47,11 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 RETRY_AFTER_MS = 100
-"""What a proposal is told to wait that finds too much uncommitted."""
+"""Retry delay suggested when a proposal or read is rejected with Overloaded."""
 
 
 def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenate[Any, int, P], R]:
-    """A door of the core: whoever observes it hears of every call behind it."""
+    """Wrap an input method to record the time and notify `observer` after each call."""
 
     @wraps(method)
     def observed(core: RaftCore, now_ns: int, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -67,7 +65,7 @@ def _input(method: Callable[Concatenate[Any, int, P], R]) -> Callable[Concatenat
 
 
 class RaftCore:
-    """One replica. What is in the log when it begins is durable."""
+    """One Raft replica. The log must be fully durable when the core is created."""
 
     __slots__ = (
         "_output",
@@ -130,117 +128,121 @@ class RaftCore:
         damaged: bool = False,
         eager: bool = False,
     ) -> None:
-        """`memberships`: (index, membership), oldest first: the snapshot's, then those of the log behind it.
+        """Start as a follower.
 
-        `damaged`: some of its log cannot be read: it does not campaign. `eager`: it campaigns before others do.
+        `memberships` holds (index, membership) pairs, oldest first, starting with the snapshot's. A `damaged`
+        replica has unreadable entries and does not campaign. An `eager` replica uses a short first election
+        timeout.
         """
         self.replica = replica
         self.log = log
         self.settings = settings
         self.random = random
         self.now_ns = now_ns
-        """Of the last input."""
+        """Time of the latest input."""
         self.observer: Callable[[str, tuple[Any, ...]], None] | None = None
 
         self.term = vote.term
-        """Never falls; durable before anything that promises something in it leaves."""
+        """Current term. Never decreases, and is durable before any vote or acknowledgement in it is sent."""
         self.vote = vote.replica
-        """Whom it voted for in `term`; given once a term; 0: nobody."""
+        """The replica voted for in `term`, or 0 if none. Set at most once per term."""
         self.vote_unsaved = False
         self.durable_term = vote.term
         self.role = Role.FOLLOWER
         self.candidate = ""
-        """"" | "pre" | "real"."""
+        """Election phase: "pre" for the pre-vote, "real" for the vote, or empty if not campaigning."""
         self.votes: dict[int, bool] = {}
         self.leader = 0
         self.failure = ""
         self.lost = False
-        """It is fenced because a leader proved that it lost what it had acknowledged."""
+        """Whether this replica is fenced because a leader proved that it lost acknowledged entries."""
 
         self.commit = log.snapshot_index
-        """applied_index <= commit <= log.last_index. Never falls."""
+        """Commit index. Never decreases; applied_index <= commit <= log.last_index."""
         self.applied_index = log.snapshot_index
         self.stable_index = log.last_index
-        """Entries up to here are on this replica's disk."""
+        """Index of the last entry that is durable on this replica."""
         self.memberships = list(memberships)
-        """(index, membership): one at or below the commit, then those that are not committed."""
+        """(index, membership) pairs: the latest committed membership, then the uncommitted ones."""
         self.installing: SnapshotOffer | None = None
         self.damaged = damaged
         self.removed = False
 
         self.heard_ns = now_ns
-        """When a follower last heard its leader."""
+        """When this follower last heard from its leader."""
         self.election_ns: int | None = None
         self.asleep = False
         self.down: dict[int, None] = {}
-        """Nodes that are silent, as the peer links say."""
+        """Nodes that the peer links report as down."""
 
         self._begin_with_nothing()
         elections.wait(self, now_ns, eager=eager)
 
     def _begin_with_nothing(self) -> None:
-        """What only a leader uses, and what waits for the disk."""
+        """Initialize the leader-only state and the tracking of pending writes."""
         self.io = 0
-        """Number of the last write."""
-        self._written: deque[list[int]] = deque()  # [io, last index then, term then], not durable yet
+        """Sequence number of the latest log write."""
+        self._written: deque[list[int]] = deque()  # [io, last index, term] of each unsynced write
         self.held: deque[tuple[int, Message]] = deque()
-        """(io, message): it leaves when that write is durable."""
+        """(io, message) pairs. Each message is sent once write number `io` is durable."""
         self._output = Output()
         self._standing = Standing(self.term, self.role, 0, ready=False)
         self.progress: dict[int, Progress] = {}
-        """The other members, while this replica leads."""
+        """Replication progress of the other members. Empty unless this replica is the leader."""
         self.paced: Collection[int] = ()
-        """Replicas that are being added: what they lack is asked for (Output.wanted), also if it is in memory."""
+        """New replicas whose catch-up is throttled. Their entries go through Output.to_load even if cached."""
         self.numbered = 0
-        """Highest number of an append to a member that has left since: if it comes back, late answers to those
-        are not taken for new ones."""
+        """Highest append sequence sent to a removed member.
+        
+        New members start from here, so late responses from a re-added member are recognized as stale.
+        """
         self.first_of_term = 0
         self.beat_ns: int | None = None
         self.dirty = False
-        """Some follower may have something to be sent."""
+        """Whether any follower may have something waiting to be sent."""
         self.uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) of each proposal
         self.uncommitted_bytes = 0
         self.transferring_to = 0
         self.transfer_ns = 0
         self.quiet_beats = 0
         self.leaving: list[int] = []
-        """Replicas that a change under way takes out: they are told when it is committed."""
+        """Replicas that the current membership change removes. They are notified when it commits."""
         self.reads = Reads()
 
-    # ---- what it is
+    # ---- state
 
     @property
     def membership(self) -> Membership:
-        """The one in force: the newest in the log, committed or not."""
+        """The effective membership: the newest in the log, committed or not."""
         return self.memberships[-1][1] if self.memberships else _NOBODY
 
     @property
     def membership_index(self) -> int:
-        """Where it stands in the log."""
+        """Log index of the effective membership."""
         return self.memberships[-1][0] if self.memberships else 0
 
     @property
     def ready(self) -> bool:
-        """It leads, and the first entry of its term is applied: what it serves is not older than its term."""
+        """Whether this replica is the leader and has applied its term's first entry, so its state is current."""
         return self.role is Role.LEADER and self.applied_index >= self.first_of_term
 
     def next_deadline_ns(self) -> int | None:
-        """When `tick` is to be called; None: something else has to happen first."""
+        """Return when to call `tick` next, or None if no timer is running."""
         if self.role is Role.FENCED or self.asleep:
             return None
         if self.role is not Role.LEADER:
             return self.election_ns
         if not self.progress:
-            return None  # nobody to be heard by
+            return None  # no followers to send heartbeats to
         if self.transferring_to and self.beat_ns is not None:
             return min(self.beat_ns, self.transfer_ns)
         return self.beat_ns
 
-    # ---- doors
+    # ---- inputs
 
     @_input
     def step(self, now_ns: int, message: Message) -> None:
-        """A message came. Any may be old, doubled or out of order."""
+        """Handle a message, which may be stale, duplicated or out of order."""
         if self.role is Role.FENCED or message.target != self.replica:
             return
         if self.asleep and not (message.term == self.term and isinstance(message, _LETS_SLEEP)):
@@ -255,19 +257,19 @@ class RaftCore:
 
     @_input
     def tick(self, now_ns: int) -> None:
-        """The time of `next_deadline_ns` may have come."""
+        """Fire any timers that are due."""
         if self.role is Role.FENCED or self.asleep:
             return
         if self.role is Role.LEADER:
-            leading.tick(self, now_ns)
+            leader.tick(self, now_ns)
         elif self.election_ns is not None and now_ns >= self.election_ns:
             elections.leader_is_silent(self, now_ns)
 
     @_input
     def propose(self, now_ns: int, proposals: Sequence[Proposal], expected_term: int) -> int:
-        """Append to the log as leader of `expected_term`; the first index.
+        """Append proposals as the leader of `expected_term` and return the first index.
 
-        Raises NotLeader, or Overloaded when too much is uncommitted; then nothing was appended.
+        Raises NotLeader, or Overloaded if too many bytes are uncommitted. Nothing is appended in either case.
         """
         self.check_leads(expected_term)
         if self.uncommitted_bytes >= self.settings.uncommitted_bytes:
@@ -283,28 +285,28 @@ class RaftCore:
             Entry(index, term, proposal.kind, proposal.mark, proposal.span, proposal.payload)
             for index, proposal in enumerate(proposals, first)
         ]
-        leading.append(self, now_ns, entries)
+        leader.append(self, now_ns, entries)
         return first
 
     @_input
     def change_membership(
         self, now_ns: int, voters: Mapping[int, int], learners: Mapping[int, int], expected_term: int
     ) -> int:
-        """Begin the way to these members (replica to node); the index of its first entry.
+        """Start a membership change and return the index of its first entry. Both maps are replica to node.
 
-        Raises NotLeader, Unavailable (not now) or BadRequest (never); then nothing was appended.
+        Raises NotLeader, Unavailable (retry later) or BadRequest (invalid members) without appending anything.
         """
         self.check_leads(expected_term)
         return conf_change.begin(self, now_ns, voters, learners)
 
     @_input
     def read_index(self, now_ns: int) -> int:
-        """Ask for a moment to read at; a ticket, answered by Output.reads or Output.lost_reads.
+        """Start a linearizable read and return a ticket that later appears in Output.reads or Output.lost_reads.
 
-        Raises NotLeader, or Overloaded when too many wait.
+        Raises NotLeader, or Overloaded if too many reads are pending.
         """
         if self.role is not Role.LEADER:
-            raise NotLeader("this replica does not lead; nothing was read; ask again")
+            raise NotLeader("this replica is not the leader; nothing was read; try again")
         if len(self.reads) >= self.settings.reads_waiting:
             raise Overloaded(
                 f"{self.settings.reads_waiting} reads wait for a majority; nothing was read; try again",
@@ -317,13 +319,13 @@ class RaftCore:
 
     @_input
     def transfer(self, now_ns: int, target: int) -> None:
-        """Hand leadership to a voter; given up after an election's time. Raises NotLeader or Unavailable."""
+        """Transfer leadership to a voter, aborting after an election timeout. Raises NotLeader or Unavailable."""
         self.check_leads(self.term)
-        leading.transfer(self, now_ns, target)
+        leader.transfer(self, now_ns, target)
 
     @_input
     def persisted(self, now_ns: int, io: int) -> None:
-        """Everything written with numbers up to `io` is durable."""
+        """Record that writes up to number `io` are durable, and release the messages held for them."""
         if self.role is Role.FENCED:
             return
         while self._written and self._written[0][0] <= io:
@@ -331,69 +333,72 @@ class RaftCore:
             self.stable_index = max(self.stable_index, last_index)
         while self.held and self.held[0][0] <= io:
             message = self.held.popleft()[1]
-            if message.term == self.term:  # what was promised in an older term is of no use to anyone
+            if message.term == self.term:  # votes and acknowledgements of older terms are obsolete
                 self._output.messages.append(message)
         if self.role is Role.LEADER:
-            leading.advance(self, now_ns)
+            leader.advance(self, now_ns)
         elif self.candidate == "real" and self.durable_term == self.term:
             elections.count(self, now_ns, self.replica, granted=True)
 
     @_input
     def applied(self, now_ns: int, index: int) -> None:
-        """The state machine has seen everything up to `index`."""
-        assert index <= self.commit, "only what is committed is applied"
+        """Record that the state machine has applied all entries up to `index`."""
+        assert index <= self.commit, "only committed entries may be applied"
         self.applied_index = max(self.applied_index, index)
 
     @_input
     def loaded(self, now_ns: int, replica: int, first_index: int, entries: list[Entry]) -> None:
-        """Entries that Output.wanted asked for; [] if they are gone."""
+        """Accept the entries requested in Output.to_load. The list is empty if they could not be read."""
         if self.role is Role.LEADER and replica in self.progress:
-            leading.loaded(self, now_ns, self.progress[replica], first_index, entries)
+            leader.loaded(self, now_ns, self.progress[replica], first_index, entries)
 
     @_input
     def installed(self, now_ns: int, index: int, membership: Membership) -> None:
-        """A snapshot at `index` is durable in the log, and the state machine has it."""
+        """Record that a snapshot at `index` is durable and restored into the state machine."""
         if self.role is not Role.FENCED:
             follower.installed(self, now_ns, index, membership)
 
     @_input
     def install_failed(self, now_ns: int) -> None:
-        """The snapshot that Output.install asked for could not be had; the leader will offer it again."""
+        """Abandon the snapshot requested in Output.install. The leader will offer it again."""
         self.installing = None
 
     @_input
     def unreachable(self, now_ns: int, replica: int) -> None:
-        """What was sent to that replica lately may be lost."""
+        """Pause replication to a replica because recent messages to it may have been lost."""
         progress = self.progress.get(replica)
         if progress is not None:
-            leading.pause(self, progress)
+            leader.pause(self, progress)
 
     @_input
     def node_down(self, now_ns: int, node: int) -> None:
-        """A node is silent, or its process is gone."""
+        """Record that a node stopped responding or its process exited."""
         self.down[node] = None
         if self.role is not Role.FENCED:
             quiescence.node_down(self, now_ns, node)
 
     @_input
     def node_up(self, now_ns: int, node: int) -> None:
-        """A node is heard again."""
+        """Record that a node is reachable again, and probe its replicas if leading."""
         self.down.pop(node, None)
         if self.role is Role.LEADER:
             quiescence.stir(self, now_ns)
             for progress in self.progress.values():
                 if progress.node == node:
-                    leading.restart(self, progress)
+                    leader.restart(self, progress)
 
     @_input
     def wake(self, now_ns: int) -> None:
-        """Somebody doubts that this group sleeps as it should."""
+        """Leave quiescence, for example because the nodes disagree about whether this group is quiesced."""
         if self.asleep:
             quiescence.wake(self, now_ns)
 
     @_input
     def found_damage(self, now_ns: int) -> None:
-        """Some of the log is unreadable: a leader hands over, others tell theirs, and nobody campaigns."""
+        """Mark the log as partly unreadable, which stops this replica from campaigning.
+
+        A leader transfers its leadership. A follower reports the damage to its leader.
+        """
         self.damaged = True
         if self.role is not Role.FENCED:
             quiescence.stir(self, now_ns)
@@ -401,7 +406,7 @@ class RaftCore:
 
     @_input
     def repaired(self, now_ns: int) -> None:
-        """All of the log can be read again."""
+        """Record that the whole log is readable again."""
         self.damaged = False
         if self.role is Role.FOLLOWER and self.election_ns is None and not self.asleep:
             elections.wait(self, now_ns)
@@ -409,7 +414,7 @@ class RaftCore:
 
     @_input
     def fence(self, now_ns: int, reason: str) -> None:
-        """End this replica for good: it says nothing any more."""
+        """Stop this replica permanently. It sends no further messages."""
         if self.role is Role.FENCED:
             return
         self.end_leadership()
@@ -419,9 +424,9 @@ class RaftCore:
         self.asleep = False
 
     def take(self) -> Output:
-        """What is to be done now. Afterwards it is the driver's."""
+        """Return the accumulated output, which the driver then owns."""
         if self.role is Role.LEADER:
-            leading.collect(self)
+            leader.collect(self)
         output, self._output = self._output, Output()
         output.commit = self.commit
         standing = self._standing
@@ -430,19 +435,19 @@ class RaftCore:
             output.standing = self._standing = Standing(*now, self.failure)
         return output
 
-    # ---- for elections.py, leading.py, following.py, changes.py, sleeping.py
+    # ---- used by the other modules of this package
 
     @property
     def output(self) -> Output:
-        """What is collected for the next `take`."""
+        """The output accumulated for the next `take`."""
         return self._output
 
     def send(self, message: Message) -> None:
-        """It promises nothing that is not durable: it may leave now."""
+        """Send a message that does not depend on any unsynced write."""
         self._output.messages.append(message)
 
     def send_durable(self, message: Message) -> None:
-        """It may leave when everything that is written by now is durable."""
+        """Send a message once all writes issued so far are durable."""
         if self._written:
             self.held.append((self.io, message))
         else:
@@ -457,8 +462,8 @@ class RaftCore:
         self._written.append([self.io, self.log.last_index, self.term])
 
     def truncate_after(self, index: int) -> None:
-        """Forget entries that conflict with the leader's, and memberships that stood in them."""
-        assert index >= self.commit, "what is committed is never truncated"
+        """Remove the conflicting entries after `index`, and any memberships among them."""
+        assert index >= self.commit, "committed entries must not be truncated"
         self.io += 1
         self.log.truncate_after(index, self.io)
         self.stable_index = min(self.stable_index, index)
@@ -468,30 +473,30 @@ class RaftCore:
         conf_change.truncated(self, index)
 
     def durable_term_written(self) -> int:
-        """The term that will be durable with the last write."""
+        """Return the term that will be durable once the latest write is synced."""
         return self._written[-1][2] if self._written else self.durable_term
 
     def reset_stable(self, index: int) -> None:
-        """A snapshot at `index` replaced the log up to there, or all of it."""
+        """Adjust the durable index after a snapshot at `index` replaced part or all of the log."""
         self.stable_index = max(index, min(self.stable_index, self.log.last_index))
         for written in self._written:
             written[1] = min(written[1], self.log.last_index)
 
-    def follow(self, now_ns: int, term: int, leader: int) -> None:
+    def follow(self, now_ns: int, term: int, leader_id: int) -> None:
         """Become a follower in `term`."""
-        assert term >= self.term, "terms never fall"
+        assert term >= self.term, "the term must not decrease"
         led = self.role is Role.LEADER
         if term > self.term:
             self.term, self.vote, self.vote_unsaved = term, 0, True
             self.write()
         self.end_leadership()
-        self.role, self.candidate, self.leader = Role.FOLLOWER, "", leader
+        self.role, self.candidate, self.leader = Role.FOLLOWER, "", leader_id
         self.votes.clear()
         if led or self.election_ns is None:
             elections.wait(self, now_ns)
 
     def end_leadership(self) -> None:
-        """Forget what only a leader has."""
+        """Clear the leader-only state and fail pending reads."""
         if self.role is not Role.LEADER:
             return
         self._output.lost_reads += self.reads.drop()
@@ -505,26 +510,26 @@ class RaftCore:
         self.asleep = False
 
     def committed(self, index: int) -> None:
-        """Entries up to `index` are committed."""
-        assert self.commit <= index <= self.log.last_index, "the commit moves forward, within the log"
+        """Advance the commit index to `index`."""
+        assert self.commit <= index <= self.log.last_index, "the commit index must advance within the log"
         self.commit = index
         while len(self.memberships) > 1 and self.memberships[1][0] <= index:
             del self.memberships[0]
 
     def check_leads(self, expected_term: int) -> None:
-        """Raises NotLeader unless this replica leads that term and is not handing it over."""
+        """Raise NotLeader unless this replica leads `expected_term` and is not transferring leadership."""
         if self.role is not Role.LEADER or self.term != expected_term:
-            raise NotLeader(f"this replica does not lead term {expected_term}; nothing was done; ask again")
+            raise NotLeader(f"this replica does not lead term {expected_term}; nothing was done; try again")
         if self.transferring_to:
-            raise NotLeader("this replica is handing its leadership over; nothing was done; ask again")
+            raise NotLeader("this replica is transferring its leadership; nothing was done; try again")
 
     def election_time_ns(self) -> int:
-        """How long this replica waits for its leader this time."""
+        """Draw a randomized election timeout."""
         least = self.settings.election_ms * NS_PER_MS
         return least + self.random.randrange(least)
 
     def _answer_old(self, message: Message) -> None:
-        """The sender has missed a term: tell it, or it would go on for ever (etcd's rule for its pre-votes)."""
+        """Send the current term to a stale sender, which would otherwise retry forever (as in etcd's PreVote)."""
         if isinstance(message, VoteRequest):
             self.send(VoteAnswer(self.replica, message.source, self.term, granted=False, pre=message.pre))
         elif isinstance(message, (Append, Beat, SnapshotOffer, Sleep)):
@@ -534,15 +539,15 @@ class RaftCore:
 _NOBODY = Membership({})
 
 _LETS_SLEEP = (Sleep, SleepAnswer, BeatAnswer)
-"""Messages of a group that falls asleep, or late ones from before it did."""
+"""Messages that do not wake a quiesced group: the quiescence handshake and late heartbeat responses."""
 
 _STEPS: dict[type, Callable[[RaftCore, int, Any], None]] = {
     VoteRequest: elections.on_vote_request,
     VoteAnswer: elections.on_vote_answer,
     Append: follower.on_append,
-    AppendAnswer: leading.on_append_answer,
+    AppendAnswer: leader.on_append_answer,
     Beat: follower.on_beat,
-    BeatAnswer: leading.on_beat_answer,
+    BeatAnswer: leader.on_beat_answer,
     SnapshotOffer: follower.on_snapshot_offer,
     TimeoutNow: follower.on_timeout_now,
     Sleep: quiescence.on_sleep,

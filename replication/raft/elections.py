@@ -1,10 +1,8 @@
-"""Who leads: pre-votes, votes, terms.
+"""Leader election: pre-votes, votes and terms.
 
-    follower ──silence──> pre-candidate ──would win──> candidate ──wins──> leader
-        ^────── a leader speaks, a higher term ──────────────┘
-
-A pre-vote changes nothing in anybody (dissertation 9.6). A real request leaves when (term, own vote) is durable: a
-candidate that forgot it could win the same term twice.
+After an election timeout, a follower runs a pre-vote, which changes no replica's term or vote (dissertation 9.6).
+If it wins, it becomes a candidate. Vote requests are sent only once the new term and the candidate's own vote are
+durable, because a candidate that forgot them could win the same term twice.
 """
 
 from __future__ import annotations
@@ -12,8 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from replication.machine.interface import Role
-from replication.raft import conf_change
-from replication.raft import leader as leading
+from replication.raft import conf_change, leader
 from replication.raft.messages import (
     Append,
     Beat,
@@ -32,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def wait(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
-    """Give the leader, or somebody else, time to be heard."""
+    """Restart the election timer. A sole voter times out immediately."""
     if _alone(core):
         core.election_ns = now_ns
     elif eager:
@@ -42,23 +39,25 @@ def wait(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
 
 
 def leader_is_silent(core: RaftCore, now_ns: int) -> None:
-    """The election deadline has passed."""
+    """Start an election if this replica may campaign."""
     if core.candidate == "real" and core.durable_term < core.term:
-        core.election_ns = now_ns + core.election_time_ns()  # the disk is slow: for another term it would be, too
+        core.election_ns = now_ns + core.election_time_ns()  # slow disk: a new term would wait just as long
         return
-    leader, core.leader = core.leader, 0
+    former_leader, core.leader = core.leader, 0
     if may_campaign(core):
         campaign(core, now_ns)
         return
     core.candidate = ""
-    core.election_ns = None  # until somebody speaks
-    if leader:  # it may sleep, and believe that this replica does too
-        core.send(SleepAnswer(core.replica, leader, core.term, core.log.last_index, agreed=False))
+    core.election_ns = None  # until a message restarts the timer
+    if former_leader:  # the leader may be quiesced and assume that this replica is too
+        core.send(SleepAnswer(core.replica, former_leader, core.term, core.log.last_index, agreed=False))
 
 
 def may_campaign(core: RaftCore) -> bool:
-    """It could lead: it has everything that it stands for, and is a voter, or was one until a change that is not
-    committed (it may hold the only copy of that change)."""
+    """Return whether this replica is an intact voter that may stand for election.
+
+    A voter removed by an uncommitted change still qualifies, since it may hold the only copy of that change.
+    """
     if core.damaged or core.installing is not None or core.removed:
         return False
     if core.membership.is_voter(core.replica):
@@ -68,7 +67,7 @@ def may_campaign(core: RaftCore) -> bool:
 
 
 def campaign(core: RaftCore, now_ns: int, *, transfer: bool = False) -> None:
-    """Ask the voters: first whether they would, unless the leader itself asked for this election."""
+    """Start an election with a pre-vote, which is skipped for a leadership transfer."""
     core.leader = 0
     core.votes = {}
     core.election_ns = now_ns + core.election_time_ns()
@@ -81,22 +80,22 @@ def campaign(core: RaftCore, now_ns: int, *, transfer: bool = False) -> None:
 
 
 def count(core: RaftCore, now_ns: int, voter: int, *, granted: bool) -> None:
-    """A vote came in; act if that decides it."""
+    """Record a vote and act on the result if the election is decided."""
     core.votes.setdefault(voter, granted)
     result = ballot(core.membership.voter_sets(), core.votes)
     if result is Ballot.WON and core.candidate == "pre":
         if may_campaign(core):
             _campaign_really(core, transfer=False)
         else:
-            core.candidate = ""  # what is damaged was found meanwhile
+            core.candidate = ""  # for example, damage was found during the pre-vote
     elif result is Ballot.WON and core.candidate == "real":
-        leading.begin(core, now_ns)
+        leader.begin(core, now_ns)
     elif result is Ballot.LOST:
         core.candidate = ""
 
 
 def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
-    """Somebody wants to lead."""
+    """Grant or reject a vote or pre-vote."""
     conf_change.remind(core, request)
     granted = _would_vote(core, now_ns, request)
     if request.pre:
@@ -115,20 +114,20 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
 
 
 def on_vote_answer(core: RaftCore, now_ns: int, answer: VoteAnswer) -> None:
-    """A voter has decided."""
+    """Count a response if it belongs to the current election phase."""
     if answer.pre and answer.granted and answer.term != core.term + 1:
-        return  # of an older round
+        return  # from an earlier pre-vote
     if core.candidate == ("pre" if answer.pre else "real"):
         count(core, now_ns, answer.source, granted=answer.granted)
 
 
 def may_follow(core: RaftCore, now_ns: int, message: Message) -> bool:
-    """A message of a higher term: take its term over, where it has one to give. False: nothing more to do."""
+    """Adopt a message's higher term, except for pre-votes. Return whether to go on handling the message."""
     if isinstance(message, VoteRequest):
         if message.pre:
             return True
         if _hears_leader(core, now_ns, message):
-            return False  # whoever disturbs a group that works is not even answered
+            return False  # ignore candidates that would disrupt a healthy leader
     elif isinstance(message, VoteAnswer) and message.pre and message.granted:
         if message.term == core.term + 1:
             on_vote_answer(core, now_ns, message)
@@ -151,7 +150,7 @@ def _would_vote(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
 
 
 def _hears_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
-    """A leader was heard lately, other than the one who asks: there is no need for another."""
+    """Return whether a leader other than the candidate is active, which makes an election unnecessary."""
     if request.transfer or core.leader in (0, request.source):
         return False
     if core.role is Role.LEADER or core.asleep:
@@ -160,13 +159,13 @@ def _hears_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
 
 
 def _alone(core: RaftCore) -> bool:
-    """It is the only voter, and may stand: nobody else's vote is needed."""
+    """Return whether this replica is the only voter and may campaign."""
     membership = core.membership
     return list(membership.voters) == [core.replica] and not membership.joint and may_campaign(core)
 
 
 def _campaign_really(core: RaftCore, *, transfer: bool) -> None:
-    """The own vote counts when it is durable, and the others are asked then."""
+    """Start a new term. Counting the own vote and sending the requests both wait until the vote is durable."""
     core.term += 1
     core.vote, core.vote_unsaved = core.replica, True
     core.candidate, core.votes = "real", {}

@@ -1,6 +1,6 @@
-"""A snapshot's state with what the group itself must keep: its members as of the snapshot's index.
+"""Snapshot envelope: the state machine's bytes plus the Raft membership at the snapshot index.
 
-magic │ u32 length │ membership │ the state machine's own bytes
+Format: magic │ u32 membership length │ membership │ state
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ MAGIC = b"PRS1"
 
 
 def wrap(membership: Membership, state: Buffer) -> bytes:
-    """State of a machine, to be stored as a snapshot."""
+    """Encode a membership and serialized state as a snapshot."""
     members = membership.encode()
     return b"".join((_HEAD.pack(MAGIC, len(members)), members, state))
 
 
 def wrap_later(membership: Membership, state: Steps[bytes]) -> Steps[bytes]:
-    """The same of a state that is on its way."""
+    """Serialize the state incrementally, then encode it with the membership as a snapshot."""
     return wrap(membership, (yield from state))
 
 
 def unwrap(snapshot: Buffer) -> tuple[Membership, memoryview]:
-    """What `wrap` was given. Raises ValueError for anything else."""
+    """Split a snapshot into membership and state. Raises ValueError if it is truncated or of unknown format."""
     view = memoryview(snapshot)
     if len(view) < _HEAD.size:
-        raise ValueError("a snapshot without its head")
+        raise ValueError(f"snapshot of {len(view)} bytes is shorter than its header")
     magic, length = _HEAD.unpack_from(view)
     if magic != MAGIC or len(view) < _HEAD.size + length:
         raise NewerVersion("a snapshot of a version that this node does not know")

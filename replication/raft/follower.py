@@ -1,7 +1,7 @@
-"""What a follower does: takes the leader's log over, and says what of it is on its disk.
+"""Raft follower: replicates the leader's log and acknowledges entries once they are durable.
 
-Append ──previous matches──> drop what conflicts, add what is missing ──(synced)──> AppendAnswer(success)
-       ──does not──> AppendAnswer(refused, where the logs may agree)
+If an Append's previous entry matches, the follower truncates conflicting entries and appends the missing ones.
+Otherwise it rejects the Append with a hint of where the logs may match.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 
 
 def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
-    """Entries of the leader, or a question whether the logs match."""
+    """Handle AppendEntries. An empty Append is a probe that only checks whether the logs match."""
     if not hear(core, now_ns, append.source) or core.installing is not None:
         return
     entries = append.entries
     last = append.previous_index + len(entries)
     if append.previous_index < core.commit:
-        # what is committed is the same on both sides, and the first entry behind it follows it
+        # Committed entries are identical on both sides, so skip them and the consistency check.
         entries = entries[core.commit - append.previous_index :]
     elif core.log.term_at(append.previous_index) != append.previous_term:
         _refuse(core, append)
@@ -48,7 +48,7 @@ def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
 
 
 def on_beat(core: RaftCore, now_ns: int, beat: Beat) -> None:
-    """The leader is there."""
+    """Advance the commit index from a heartbeat and respond."""
     if not hear(core, now_ns, beat.source):
         return
     if core.commit < beat.commit <= core.log.last_index and core.installing is None:
@@ -57,16 +57,16 @@ def on_beat(core: RaftCore, now_ns: int, beat: Beat) -> None:
 
 
 def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None:
-    """The leader's log does not reach back to where this one ends."""
+    """Request installation of the offered snapshot, or acknowledge it if the log already covers it."""
     if not hear(core, now_ns, offer.source):
         return
     if core.installing is not None:
         return
     known = offer.index <= core.commit or core.log.term_at(offer.index) == offer.index_term
     hidden = core.log.term_at(offer.index) is None and core.commit < offer.index < core.log.last_index
-    unsafe = hidden and offer.index_term <= core.log.last_term  # what follows, acknowledged, would go with it
+    unsafe = hidden and offer.index_term <= core.log.last_term  # installing could drop acknowledged entries
     if core.damaged and (offer.index < core.log.snapshot_index or unsafe):
-        report(core)  # of no use here: the leader is to make a newer one
+        report(core)  # ask the leader for a newer snapshot
         return
     if core.damaged or not known:
         core.installing = offer
@@ -80,9 +80,9 @@ def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None
 
 
 def installed(core: RaftCore, now_ns: int, index: int, membership: Membership) -> None:
-    """The log begins with the snapshot now."""
+    """Update the indexes and membership after a snapshot was installed."""
     core.installing = None
-    assert core.log.snapshot_index == index, "the log has the snapshot"
+    assert core.log.snapshot_index == index, "the snapshot must already be in the log"
     core.reset_stable(index)
     later = [item for item in core.memberships if index < item[0] <= core.log.last_index]
     core.memberships = [(index, membership), *later]
@@ -97,30 +97,30 @@ def installed(core: RaftCore, now_ns: int, index: int, membership: Membership) -
 
 
 def report(core: RaftCore) -> None:
-    """Tell the leader unasked what is here for certain, and whether storage is damaged."""
+    """Send the leader an unsolicited response with this replica's commit index and damage flag."""
     if core.role is Role.FOLLOWER and core.leader not in (0, core.replica) and core.installing is None:
         answer = AppendAnswer(core.replica, core.leader, core.term, 0, True, core.commit, 0, 0, core.damaged)
         core.send_durable(answer)
 
 
 def on_timeout_now(core: RaftCore, now_ns: int, request: TimeoutNow) -> None:
-    """The leader wants this replica to lead."""
+    """Campaign immediately to complete a leadership transfer."""
     if core.role is Role.FOLLOWER and elections.may_campaign(core):
         elections.campaign(core, now_ns, transfer=True)
 
 
 def on_lost(core: RaftCore, now_ns: int, lost: Lost) -> None:
-    """The leader can prove that acknowledged entries are gone from this log."""
+    """Fence this replica because the leader proved that it lost acknowledged entries."""
     core.lost = True
     core.fence(
         now_ns,
-        f"entries up to {lost.index} were acknowledged and are not here: this disk is older than it was; "
-        "the replica has to be replaced under a new id",
+        f"entries up to {lost.index} were acknowledged and are not here: this disk was rolled back; "
+        "replace the replica under a new id",
     )
 
 
 def hear(core: RaftCore, now_ns: int, leader: int) -> bool:
-    """The leader of this term speaks. False: it cannot be one."""
+    """Record contact from the leader. If the term already has another leader, fence and return False."""
     if core.role is Role.LEADER or core.leader not in (0, leader):
         core.fence(now_ns, f"replicas {core.leader} and {leader} both lead term {core.term}")
         return False
@@ -128,25 +128,25 @@ def hear(core: RaftCore, now_ns: int, leader: int) -> bool:
         core.follow(now_ns, core.term, leader)
     core.leader = leader
     core.heard_ns = now_ns
-    if core.down:  # the links were wrong about its node, if they said so
+    if core.down:  # the leader's node is up, whatever the peer links reported
         core.down.pop(core.membership.members().get(leader, 0), None)
     core.election_ns = now_ns + core.election_time_ns()
     return True
 
 
 def _take_over(core: RaftCore, now_ns: int, append: Append, entries: Sequence[Entry]) -> bool:
-    """Make the log agree with these entries. False: it cannot be."""
+    """Append entries, truncating any conflict. Return False if they were rejected or the replica was fenced."""
     log = core.log
-    known = 0  # entries that are here
+    known = 0
     for at, entry in enumerate(entries):
         if entry.index > log.last_index:
             break
         term = log.term_at(entry.index)
         if term == entry.term:
-            known = at + 1  # and all before it, by the matching of logs
+            known = at + 1  # earlier entries match too (Log Matching Property)
         elif term is not None:
             if known < at:
-                break  # damage hides where they part
+                break  # damage hides where the logs diverge
             if entry.index <= core.commit:
                 core.fence(now_ns, f"the leader contradicts entry {entry.index}, which is committed")
                 return False
@@ -155,7 +155,7 @@ def _take_over(core: RaftCore, now_ns: int, append: Append, entries: Sequence[En
     if known:
         entries = entries[known:]
     if entries and entries[0].index <= log.last_index:
-        _refuse(core, append)  # what was acknowledged may stand behind the damage: nothing is cut off
+        _refuse(core, append)  # do not truncate: acknowledged entries may follow the damage
         return False
     if entries:
         core.write(entries)
@@ -164,7 +164,7 @@ def _take_over(core: RaftCore, now_ns: int, append: Append, entries: Sequence[En
 
 
 def _refuse(core: RaftCore, append: Append) -> None:
-    """Say where the logs may agree, so that the leader need not ask for every entry."""
+    """Reject an Append with a hint of where the logs may match, so the leader need not probe every index."""
     hint = last_agreeing(core.log, min(append.previous_index, core.log.last_index), append.previous_term)
     term = core.log.term_at(hint)
     core.send(

@@ -1,6 +1,6 @@
-"""How well a leader's followers follow: what people ask about under-replicated partitions. Pure.
+"""Follower lag as seen by the leader, for reporting under-replicated partitions.
 
-A follower is caught up when it has everything that is committed, or takes what it is sent while there is more.
+A healthy follower is caught up if it has all committed entries or recently acknowledged new ones.
 """
 
 from __future__ import annotations
@@ -13,25 +13,25 @@ from replication.raft.progress import Pace, Progress
 from replication.raft.settings import NS_PER_MS
 
 CAUGHT_UP_MS = 2_000
-"""A follower that lacks committed entries counts as caught up while it took some within this time."""
+"""A follower missing committed entries counts as caught up if it acknowledged any within this time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Follower:
-    """One of the leader's other members."""
+    """Replication status of one follower or learner."""
 
     replica: int
     node: int
     voter: bool
     caught_up: bool
     lag_entries: int
-    """Committed entries that it is not known to have on its disk."""
+    """Number of committed entries that the follower has not acknowledged."""
     index: int
-    """It is known to have everything up to here."""
+    """The follower's match index."""
 
 
 def followers(core: RaftCore, now_ns: int) -> list[Follower]:
-    """All other members, by replica; [] where this replica does not lead."""
+    """Return the status of the other members by replica id, or an empty list if not the leader."""
     if core.role is not Role.LEADER:
         return []
     return [
@@ -48,7 +48,7 @@ def followers(core: RaftCore, now_ns: int) -> list[Follower]:
 
 
 def lagging(core: RaftCore, now_ns: int) -> int:
-    """How many of the other members are not caught up; 0 where this replica does not lead."""
+    """Count the members that are not caught up. Returns 0 if this replica is not the leader."""
     if core.role is not Role.LEADER:
         return 0
     return sum(not _caught_up(core, progress, now_ns) for progress in core.progress.values())

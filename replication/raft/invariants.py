@@ -1,4 +1,4 @@
-"""What must hold in a core between any two inputs. Checked after every one under test."""
+"""Invariants of RaftCore, which tests check after every input."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from replication.raft.progress import Pace
 
 
 def check(core: RaftCore) -> None:
-    """Raises AssertionError that says what does not hold."""
+    """Raise AssertionError naming the first violated invariant."""
     if core.role is Role.FENCED:
-        return  # it says nothing any more, whatever becomes of its log
+        return  # a fenced replica sends nothing, so its log no longer matters
     log = core.log
-    behind = log.snapshot_index <= core.commit or core.installing is not None  # until it is told `installed`
+    behind = log.snapshot_index <= core.commit or core.installing is not None  # until `installed` is called
     _holds(core, behind and core.commit <= log.last_index, "snapshot <= commit <= last")
     _holds(core, core.applied_index <= core.commit, "applied <= commit")
     _holds(core, core.stable_index <= log.last_index, "stable <= last")
     _holds(core, core.durable_term <= core.term, "the durable term is not ahead")
     _holds(core, log.last_term <= core.term, "no entry of a later term")
     indexes = [index for index, _ in core.memberships]
-    _holds(core, indexes == sorted(set(indexes)), "memberships rise")
-    _holds(core, not indexes or indexes[-1] <= log.last_index, "memberships stand in the log")
+    _holds(core, indexes == sorted(set(indexes)), "membership indexes increase")
+    _holds(core, not indexes or indexes[-1] <= log.last_index, "memberships are within the log")
     _holds(core, all(index > core.commit for index in indexes[1:]), "one membership at or below the commit")
     _holds(
         core, all(core.held[at][0] <= core.held[at + 1][0] for at in range(len(core.held) - 1)), "held in order"
@@ -28,9 +28,9 @@ def check(core: RaftCore) -> None:
     if core.role is Role.LEADER:
         _check_leader(core)
     else:
-        _holds(core, not core.progress, "only a leader follows others")
-        _holds(core, not core.uncommitted and not core.uncommitted_bytes, "only a leader counts the uncommitted")
-        _holds(core, not core.transferring_to, "only a leader hands over")
+        _holds(core, not core.progress, "only a leader tracks progress")
+        _holds(core, not core.uncommitted and not core.uncommitted_bytes, "only a leader counts uncommitted bytes")
+        _holds(core, not core.transferring_to, "only a leader transfers leadership")
         _holds(core, len(core.reads) == 0, "only a leader has reads")
     if core.candidate:
         _holds(core, core.role is Role.FOLLOWER and core.leader == 0, "a candidate has no leader")
@@ -43,8 +43,8 @@ def _check_leader(core: RaftCore) -> None:
     _holds(core, core.log.last_term == core.term, "a leader's log ends in its term")
     _holds(core, core.installing is None, "a leader installs nothing")
     members = core.membership.members()
-    _holds(core, core.progress.keys() == members.keys() - {core.replica}, "a leader follows its members")
-    _holds(core, core.uncommitted_bytes == sum(size for _, size in core.uncommitted), "the uncommitted add up")
+    _holds(core, core.progress.keys() == members.keys() - {core.replica}, "a leader tracks all members")
+    _holds(core, core.uncommitted_bytes == sum(size for _, size in core.uncommitted), "uncommitted bytes add up")
     for progress in core.progress.values():
         _holds(core, progress.match < progress.next, "match < next")
         _holds(core, progress.match <= core.log.last_index, "match <= last")
@@ -58,8 +58,8 @@ def _check_leader(core: RaftCore) -> None:
             for p in core.progress.values()
             if not p.asleep and p.node not in core.down and p.pace is not Pace.LOST
         ]
-        _holds(core, not awake, "all that are there sleep with their leader")
-        _holds(core, core.commit == core.log.last_index, "nothing is under way in a group that sleeps")
+        _holds(core, not awake, "all live followers of a quiesced leader are quiesced")
+        _holds(core, core.commit == core.log.last_index, "a quiesced group has no uncommitted entries")
 
 
 def _holds(core: RaftCore, truth: bool, what: str) -> None:

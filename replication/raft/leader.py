@@ -1,8 +1,7 @@
-"""What a leader does: sends its log, counts who has it, watches that it still has a quorum.
+"""Raft leader: log replication, commit, heartbeats, CheckQuorum and leadership transfer.
 
-append ──> log ──┬──(collect)──> Append to each follower, as far as its window goes
-                 └──(own disk)──┐
-AppendAnswer ──> progress ──────┴──> commit: what a quorum has on disk, of this term
+The leader writes entries to its own disk and sends them to followers in parallel, within each follower's in-flight
+window. An entry of the current term commits once it is durable on a quorum.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ if TYPE_CHECKING:
     from replication.raft.core import RaftCore
 
 PACED_LAG_ENTRIES = 64
-"""A replica that is being added and lacks fewer entries than this is sent them as everybody is."""
+"""Catch-up throttling stops when a new replica is fewer than this many entries behind."""
 
 
 def begin(core: RaftCore, now_ns: int) -> None:
-    """The election is won: open the term with an entry of its own."""
+    """Become the leader and append the term's initial no-op entry."""
     core.role, core.candidate, core.leader = Role.LEADER, "", core.replica
     core.votes.clear()
     core.election_ns = None
@@ -48,7 +47,7 @@ def begin(core: RaftCore, now_ns: int) -> None:
 
 
 def track(core: RaftCore, now_ns: int) -> None:
-    """Follow the members of the membership in force, and nobody else."""
+    """Add and remove progress records to match the effective membership."""
     members = core.membership.members()
     for replica in [replica for replica in core.progress if replica not in members]:
         core.numbered = max(core.numbered, core.progress.pop(replica).sequence)
@@ -56,11 +55,11 @@ def track(core: RaftCore, now_ns: int) -> None:
         if replica != core.replica and replica not in core.progress:
             progress = core.progress[replica] = Progress(replica, node, core.log.last_index + 1, now_ns)
             progress.sequence = progress.confirmed_sequence = progress.paused_sequence = core.numbered
-            progress.asked = True  # a new member: the log may hold nothing newer to ask it with
+            progress.asked = True  # probe a new member even if there are no entries to send
             core.dirty = True
     if core.transferring_to and core.transferring_to not in core.progress:
         core.transferring_to = 0
-    _confirm_reads(core)  # fewer may have to vouch for them, and nobody of those may be left to say so
+    _confirm_reads(core)  # the quorum may have shrunk, and no further response may arrive
 
 
 def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
@@ -73,7 +72,7 @@ def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
 
 
 def advance(core: RaftCore, now_ns: int) -> None:
-    """Commit what a quorum of each set of voters has on disk, if it is of this term (paper, figure 8)."""
+    """Commit up to the quorum's durable index if that entry is of the current term (Raft paper, figure 8)."""
     index = agreed(core.membership.voter_sets(), lambda voter: _has(core, voter))
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
@@ -84,9 +83,9 @@ def advance(core: RaftCore, now_ns: int) -> None:
 
 
 def tick(core: RaftCore, now_ns: int) -> None:
-    """Be heard, and see to it that a quorum is."""
+    """Send heartbeats, retry unanswered messages, and step down if no quorum is active."""
     if core.transferring_to and now_ns >= core.transfer_ns:
-        core.transferring_to = 0  # it did not take over: lead on
+        core.transferring_to = 0  # the transfer timed out
     if core.beat_ns is None or now_ns < core.beat_ns:
         return
     core.beat_ns = now_ns + core.settings.beat_ms * NS_PER_MS
@@ -104,7 +103,7 @@ def tick(core: RaftCore, now_ns: int) -> None:
 
 
 def restart(core: RaftCore, progress: Progress) -> None:
-    """What was sent lately may be lost: find out where the follower stands."""
+    """Probe a follower immediately because recent messages to it may have been lost."""
     if progress.pace is Pace.REPLICATE or progress.pace is Pace.PROBE:
         progress.probe()
     progress.probed_ns = None
@@ -114,7 +113,7 @@ def restart(core: RaftCore, progress: Progress) -> None:
 
 
 def pause(core: RaftCore, progress: Progress) -> None:
-    """Nothing gets through to the follower now: try again in a while."""
+    """Stop sending entries to an unreachable follower until `resend_ms` has passed."""
     if progress.pace is Pace.REPLICATE or progress.pace is Pace.PROBE:
         progress.probe()
         progress.asked = True
@@ -122,14 +121,18 @@ def pause(core: RaftCore, progress: Progress) -> None:
 
 
 def transfer(core: RaftCore, now_ns: int, target: int) -> None:
-    """Hand over to a voter, as soon as it has everything. Raises Unavailable."""
+    """Transfer leadership to a voter as soon as it has caught up. Raises Unavailable."""
     if target == core.replica:
         return
     progress = core.progress.get(target)
     if progress is None or target not in core.membership.voters:
-        raise Unavailable(f"replica {target} is no voter of this group; leadership stays; name a voter")
+        raise Unavailable(
+            f"cannot transfer leadership: replica {target} is not a voter of this group; choose a voter"
+        )
     if progress.pace in (Pace.SNAPSHOT, Pace.LOST) or progress.damaged or progress.node in core.down:
-        raise Unavailable(f"replica {target} is not following now; leadership stays; try again")
+        raise Unavailable(
+            f"cannot transfer leadership: replica {target} is down, damaged or too far behind; try again"
+        )
     quiescence.stir(core, now_ns)
     core.transferring_to = target
     core.transfer_ns = now_ns + core.settings.election_ms * NS_PER_MS
@@ -137,7 +140,7 @@ def transfer(core: RaftCore, now_ns: int, target: int) -> None:
 
 
 def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, entries: list[Entry]) -> None:
-    """Entries for a follower came from the disk."""
+    """Send entries that were read from disk, if the follower still needs them."""
     if not progress.loading:
         return
     progress.loading = False
@@ -146,12 +149,12 @@ def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, en
     if wanted and entries and core.log.term_at(entries[-1].index) == entries[-1].term:
         _append_to(core, now_ns, progress, entries)
     elif wanted and not entries and first_index > core.log.snapshot_index:
-        pause(core, progress)  # damaged, it seems: not to be asked for again at once
-        core.output.checkpoint |= core.applied_index >= first_index  # and a snapshot would cover it
+        pause(core, progress)  # probably damaged, so do not reread immediately
+        core.output.checkpoint |= core.applied_index >= first_index  # a new snapshot would cover the entry
 
 
 def on_append_answer(core: RaftCore, now_ns: int, answer: AppendAnswer) -> None:
-    """A follower has entries on its disk, or its log does not match."""
+    """Update a follower's progress from its acknowledgement or rejection."""
     progress = core.progress.get(answer.source)
     if core.role is not Role.LEADER or progress is None or progress.pace is Pace.LOST:
         return
@@ -167,7 +170,7 @@ def on_append_answer(core: RaftCore, now_ns: int, answer: AppendAnswer) -> None:
 
 
 def on_beat_answer(core: RaftCore, now_ns: int, answer: BeatAnswer) -> None:
-    """A follower still follows."""
+    """Record that a follower is active, and confirm any reads that its response completes."""
     progress = core.progress.get(answer.source)
     if core.role is not Role.LEADER or progress is None:
         return
@@ -178,7 +181,7 @@ def on_beat_answer(core: RaftCore, now_ns: int, answer: BeatAnswer) -> None:
 
 
 def collect(core: RaftCore) -> None:
-    """Before everything is taken: begin a round of reads, and send what followers may be sent."""
+    """Start a ReadIndex round and send pending entries. Called before the output is taken."""
     if core.reads.asked and core.commit >= core.first_of_term:
         core.reads.begin(core.commit)
         for progress in core.progress.values():
@@ -191,19 +194,19 @@ def collect(core: RaftCore) -> None:
             _send_log(core, progress, runs)
 
 
-# ---- within
+# ---- helpers
 
 
 def _heard(core: RaftCore, now_ns: int, progress: Progress) -> None:
     progress.heard_ns = now_ns
-    if progress.node in core.down:  # the links were wrong
+    if progress.node in core.down:  # the node is up, whatever the peer links reported
         del core.down[progress.node]
         quiescence.stir(core, now_ns)
         restart(core, progress)
 
 
 def _has(core: RaftCore, voter: int) -> int:
-    """Up to where that voter has the log on its disk."""
+    """Return the last index known to be durable on a voter."""
     if voter == core.replica:
         return core.stable_index
     progress = core.progress.get(voter)
@@ -228,7 +231,7 @@ def _accepted(core: RaftCore, now_ns: int, progress: Progress, answer: AppendAns
 
 def _refused(core: RaftCore, progress: Progress, answer: AppendAnswer) -> None:
     if answer.index <= progress.match:
-        known = answer.sequence > progress.confirmed_sequence  # asked when we knew that it had this
+        known = answer.sequence > progress.confirmed_sequence  # sent after `match` was acknowledged
         if known and not answer.damaged:
             progress.lose()
             core.send(Lost(core.replica, progress.replica, core.term, progress.match))
@@ -238,17 +241,17 @@ def _refused(core: RaftCore, progress: Progress, answer: AppendAnswer) -> None:
             return
         progress.probe()
     elif progress.pace is not Pace.PROBE or answer.index != progress.next - 1:
-        return  # the answer to an older question
+        return  # response to an earlier probe
     agree = last_agreeing(core.log, min(answer.hint_index, core.log.last_index), answer.hint_term)
-    if not answer.damaged:  # it may contradict our snapshot's own entry: nothing earlier is left to ask for
+    if not answer.damaged:  # always step back, even if the conflict is at our snapshot's last entry
         agree = min(agree, answer.index - 1)
     progress.next = max(agree, progress.match) + 1
-    same = progress.next == answer.index + 1  # it cannot tell, being damaged: the same question can wait
+    same = progress.next == answer.index + 1  # a damaged follower cannot tell; delay repeating the probe
     progress.probed_ns = core.now_ns if same else None
 
 
 def _look_after(core: RaftCore, now_ns: int, progress: Progress) -> None:
-    """Send again what was not answered for long."""
+    """Resend appends, probes and snapshot offers that went unanswered for `resend_ms`."""
     late = now_ns - core.settings.resend_ms * NS_PER_MS
     if progress.pace is Pace.REPLICATE:
         if progress.window and progress.acked_ns <= late:
@@ -259,14 +262,14 @@ def _look_after(core: RaftCore, now_ns: int, progress: Progress) -> None:
     elif progress.probed_ns is None or progress.probed_ns <= late:
         progress.probed_ns = None
         progress.loading = False
-        progress.asked = True  # also when there is nothing to send: the question may have been lost
+        progress.asked = True  # even with no entries to send, since the probe may have been lost
         core.dirty = True
     if progress.damaged and (progress.offered_ns is None or progress.offered_ns <= late):
         _repair(core, progress)
 
 
 def _repair(core: RaftCore, progress: Progress) -> None:
-    """Offer a snapshot that covers all that the follower can have damaged when it said so; make one if need be."""
+    """Offer a snapshot that covers the follower's reported damage, requesting a new one if necessary."""
     if core.log.snapshot_index >= max(progress.damaged_until, 1):
         progress.offered_ns = core.now_ns
         _send_offer(core, progress)
@@ -275,7 +278,7 @@ def _repair(core: RaftCore, progress: Progress) -> None:
 
 
 def _run(core: RaftCore, first_index: int, runs: dict[int, Sequence[Entry] | None]) -> Sequence[Entry] | None:
-    """What may be sent from there on; None: not in memory. Followers at the same place are given the same."""
+    """Return entries from `first_index`, or None if not cached. Followers at the same index share a batch."""
     if first_index not in runs:
         entries = core.log.cached(first_index, core.settings.append_bytes)
         runs[first_index] = entries if entries is None or type(entries) is Run else Run(entries)
@@ -309,7 +312,7 @@ def _send_log(core: RaftCore, progress: Progress, runs: dict[int, Sequence[Entry
 
 
 def _is_paced(core: RaftCore, progress: Progress) -> bool:
-    """Whether it is given no more than whoever loads entries gives it. What is new it gets as everybody does."""
+    """Return whether this follower's entries must go through the driver's catch-up throttle."""
     lacks = core.log.last_index - progress.next
     return bool(core.paced) and progress.replica in core.paced and lacks >= PACED_LAG_ENTRIES
 
@@ -318,7 +321,7 @@ def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequenc
     previous = progress.next - 1
     previous_term = core.log.term_at(previous)
     if previous_term is None:
-        return  # the log was cut meanwhile: the next look offers the snapshot
+        return  # the log was trimmed meanwhile; the next pass offers the snapshot
     progress.asked = False
     progress.sequence += 1
     core.send(
@@ -371,7 +374,7 @@ def _confirm_reads(core: RaftCore) -> None:
 
 
 def hears(core: RaftCore, now_ns: int, progress: Progress) -> bool:
-    """The follower was heard lately, or sleeps on a node that is there."""
+    """Return whether the follower responded within the election timeout or is quiesced on a live node."""
     since_ns = now_ns - core.settings.election_ms * NS_PER_MS
     return progress.heard_ns > since_ns or (progress.asleep and progress.node not in core.down)
 
@@ -390,7 +393,7 @@ def _may_take_over(core: RaftCore, progress: Progress) -> None:
 
 
 def _hand_over(core: RaftCore, now_ns: int) -> None:
-    """Its own storage is damaged: somebody else is to lead."""
+    """Transfer leadership to the most up-to-date healthy voter because local storage is damaged."""
     able = [
         progress
         for progress in core.progress.values()
@@ -404,7 +407,7 @@ def _hand_over(core: RaftCore, now_ns: int) -> None:
 
 
 def step_down(core: RaftCore, now_ns: int) -> None:
-    """Leave office to whoever has most, after telling all what is committed."""
+    """Broadcast the commit index, tell the most up-to-date voter to campaign, and become a follower."""
     for progress in core.progress.values():
         _beat(core, progress)
     heirs = [progress for progress in core.progress.values() if progress.replica in core.membership.voters]

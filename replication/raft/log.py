@@ -1,9 +1,8 @@
-"""The log as a Raft core sees it: what is written is visible at once, and durable when the core is told so.
+"""The log interface that the Raft core uses.
 
-    core ── append, truncate_after (io number) ──> log ──(synced)──> driver ── core.persisted(io number) ──> core
-
-Entries at or below `snapshot_index` are part of the snapshot. They may still be readable, with gaps, and mean
-nothing to the core.
+Writes are visible immediately. Each carries a sequence number `io`, which the driver passes to
+`RaftCore.persisted` once the write is synced. Entries at or below `snapshot_index` may still be readable, with
+gaps, but the core ignores them.
 """
 
 from __future__ import annotations
@@ -17,50 +16,50 @@ from replication.machine.interface import Entry
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """What a replica must not forget: its term, and whom it voted for in it (0: nobody)."""
+    """Persistent election state: the term and the replica voted for in it, or 0 if none."""
 
     term: int = 0
     replica: int = 0
 
 
 WALK_ENTRIES = 4_096
-"""Entries looked at, one by one, to find where two logs part; with more, another round goes on from there."""
+"""Maximum entries scanned per probe to find where two logs diverge. The next probe continues from there."""
 
 
 class Log(Protocol):
-    """A group's log. Only the core writes to it while the core is there."""
+    """A Raft group's log. While a core exists, it is the only writer."""
 
     @property
     def snapshot_index(self) -> int: ...
 
     @property
     def last_index(self) -> int:
-        """The last entry's index; the snapshot's where there is none behind it."""
+        """Index of the last entry, or of the snapshot if no entry follows it."""
 
     @property
     def last_term(self) -> int: ...
 
     @property
     def last_mark(self) -> int:
-        """The last mark that an entry covers."""
+        """The last record offset covered by an entry."""
 
     def term_at(self, index: int) -> int | None:
-        """From the snapshot's index to the last one; None for any other, and where damage hides what is there."""
+        """Return an entry's term, or None if it is damaged or outside snapshot_index..last_index."""
 
     def cached(self, first_index: int, max_bytes: int) -> list[Entry] | None:
-        """Entries from `first_index` on, without gaps, up to `max_bytes` but at least one; None: not in memory."""
+        """Return consecutive entries up to `max_bytes` (at least one), or None if they are not in memory."""
 
     def append(self, entries: Sequence[Entry], vote: Vote | None, io: int) -> None:
-        """Add entries behind the last one, and term and vote with them, all or nothing."""
+        """Append entries and save the vote atomically."""
 
     def truncate_after(self, index: int, io: int) -> None:
-        """Forget what is behind `index`, which is not before the snapshot's."""
+        """Remove the entries after `index`, which must be at least `snapshot_index`."""
 
 
 def last_agreeing(log: Log, index: int, term: int) -> int:
-    """The last entry at or before `index` with a term, known, not above `term`: two logs may agree up to there.
+    """Find the last index at or before `index` whose term is known and at most `term`.
 
-    Stops early after WALK_ENTRIES, or at the snapshot.
+    Two logs may match up to that index. The scan stops after SCAN_ENTRIES_MAX entries or at the snapshot.
     """
     for _ in range(WALK_ENTRIES):
         if index <= log.snapshot_index:

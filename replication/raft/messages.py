@@ -1,10 +1,8 @@
-"""What replicas of a group say to each other.
+"""Messages between the replicas of a Raft group.
 
-    candidate ── VoteRequest ──> everyone            leader ── Append, Beat, SnapshotOffer, Sleep ──> follower
-             <── VoteAnswer ──                              <── AppendAnswer, BeatAnswer, SleepAnswer ──
-
-Each may be lost, doubled, late or out of order. The names follow the Raft papers (Ongaro and Ousterhout 2014,
-figure 2; Ongaro's dissertation, chapters 3, 4, 6 and 9), spoken in Plait's words.
+Any message may be lost, duplicated, delayed or reordered. VoteRequest and Append are RequestVote and AppendEntries
+in the Raft paper (Ongaro and Ousterhout 2014, figure 2). Section numbers refer to Ongaro's dissertation. Field
+order is part of the peer protocol.
 """
 
 from __future__ import annotations
@@ -17,17 +15,17 @@ from replication.machine.interface import Entry
 
 @dataclass(slots=True)
 class VoteRequest:
-    """A candidate asks for a vote; `pre`: asks only whether it would get one (dissertation 9.6)."""
+    """A candidate's request for a vote, or for a pre-vote if `pre` is set (dissertation 9.6)."""
 
     source: int
     target: int
     term: int
-    """The term to be led; a pre-vote's is one more than the asker's own."""
+    """The term the candidate wants to lead. For a pre-vote, this is its current term plus one."""
     last_index: int
     last_term: int
     pre: bool
     transfer: bool
-    """The leader itself asked for this election: a voter that still hears it may vote."""
+    """Set for a leadership transfer, which lets voters vote even though their leader is active."""
 
 
 @dataclass(slots=True)
@@ -35,7 +33,7 @@ class VoteAnswer:
     source: int
     target: int
     term: int
-    """Granted pre-vote: the term that was asked for. Everything else: the voter's own."""
+    """The requested term for a granted pre-vote, otherwise the voter's own term."""
     granted: bool
     pre: bool
 
@@ -50,7 +48,7 @@ class Append:
     entries: Sequence[Entry]
     commit: int
     sequence: int
-    """Numbers the appends of this leader to this follower, so that an answer names its question."""
+    """Per-follower sequence number that matches a response to its request."""
 
 
 @dataclass(slots=True)
@@ -59,30 +57,29 @@ class AppendAnswer:
     target: int
     term: int
     sequence: int
-    """The append's; 0: unasked."""
+    """Sequence number of the request, or 0 for an unsolicited status report."""
     success: bool
     index: int
-    """Success: everything up to here is on the follower's disk and the same as the leader's. Else: the
-    `previous_index` that did not match."""
+    """On success, the last durable index that matches the leader. Otherwise the rejected `previous_index`."""
     hint_index: int
-    """Refused: the last index at which the follower's log can agree with one that has `previous_term` there."""
+    """On rejection, the last index at which the follower's log can match the leader's."""
     hint_term: int
-    """Refused: the follower's term at `hint_index`."""
+    """On rejection, the follower's term at `hint_index`."""
     damaged: bool
-    """The follower's storage is damaged: it wants a snapshot, whatever it has."""
+    """Whether the follower's storage is damaged, so that it needs a snapshot regardless of its log position."""
 
 
 @dataclass(slots=True)
 class Beat:
-    """The leader is there; answers confirm that it still leads (dissertation 6.4)."""
+    """A leader heartbeat. Responses confirm leadership for ReadIndex (dissertation 6.4)."""
 
     source: int
     target: int
     term: int
     commit: int
-    """Never beyond what this follower is known to have."""
+    """The commit index, capped at this follower's match index."""
     read: int
-    """Newest round of reads that an answer speaks for; rises by one with each round of this term."""
+    """The latest ReadIndex round, which the response echoes."""
 
 
 @dataclass(slots=True)
@@ -95,7 +92,7 @@ class BeatAnswer:
 
 @dataclass(slots=True)
 class SnapshotOffer:
-    """The follower needs what the leader's log no longer has: it is to fetch the snapshot at `index`."""
+    """Tells a follower to fetch the snapshot at `index` because the leader's log cannot catch it up."""
 
     source: int
     target: int
@@ -107,7 +104,7 @@ class SnapshotOffer:
 
 @dataclass(slots=True)
 class TimeoutNow:
-    """The leader wants this follower to lead: campaign at once."""
+    """Tells the target of a leadership transfer to campaign immediately."""
 
     source: int
     target: int
@@ -116,13 +113,13 @@ class TimeoutNow:
 
 @dataclass(slots=True)
 class Sleep:
-    """Nothing is under way and all have everything: no beats from now on, until somebody speaks."""
+    """Asks a follower of an idle group to quiesce. Heartbeats stop until the group wakes."""
 
     source: int
     target: int
     term: int
     index: int
-    """The last entry, committed."""
+    """Index of the last entry, which is committed."""
 
 
 @dataclass(slots=True)
@@ -136,24 +133,24 @@ class SleepAnswer:
 
 @dataclass(slots=True)
 class Removed:
-    """The sender's committed configuration does not know the target any more."""
+    """Tells the target that the committed membership no longer includes it."""
 
     source: int
     target: int
     term: int
     index: int
-    """Of that configuration."""
+    """Log index of the committed membership."""
 
 
 @dataclass(slots=True)
 class Lost:
-    """The leader can prove that the target lost entries that it had acknowledged: it must not go on as it is."""
+    """Tells the target to fence itself because it lost entries that it had acknowledged."""
 
     source: int
     target: int
     term: int
     index: int
-    """What it had acknowledged."""
+    """The last index that the target acknowledged."""
 
 
 Message = (

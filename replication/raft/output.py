@@ -1,4 +1,4 @@
-"""What a core wants done, collected until its driver takes it."""
+"""Work that the Raft core accumulates for its driver, like etcd's Ready."""
 
 from __future__ import annotations
 
@@ -11,37 +11,39 @@ from replication.raft.messages import Message, SnapshotOffer
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What a replica is, for those above."""
+    """A replica's term, role and known leader, as reported to the driver."""
 
     term: int
     role: Role
     leader: int
-    """Replica id of the leader; 0: unknown."""
+    """Replica id of the leader, or 0 if unknown."""
     ready: bool
-    """It leads, and the first entry of its term has been applied."""
+    """Whether this replica is the leader and has applied the first entry of its term."""
     reason: str = ""
-    """For people: why it is fenced."""
+    """Human-readable reason why the replica is fenced."""
 
 
 @dataclass(slots=True)
 class Output:
-    """Act on it in any order, except that messages to one target keep theirs. What is written was written already:
-    messages that speak of it are held back until it is durable."""
+    """Work for the driver. Any order is fine, except that messages to one target must stay in order.
+
+    Log writes have already been issued. Messages that depend on a write appear only once it is durable.
+    """
 
     messages: list[Message] = field(default_factory=list)
     wanted: list[tuple[int, int]] = field(default_factory=list)
-    """(replica, first index): entries for a follower that are not in memory; read and call `loaded`."""
+    """(replica, first index) of entries to read for a follower and pass to `loaded`."""
     install: SnapshotOffer | None = None
-    """Fetch that snapshot, install it, call `installed` (or `install_failed`)."""
+    """A snapshot to fetch and install. The driver then calls `installed` or `install_failed`."""
     checkpoint: bool = False
-    """A follower whose storage is damaged waits for a newer snapshot: have one made of what is applied."""
+    """Whether to snapshot the applied state, because a follower needs a snapshot that covers damaged entries."""
     commit: int = 0
-    """Entries up to here are committed; apply them and call `applied`."""
+    """The commit index. The driver applies entries up to it and calls `applied`."""
     reads: list[tuple[int, int]] = field(default_factory=list)
-    """(ticket, index): safe to answer when `index` is applied."""
+    """(ticket, index) of confirmed reads. Each can be served once `index` is applied."""
     lost_reads: list[int] = field(default_factory=list)
-    """Tickets of reads that this replica cannot vouch for any more."""
+    """Tickets of reads that failed because leadership ended."""
     standing: Standing | None = None
-    """Set when it changed."""
+    """The new role state, if it changed."""
     membership: Membership | None = None
-    """Set when the effective one changed."""
+    """The new effective membership, if it changed."""

@@ -1,7 +1,8 @@
-"""What a leader knows of one follower, and how much it may send ahead of the answers.
+"""The leader's replication progress and flow control for one follower.
 
-PROBE ──answer──> REPLICATE ──refused, silent──> PROBE          any ──log does not reach back──> SNAPSHOT
-  one append at a time      pipelined, in a window                         paused until it is installed
+PROBE sends one append at a time until the follower accepts one. REPLICATE pipelines appends within a window and
+falls back to PROBE on a rejection or timeout. SNAPSHOT pauses appends while a follower that needs trimmed entries
+installs a snapshot.
 """
 
 from __future__ import annotations
@@ -11,17 +12,17 @@ from enum import Enum
 
 
 class Pace(Enum):
-    """How a follower is sent the log."""
+    """The replication mode for a follower."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
     LOST = "lost"
-    """It lost what it had acknowledged: nothing is sent, and it counts for nothing."""
+    """The follower lost acknowledged entries. It gets no entries and does not count towards a commit."""
 
 
 class Progress:
-    """One follower, as its leader sees it. match < next."""
+    """The leader's view of one follower. Invariant: match < next."""
 
     __slots__ = (
         "acked_ns",
@@ -50,66 +51,68 @@ class Progress:
         self.replica = replica
         self.node = node
         self.match = 0
-        """Everything up to here is on its disk and the same as ours. Never falls."""
+        """Last index known to be durable on the follower and to match the leader. Never decreases."""
         self.next = next_index
         self.pace = Pace.PROBE
         self.sequence = 0
-        """Of the last append that was sent."""
+        """Sequence number of the last append sent."""
         self.confirmed_sequence = 0
-        """The last append that was sent before `match` was known: refusals of later ones are news."""
+        """Last append sent before `match` was learned. Only rejections of later appends can prove data loss."""
         self.paused_sequence = 0
-        """The last append before its pace last fell. Answers to what was on its way then do not change the pace:
-        else each refusal in a window would have it sent again."""
-        self.window: deque[tuple[int, int]] = deque()  # (last index, bytes) of each append under way
+        """Last append sent before falling back to PROBE or SNAPSHOT.
+        
+        Responses up to this number do not change the mode. Otherwise each rejection would resend the window.
+        """
+        self.window: deque[tuple[int, int]] = deque()  # (last index, bytes) of each append in flight
         self.window_bytes = 0
         self.probed_ns: int | None = None
-        """When the probe or offer that is unanswered was sent."""
+        """When the outstanding probe or snapshot offer was sent."""
         self.asked = False
-        """A probe is wanted even if there is nothing to send."""
+        """Whether to send a probe even if there are no new entries."""
         self.loading = False
-        """Entries for it are being read."""
+        """Whether the driver is reading entries for this follower."""
         self.heard_ns = now_ns
         self.acked_ns = now_ns
-        """When the window last moved."""
+        """When the in-flight window last advanced."""
         self.read = 0
-        """Newest round of reads that it confirmed."""
+        """The latest ReadIndex round that the follower confirmed."""
         self.asleep = False
-        """It agreed to sleep."""
+        """Whether the follower agreed to quiesce."""
         self.damaged = False
-        """It asks for a snapshot because its storage is damaged; it goes on following."""
+        """Whether the follower needs a snapshot to repair its storage. Replication continues meanwhile."""
         self.damaged_until = 0
-        """A snapshot at this index or behind it covers the damage that is known, but for what is not committed."""
+        """Lowest snapshot index that covers all reported damage to committed entries."""
         self.offered_ns: int | None = None
-        """When a snapshot was last offered for that reason."""
+        """When a repair snapshot was last offered."""
 
     def probe(self) -> None:
-        """Forget what is under way and find out where it stands."""
+        """Discard the in-flight window and probe from the match index."""
         self.pace = Pace.PROBE
         self.next = self.match + 1
         self._pause()
 
     def replicate(self) -> None:
-        """It answers: send ahead."""
+        """Start pipelining appends."""
         self.pace = Pace.REPLICATE
         self.next = max(self.next, self.match + 1)
         self.probed_ns = None
 
     def await_snapshot(self) -> None:
-        """The log does not reach back to it."""
+        """Pause appends until the follower has installed a snapshot."""
         self.pace = Pace.SNAPSHOT
         self._pause()
 
     def lose(self) -> None:
-        """It lost what it had acknowledged."""
+        """Stop replicating to a follower that lost acknowledged entries."""
         self.pace = Pace.LOST
         self._empty_window()
 
     def full(self, messages: int, size_bytes: int) -> bool:
-        """Nothing more may be sent ahead."""
+        """Return whether the in-flight window has reached either limit."""
         return len(self.window) >= messages or (bool(self.window) and self.window_bytes >= size_bytes)
 
     def sent(self, last_index: int, size_bytes: int, now_ns: int) -> None:
-        """An append is under way."""
+        """Add an append to the in-flight window."""
         if not self.window:
             self.acked_ns = now_ns
         self.window.append((last_index, size_bytes))
@@ -117,7 +120,7 @@ class Progress:
         self.next = last_index + 1
 
     def acknowledged(self, index: int, now_ns: int) -> bool:
-        """It has everything up to `index`; True if that is news."""
+        """Record an acknowledgement up to `index` and return whether `match` advanced."""
         window = self.window
         while window and window[0][0] <= index:
             self.window_bytes -= window.popleft()[1]

@@ -1,10 +1,10 @@
-"""Idle groups cost nothing: no beats, no timers, while the nodes of their members hear each other.
+"""Quiescence: idle Raft groups stop their heartbeats and timers.
 
-    awake ──quiet for some beats, all on live nodes have everything──> leader: Sleep ──all agree──> asleep
-      ^──────── any message or request, a node that falls silent or comes back ──────────────────────┘
+After several idle heartbeats with all live followers caught up, the leader sends Sleep, and quiesces once they all
+agree. A new message or request wakes the group, as does a node going down or coming back.
 
-A follower asleep relies on the links: they say when its leader's node is silent. A leader asleep relies on them
-for its quorum. Neither is believed in what it serves: a read still asks a quorum, a write still needs one.
+Quiesced replicas rely on the peer links to detect a failed leader or a lost quorum. Safety does not depend on
+this, because reads and writes still need a quorum.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def fall_asleep(core: RaftCore, now_ns: int) -> bool:
-    """The leader's beat is due; True if there is none, because the group sleeps or is asked to."""
+    """Ask followers to quiesce if the group has been idle long enough. Return True to skip this heartbeat."""
     if not _idle(core):
         core.quiet_beats = 0
         return False
@@ -37,7 +37,7 @@ def fall_asleep(core: RaftCore, now_ns: int) -> bool:
 
 
 def stir(core: RaftCore, now_ns: int) -> None:
-    """Something is about to happen: a leader is awake for it, and begins to count its quiet beats anew."""
+    """Wake the replica and reset its count of idle heartbeats."""
     core.quiet_beats = 0
     if core.asleep:
         wake(core, now_ns)
@@ -47,10 +47,10 @@ def stir(core: RaftCore, now_ns: int) -> None:
 
 
 def wake(core: RaftCore, now_ns: int) -> None:
-    """End the sleep."""
+    """Leave quiescence and restart the timers."""
     core.asleep = False
     if core.role is not Role.LEADER:
-        core.heard_ns = now_ns  # until now its node was heard for it
+        core.heard_ns = now_ns  # node heartbeats stood in for the leader's until now
         elections.wait(core, now_ns)
         return
     core.quiet_beats = 0
@@ -61,7 +61,7 @@ def wake(core: RaftCore, now_ns: int) -> None:
 
 
 def node_down(core: RaftCore, now_ns: int, node: int) -> None:
-    """A node is silent. If the leader lives there, somebody else has to lead, and soon."""
+    """Handle a node failure: a leader wakes to check its quorum, and a follower led from there campaigns early."""
     if core.role is Role.LEADER:
         if core.asleep and any(progress.node == node for progress in core.progress.values()):
             wake(core, now_ns)
@@ -75,7 +75,7 @@ def node_down(core: RaftCore, now_ns: int, node: int) -> None:
 
 
 def on_sleep(core: RaftCore, now_ns: int, sleep: Sleep) -> None:
-    """The leader has nothing to say. Agree if there is nothing to wait for."""
+    """Agree to quiesce if the log is complete, intact and durable."""
     if not follower.hear(core, now_ns, sleep.source):
         return
     agreed = (
@@ -91,18 +91,18 @@ def on_sleep(core: RaftCore, now_ns: int, sleep: Sleep) -> None:
 
 
 def on_sleep_answer(core: RaftCore, now_ns: int, answer: SleepAnswer) -> None:
-    """A follower sleeps, or cannot."""
+    """Record a follower's response to Sleep, and quiesce once all live followers have agreed."""
     progress = core.progress.get(answer.source)
     if core.role is not Role.LEADER or progress is None:
         return
     progress.heard_ns = now_ns
     tired = core.quiet_beats > core.settings.quiet_beats
     if core.asleep and not answer.agreed:
-        wake(core, now_ns)  # that one is awake, and hears nothing
+        wake(core, now_ns)  # the follower is awake and needs heartbeats
         return
     if not tired or answer.index != core.log.last_index or not answer.agreed:
         if answer.agreed:
-            core.beat_ns = now_ns  # it sleeps while others do not: the next beat wakes it
+            core.beat_ns = now_ns  # the follower quiesced but the group did not; wake it with a heartbeat
         return
     progress.asleep = True
     core.asleep = all(present.asleep for present in _present(core))
@@ -128,7 +128,7 @@ def _idle(core: RaftCore) -> bool:
 
 
 def _present(core: RaftCore) -> list[Progress]:
-    """Followers on nodes that are there; the others are remembered, and wake the group when they come back."""
+    """Return the followers on live nodes. The others wake the group when their node comes back."""
     return [
         progress
         for progress in core.progress.values()

@@ -1,4 +1,4 @@
-"""Majorities, of one set of voters or of each of two (dissertation 4.3)."""
+"""Quorum calculations for simple and joint memberships (dissertation 4.3)."""
 
 from __future__ import annotations
 
@@ -7,15 +7,13 @@ from enum import Enum
 
 
 class Ballot(Enum):
-    """How a vote stands."""
-
     OPEN = "open"
     WON = "won"
     LOST = "lost"
 
 
 def agreed(voter_sets: Iterable[Collection[int]], value_of: Callable[[int], int]) -> int:
-    """The highest value that a majority of every set has reached; a set without voters has reached none."""
+    """Return the highest value that a majority of every voter set has reached. An empty set gives 0."""
     return min((_of_one(voters, value_of) for voters in voter_sets), default=0)
 
 
@@ -26,12 +24,12 @@ def _of_one(voters: Collection[int], value_of: Callable[[int], int]) -> int:
 
 
 def has_quorum(voter_sets: Iterable[Collection[int]], has: Callable[[int], bool]) -> bool:
-    """True if a majority of every set has it."""
+    """Return whether the predicate holds for a majority of every voter set."""
     return agreed(voter_sets, lambda voter: int(has(voter))) == 1
 
 
 def ballot(voter_sets: Iterable[Collection[int]], votes: Mapping[int, bool]) -> Ballot:
-    """How the vote stands; votes of those who have none are not counted."""
+    """Tally an election, ignoring votes from non-voters."""
     result = Ballot.WON
     for voters in voter_sets:
         granted = sum(votes.get(voter, False) for voter in voters)

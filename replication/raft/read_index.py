@@ -1,9 +1,7 @@
-"""Reads that wait for a quorum to confirm that the leader still leads (ReadIndex, dissertation 6.4).
+"""Linearizable reads that wait for a quorum to confirm leadership (ReadIndex, dissertation 6.4).
 
-    asked ──(next round of beats)──> (round, commit index at its start) ──(quorum answered that round)──> safe
-
-A round is numbered afresh and begins after every read that it speaks for: an answer to an older round proves
-nothing for a younger read.
+Reads are batched into numbered heartbeat rounds, each recording the commit index at its start. A round starts
+after all of its reads arrived, because a response to an earlier heartbeat proves nothing about a later read.
 """
 
 from __future__ import annotations
@@ -12,13 +10,13 @@ from collections import deque
 
 
 class Reads:
-    """The reads of one leader in one term."""
+    """A leader's pending ReadIndex requests."""
 
     __slots__ = ("_asked", "_rounds", "_tickets", "round")
 
     def __init__(self) -> None:
         self.round = 0
-        """The newest round that was begun."""
+        """Number of the latest round started."""
         self._tickets = 0
         self._asked: list[int] = []
         self._rounds: deque[tuple[int, int, list[int]]] = deque()  # (round, index, tickets)
@@ -28,23 +26,23 @@ class Reads:
 
     @property
     def asked(self) -> bool:
-        """Reads wait for a round to begin."""
+        """Whether any reads are waiting for a round to start."""
         return bool(self._asked)
 
     def ask(self) -> int:
-        """A new read; its ticket."""
+        """Queue a read and return its ticket."""
         self._tickets += 1
         self._asked.append(self._tickets)
         return self._tickets
 
     def begin(self, index: int) -> None:
-        """Begin a round for all that asked; `index` is committed now."""
+        """Start a round for all queued reads at commit index `index`."""
         self.round += 1
         self._rounds.append((self.round, index, self._asked))
         self._asked = []
 
     def confirmed(self, round_: int) -> list[tuple[int, int]]:
-        """A quorum answered that round: (ticket, index) of all reads that are safe now."""
+        """Remove and return (ticket, index) of all reads up to a round that a quorum has confirmed."""
         safe: list[tuple[int, int]] = []
         while self._rounds and self._rounds[0][0] <= round_:
             _, index, tickets = self._rounds.popleft()
@@ -52,7 +50,7 @@ class Reads:
         return safe
 
     def drop(self) -> list[int]:
-        """Leadership ended: the tickets of all reads that wait. Tickets and rounds are not used again."""
+        """Remove all pending reads and return their tickets. Ticket and round numbers are never reused."""
         lost = [ticket for _, _, tickets in self._rounds for ticket in tickets] + self._asked
         self._rounds.clear()
         self._asked = []

@@ -1,4 +1,4 @@
-"""What one Raft replica is told about time and sizes. The defaults are for a local network."""
+"""Raft timeouts and size limits. The defaults suit a local network."""
 
 from __future__ import annotations
 
@@ -9,29 +9,30 @@ NS_PER_MS = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class RaftSettings:
-    """Times in milliseconds, sizes in bytes. The same on all replicas of a group."""
+    """Raft settings, which must be the same on all replicas of a group."""
 
     beat_ms: int = 100
-    """A leader that has said nothing else says that it is there, this often."""
+    """Interval between leader heartbeats."""
     election_ms: int = 750
-    """Silence after which a follower doubts its leader, and a leader its quorum. Each draws its own between this
-    and twice this, so that two rarely campaign at once."""
+    """Election and CheckQuorum timeout. Followers wait a random 1 to 2 times this value to avoid split votes."""
     resend_ms: int = 500
-    """Appends unanswered for this long are taken for lost."""
+    """Time after which an unanswered append is considered lost."""
     append_bytes: int = 1 << 20
-    """Payload of one append message; one larger entry travels alone."""
+    """Maximum payload of one append. A larger entry is sent alone."""
     window_messages: int = 256
-    """Append messages to one follower that may be unanswered."""
+    """Maximum appends in flight to one follower."""
     window_bytes: int = 8 << 20
-    """Their payload together; at least one message is let through, however large."""
+    """Maximum payload in flight to one follower. One append is always allowed, however large."""
     uncommitted_bytes: int = 64 << 20
-    """Payload that a leader holds appended and not committed; more is refused. Admission's limits are far below:
-    this one bounds what a lost quorum can pile up."""
+    """Uncommitted payload at which a leader rejects proposals.
+    
+    Admission limits are far lower. This one bounds the backlog when the quorum is lost.
+    """
     reads_waiting: int = 100_000
-    """Reads that wait for a quorum's word in one group; more are refused."""
+    """Maximum pending ReadIndex requests per group. Further reads are rejected."""
     promotion_entries: int = 1_024
-    """A learner may become a voter when it lacks no more than this many entries."""
+    """Maximum entries that a learner may be behind when it is promoted to voter."""
     quiet_beats: int = 5
-    """Beats with nothing to do after which a group goes to sleep."""
+    """Number of idle heartbeats after which a group quiesces."""
     sleeps: bool = True
-    """Idle groups go to sleep: no beats, no timers, while the nodes of their members hear each other."""
+    """Whether idle groups quiesce, stopping their heartbeats and timers."""
