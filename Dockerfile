@@ -1,16 +1,16 @@
-# A broker in a small image: `plait serve` as a user of its own, everything that it keeps in /data.
+# Runs `plait serve` as a non-root user, with all data in /data.
 #
 #   docker build -t plait .
 #   docker run -p 127.0.0.1:4150:4150 -v plait:/data plait --insecure
 #
-# Inside, it listens on all addresses of the container, so it has to be told that this is meant (--insecure, which
-# docs/security.md explains), and to be reachable from outside only where it should be (-p 127.0.0.1:...).
-# docker-compose.yml has a cluster of three. PYTHON_IMAGE: any image with Python 3.11 or newer and pip.
+# The broker listens on all container addresses without client authentication, which requires --insecure.
+# Publish its port only on trusted interfaces. See docker-compose.yml for a three-node cluster.
+# PYTHON_IMAGE can be any image with Python 3.11 or newer and pip.
 
 ARG PYTHON_IMAGE=python:3.11-slim
 
 FROM ${PYTHON_IMAGE} AS build
-# a package index other than pip's own; not in the image that comes out
+# Optional package index, used only in the build stage
 ARG PIP_INDEX_URL
 ARG PIP_EXTRA_INDEX_URL
 ARG PIP_TRUSTED_HOST

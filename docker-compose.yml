@@ -1,13 +1,14 @@
-# Three nodes, one broker, on this machine:   docker compose up
+# A local three-node cluster:   docker compose up
 #
-#   plait --server 127.0.0.1:4150 publish jobs "hello"       any of 127.0.0.1:4150, :4250 and :4350 takes any client
+#   plait --server 127.0.0.1:4150 publish jobs "hello"
 #   plait --server 127.0.0.1:4350 consume jobs --max 1
 #
-# Clients outside of the containers are told 127.0.0.1:4150, 4250 and 4350, which work for them. A client inside of
-# this network (node1:4150, node2:4250, node3:4350) cannot use those, and stays on the node that it has connected to,
-# which forwards for it. Only this machine reaches the ports, and that is all that guards them: see docs/security.md. The secret
-# below is for trying things out; PLAIT_CLUSTER_SECRET in the environment or in .env is another one.
-# docs/deploying.md says more.
+# The nodes advertise 127.0.0.1:4150, :4250 and :4350, and clients on the host can connect to any of them.
+# Clients inside the Compose network use node1:4150, node2:4250 or node3:4350. They cannot reach the advertised
+# addresses, so they stay on one node, which forwards their requests.
+#
+# Clients are not authenticated, so the ports are published on loopback only. The default cluster secret is for
+# evaluation: set PLAIT_CLUSTER_SECRET in the environment or in .env to replace it.
 
 x-node: &node
   image: plait
@@ -21,7 +22,7 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   healthcheck:
-    # healthy: this node serves (it knows the catalogue, and a majority is there)
+    # Healthy once the node has the catalogue and can reach a majority
     test:
       - CMD
       - python3

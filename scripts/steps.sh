@@ -14,11 +14,11 @@ step() { # step NAME COMMAND...
     printf -- '-- %s: %s (%d s)\n' "$name" "$verdict" "$((SECONDS - from))"
 }
 
-look_at_code() {
+static_checks() {
     step "style (ruff check)" "$venv/bin/ruff" check .
     step "format (ruff format)" "$venv/bin/ruff" format --check .
     step "types (mypy --strict)" "$venv/bin/mypy"
-    step "floors (import-linter)" "$venv/bin/lint-imports" --no-cache --no-logo
+    step "import layers (import-linter)" "$venv/bin/lint-imports" --no-cache --no-logo
 }
 
 parallel_tests() { # parallel_tests PYTEST_ARGUMENT...
@@ -27,7 +27,7 @@ parallel_tests() { # parallel_tests PYTEST_ARGUMENT...
         --durations=15 -rfEs "$@"
 }
 
-finish() { # finish WHAT: the last word, and the exit code
+finish() { # finish NAME: prints the summary and exits with 1 if any step failed
     if [ "${#failed[@]}" -gt 0 ]; then
         printf '\n%s: FAILED in %d s:' "$1" "$SECONDS"
         printf ' %s;' "${failed[@]}"

@@ -1,8 +1,8 @@
-# Three nodes, one broker, in Kubernetes:   kubectl apply -f deploy/kubernetes/
+# A three-node cluster on Kubernetes:   kubectl apply -f deploy/kubernetes/
 #
-# Put your image's name in here (image: plait), and a secret into secret.yaml; docs/deploying.md says how.
-# Clients in the cluster connect to plait:4150, and are told plait-0.plait-nodes.NAMESPACE.svc:4150 and the others.
-# Every pod may use the brokers (--insecure, docs/security.md); only pods of this set reach the nodes' own port.
+# First set the image name below and the cluster secret in secret.yaml.
+# Clients connect to plait:4150 and discover the nodes as plait-N.plait-nodes.NAMESPACE.svc:4150.
+# Any pod can connect without authentication (--insecure). Only Plait's own pods can reach the peer port.
 ---
 apiVersion: v1
 kind: Service
@@ -10,7 +10,7 @@ metadata:
   name: plait-nodes
   labels: {app.kubernetes.io/name: plait}
 spec:
-  # names for the pods: plait-0.plait-nodes, ..., also before they are ready, since they have to find each other
+  # Headless service. Pods need DNS names before they are ready, in order to find each other.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: plait}
@@ -25,7 +25,7 @@ metadata:
   name: plait
   labels: {app.kubernetes.io/name: plait}
 spec:
-  # for clients: any node that is ready
+  # Routes clients to any ready node
   selector: {app.kubernetes.io/name: plait}
   ports:
     - {name: native, port: 4150, targetPort: native}
@@ -36,7 +36,7 @@ metadata:
   name: plait
   labels: {app.kubernetes.io/name: plait}
 spec:
-  # a majority serves on: one node at a time may be away
+  # Keeps a majority available
   maxUnavailable: 1
   selector:
     matchLabels: {app.kubernetes.io/name: plait}
@@ -68,7 +68,7 @@ metadata:
 spec:
   serviceName: plait-nodes
   replicas: 3
-  # all at once: the first start waits for all, and later ones for a majority
+  # Bootstrap needs all pods running, and a restart needs a majority
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: plait}
@@ -106,7 +106,7 @@ spec:
             - --peer=0.0.0.0:4151
             - --advertise-peer=$(POD_NAME).plait-nodes.$(POD_NAMESPACE).svc:4151
             - --http=0.0.0.0:4152
-            # these three found the cluster; plait-3 and later, when there are more replicas, join them
+            # These three bootstrap the cluster; additional replicas join it
             - --initial=plait-0.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-1.plait-nodes.$(POD_NAMESPACE).svc:4151,plait-2.plait-nodes.$(POD_NAMESPACE).svc:4151
             - --name=$(POD_NAME)
             - --data=/data

@@ -1,6 +1,6 @@
-# The cluster's secret. Put one in, or leave this file out and say:
+# The cluster secret. Fill it in, or omit this file and run:
 #   kubectl create secret generic plait-cluster --from-literal=secret="$(openssl rand -base64 32)"
-# With the empty one that is here, no node starts.
+# Nodes refuse to start with an empty secret.
 ---
 apiVersion: v1
 kind: Secret

@@ -66,11 +66,6 @@ class ClusterKey:
         return self.proof(NONCE, random.randbytes(NONCE_BYTES))
 
 
-def key_of(secret: bytes) -> ClusterKey | None:
-    """Derive the cluster key, or return None for an empty secret. Blocks while scrypt runs."""
-    return ClusterKey(secret) if secret else None
-
-
 class Proofs:
     """Signs outgoing and verifies incoming messages for one side of a handshake.
 

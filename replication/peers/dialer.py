@@ -192,7 +192,7 @@ class Dialler:
         return None
 
     async def _introduce(self, stream: trio.abc.Stream) -> Connection | None:
-        """Run the handshake and return the adopted connection, or None if it was refused or is no longer needed."""
+        """Run the handshake and return the adopted connection, or None if refused or no longer needed."""
         if not self._needed():  # the peer connected first
             return None
         house, node = self._house, self._link.node

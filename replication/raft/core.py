@@ -193,7 +193,7 @@ class RaftCore:
         """New replicas whose catch-up is throttled. Their entries go through Output.to_load even if cached."""
         self.numbered = 0
         """Highest append sequence sent to a removed member.
-        
+
         New members start from here, so late responses from a re-added member are recognized as stale.
         """
         self.first_of_term = 0

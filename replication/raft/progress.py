@@ -60,7 +60,7 @@ class Progress:
         """Last append sent before `match` was learned. Only rejections of later appends can prove data loss."""
         self.paused_sequence = 0
         """Last append sent before falling back to PROBE or SNAPSHOT.
-        
+
         Responses up to this number do not change the mode. Otherwise each rejection would resend the window.
         """
         self.window: deque[tuple[int, int]] = deque()  # (last index, bytes) of each append in flight

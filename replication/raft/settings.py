@@ -25,7 +25,7 @@ class RaftSettings:
     """Maximum payload in flight to one follower. One append is always allowed, however large."""
     uncommitted_bytes: int = 64 << 20
     """Uncommitted payload at which a leader rejects proposals.
-    
+
     Admission limits are far lower. This one bounds the backlog when the quorum is lost.
     """
     reads_waiting: int = 100_000
