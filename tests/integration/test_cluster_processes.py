@@ -79,7 +79,7 @@ async def test_a_node_that_lost_its_disk_is_not_let_in_under_its_id(brokers: Bro
     brokers.kill(3)
     (tmp_path / "data-3").rename(tmp_path / "lost")
     assert await ended(brokers.spawn(3)) != 0
-    assert "older than what it was, or another one" in (tmp_path / "log-3").read_text()
+    assert "disk was rolled back or replaced" in (tmp_path / "log-3").read_text()
 
 
 async def test_an_older_copy_of_a_disk_is_not_let_in_however_often_it_is_tried(
@@ -101,7 +101,7 @@ async def test_an_older_copy_of_a_disk_is_not_let_in_however_often_it_is_tried(
     await brokers.start(2, 3)
     for _ in range(5):
         assert await ended(brokers.spawn(1)) != 0
-    assert "this node's disk is older than what it was" in (tmp_path / "log-1").read_text()
+    assert "this node's disk was rolled back or replaced" in (tmp_path / "log-1").read_text()
     data.rename(tmp_path / "earlier")
     (tmp_path / "later").rename(data)
     await brokers.start(1)

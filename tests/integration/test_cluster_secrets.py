@@ -38,7 +38,7 @@ async def test_nodes_with_the_same_secret_are_a_cluster_and_one_with_another_or_
         queue = await client.queue("orders")
         await queue.publish(b"one")
         for number, (secret, sentence) in enumerate(
-            [(OTHER, "your cluster secret is another one than mine"), ("", "and you showed none")], 2
+            [(OTHER, "your cluster secret differs from mine"), ("", "and you showed none")], 2
         ):
             brokers.kill(3)
             brokers.secrets[3] = secret

@@ -177,9 +177,9 @@ async def test_fetches_of_a_client_that_goes_are_called_off_at_the_leader(
             topic = await client.topic("events", create=False)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(read_for_ever, topic)
-                await until(lambda: waiting.questions_served == 1)
+                await until(lambda: waiting._channels.serving == 1)
                 nursery.cancel_scope.cancel()
-        await until(lambda: waiting.questions_served == 0)
+        await until(lambda: waiting._channels.serving == 0)
 
 
 async def read_for_ever(topic: plait.Topic) -> None:

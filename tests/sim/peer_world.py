@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from replication.peers.auth import key_of
+from replication.peers.auth import ClusterKey
 from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
 from replication.peers.settings import PeerSettings
@@ -79,7 +79,11 @@ class Process:
                 self.host = Host(environment.clock, self._failed)
                 environment.tasks.spawn("actors", self.host.run)
                 self.peers = Peers(
-                    environment, self.host, self._identity, self.world.settings, key_of(self._secret)
+                    environment,
+                    self.host,
+                    self._identity,
+                    self.world.settings,
+                    ClusterKey(self._secret) if self._secret else None,
                 )
                 await self.peers.listen(self.host_name, PORT)
                 self.ready.set()

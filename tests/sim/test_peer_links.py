@@ -159,8 +159,8 @@ def test_a_node_whose_disk_was_put_back_is_refused_and_told_why() -> None:
         b = await world.start(2, life=4)
         b.connect(1)
         await until(lambda: b.peers.refusals and a.peers.refusals)
-        assert "this node's disk is older than what it was" in b.peers.refusals[1]
-        assert "this node's disk is older than what it was" in a.peers.refusals[2]
+        assert "this node's disk was rolled back or replaced" in b.peers.refusals[1]
+        assert "this node's disk was rolled back or replaced" in a.peers.refusals[2]
         await trio.sleep(5)
         assert not a.peers.is_up(2)
         assert not b.peers.is_up(1)
@@ -174,7 +174,7 @@ def test_nodes_of_two_clusters_do_not_mix() -> None:
         a.connect(2)
         await until(lambda: a.peers.refusals)
         assert a.peers.refusals == {
-            2: "you are of cluster 'tested', I am of 'another': no node is part of both",
+            2: "cluster id mismatch: yours is 'tested', mine is 'another'; check the addresses",
         }
         assert b.peers.counters.handshakes_refused >= 1
         assert not b.peers.nodes_up()
@@ -482,7 +482,7 @@ def test_a_question_that_nobody_can_have_read_was_not_done_and_one_that_was_sent
         with pytest.raises(Unavailable):
             await a.peers.ask(3, "silence", []).wait()
         sent = a.peers.ask(2, "silence", [])
-        await until(lambda: b.peers.link(1).questions_served == 1)
+        await until(lambda: b.peers.link(1)._channels.serving == 1)
         late = a.peers.ask(2, "silence", [], timeout_ms=50)
         with pytest.raises(OutcomeUnknown):
             await late.wait()
@@ -493,7 +493,7 @@ def test_a_question_that_nobody_can_have_read_was_not_done_and_one_that_was_sent
         with pytest.raises(Unavailable):
             await huge.wait()
         await until(lambda: linked(a, b))
-        assert b.peers.link(1).questions_served == 0
+        assert b.peers.link(1)._channels.serving == 0
 
     play(story)
 
@@ -522,7 +522,7 @@ def test_a_handler_that_fails_is_an_answer_and_harms_nobody() -> None:
         with pytest.raises(Overloaded) as refused:
             await a.peers.ask(2, "broken", [1]).wait()
         assert refused.value.retry_after_s == 0.007
-        with pytest.raises(Exception, match="defect"):
+        with pytest.raises(Exception, match="internal error on the remote node"):
             await a.peers.ask(2, "broken", []).wait()
         assert linked(a, b)
 
@@ -536,11 +536,11 @@ def test_connections_that_say_nothing_are_closed_in_time_and_bounded_and_nodes_s
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2)
         crowd = [await world.internet.network("evil").connect("n1", PORT) for _ in range(50)]
-        await until(lambda: a.peers.knocking == 8)
+        await until(lambda: len(a.peers._knocking) == 8)
         a.connect(2)
         b.connect(1)
         await until(lambda: linked(a, b))
-        await until(lambda: a.peers.knocking == 0)
+        await until(lambda: len(a.peers._knocking) == 0)
         assert a.peers.counters.handshakes_late == len(crowd) == 50
 
     async def slow(world: PeerWorld) -> None:
@@ -557,7 +557,7 @@ def test_connections_that_say_nothing_are_closed_in_time_and_bounded_and_nodes_s
         with pytest.raises(trio.BrokenResourceError):
             await drip()
         assert trio.current_time() - began < 4
-        assert a.peers.knocking == 0
+        assert len(a.peers._knocking) == 0
 
     play(story, settings=PeerSettings(handshakes_max=8))
     play(slow)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from replication.peers.auth import DIALLER, Proofs, key_of
+from replication.peers.auth import DIALLER, ClusterKey, Proofs
 from replication.peers.connection import next_word
 from replication.peers.incarnations import Life
 from replication.peers.join import Join, Joined, ask
@@ -49,7 +49,7 @@ def test_nodes_that_share_a_secret_are_linked_whoever_dials(seed: int) -> None:
     [
         (SECRET, b"", "you have a cluster secret, and I have none"),
         (b"", SECRET, "I have a cluster secret, and you showed none"),
-        (SECRET, b"the secret of others", "your cluster secret is another one than mine"),
+        (SECRET, b"the secret of others", "your cluster secret differs from mine"),
     ],
 )
 def test_nodes_that_do_not_share_their_secret_do_not_meet(mine: bytes, theirs: bytes, sentence: str) -> None:
@@ -130,7 +130,7 @@ JOIN = Join(12345, "new", "n4:7000", "", "", 1)
 
 async def asked(world: PeerWorld, secret: bytes) -> Joined:
     stream = await world.internet.network("newcomer").connect("n1", PORT)
-    return await ask(stream, JOIN, Proofs(key_of(secret), DIALLER, Random(3)))
+    return await ask(stream, JOIN, Proofs(ClusterKey(secret) if secret else None, DIALLER, Random(3)))
 
 
 def let_in_and_remember(process: Any) -> list[Join]:
@@ -171,7 +171,7 @@ def test_a_copy_of_a_newcomers_words_lets_nobody_in() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, secret=SECRET)
         let_in = let_in_and_remember(a)
-        newcomer = Proofs(key_of(SECRET), DIALLER, Random(3))
+        newcomer = Proofs(ClusterKey(SECRET), DIALLER, Random(3))
         said = [newcomer.say(JOIN.word())]
         for copy in (False, True):
             stream = await world.internet.network("newcomer").connect("n1", PORT)

@@ -77,7 +77,7 @@ MUTANTS = (
             edit(
                 follower._take_over,
                 (
-                    "    known = 0  # entries that are here\n",
+                    "    known = 0\n",
                     "    known = 0\n    last = max(entries[-1].index, core.commit)\n"
                     "    if last < log.last_index:\n        core.truncate_after(last)\n",
                 ),

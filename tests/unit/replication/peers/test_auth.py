@@ -160,7 +160,7 @@ def test_a_copy_of_a_whole_handshake_is_not_let_in() -> None:
     answering = acceptor(seed=10)
     answering.hear(HELLO_SAID)  # a first word may be a copy
     answering.say(WELCOME.word())
-    with pytest.raises(Refusal, match="another one than mine"):
+    with pytest.raises(Refusal, match="differs from mine"):
         answering.hear(CONFIRM_SAID)
 
 
@@ -199,7 +199,7 @@ def test_a_refusal_is_believed_when_it_is_proven() -> None:
     [
         (None, KEY, "I have a cluster secret, and you showed none"),
         (KEY, None, "you have a cluster secret, and I have none"),
-        (OTHER, KEY, "your cluster secret is another one than mine"),
+        (OTHER, KEY, "your cluster secret differs from mine"),
     ],
 )
 def test_whoever_is_refused_is_told_what_to_do(

@@ -311,5 +311,5 @@ def test_a_peer_that_asks_on_and_takes_no_answers_is_cut_off() -> None:
         for number in range(70_000):
             side.channels.hear([[1, number, "c", b"\x80", 0, 0]], memoryview(b""))
 
-    with pytest.raises(BadRequest, match="takes no answers"):
+    with pytest.raises(BadRequest, match="without reading responses"):
         ask_on()

@@ -186,7 +186,7 @@ def test_words_that_are_none_are_refused(words: list[Any]) -> None:
 
 
 def test_bytes_that_no_message_takes_are_refused() -> None:
-    with pytest.raises(BadRequest, match="do not cover"):
+    with pytest.raises(BadRequest, match="do not add up"):
         decode_messages([[5, 70, 1, 2, 5, 10, 3]], memoryview(b"1"))
 
 
@@ -201,11 +201,11 @@ def test_a_run_is_all_of_its_bytes_and_of_one_group() -> None:
     assert decode_run(7, 4, 2, raw) == entries
     with pytest.raises(BadRequest, match="cover"):
         decode_run(7, 4, 2, memoryview(raw.tobytes() + b"x"))
-    with pytest.raises(BadRequest, match="more records"):
+    with pytest.raises(BadRequest, match="entry count"):
         decode_run(7, 4, 3, raw)
-    with pytest.raises(BadRequest, match="not of this group"):
+    with pytest.raises(BadRequest, match="not entries of this group"):
         decode_run(8, 4, 2, raw)
-    with pytest.raises(BadRequest, match="not of this group"):
+    with pytest.raises(BadRequest, match="not entries of this group"):
         decode_run(7, 4, 1, memoryview(encode_note(HARD_STATE, 7, 5, 1)))
 
 

@@ -55,7 +55,7 @@ def test_a_challenge_is_one_word_and_nothing_else_is_one():
     with pytest.raises(Told, match="no room"):
         read_challenge(Refusal("busy", "no room").word())
     for head in ([], [7], [7, 1], [6, {}], [7, {}, 1]):
-        with pytest.raises(Refusal, match="a CHALLENGE was to come"):
+        with pytest.raises(Refusal, match="expected a CHALLENGE"):
             read_challenge(head)
 
 

@@ -132,10 +132,10 @@ def test_the_highest_version_of_both_is_spoken() -> None:
         (
             Hello(Identity("c2", 2, 3), 9, CONTROL, 1),
             "cluster",
-            "you are of cluster 'c2', I am of 'c1': no node is part of both",
+            "cluster id mismatch: yours is 'c2', mine is 'c1'; check the addresses",
         ),
-        (Hello(Identity("c1", 1, 3), 9, CONTROL, 1), "self", "you say that you are node 1, and so am I"),
-        (Hello(Identity("c1", 2, 2), 9, CONTROL, 1), "older_life", "this node's disk is older than what it was"),
+        (Hello(Identity("c1", 1, 3), 9, CONTROL, 1), "self", "both ends claim to be node 1"),
+        (Hello(Identity("c1", 2, 2), 9, CONTROL, 1), "older_life", "this node's disk was rolled back or replaced"),
     ],
 )
 def test_whoever_does_not_fit_is_told_why(hello: Hello, code: str, sentence: str) -> None:
@@ -260,5 +260,5 @@ def test_a_frame_that_is_not_sealed_is_refused(head: list[Any], payload: bytes) 
 def test_sealed_words_that_are_no_list_are_refused() -> None:
     words = b"\x01"
     crc = crc32c(words, crc32c(b"\x0a\0\0\0\1"))
-    with pytest.raises(BadRequest, match="no list"):
+    with pytest.raises(BadRequest, match="not a list"):
         unseal([10, 1], memoryview(crc.to_bytes(4, "big") + words))
