@@ -199,7 +199,7 @@ def test_a_run_is_all_of_its_bytes_and_of_one_group() -> None:
     entries = [Entry(5, 1, 1, 0, 1, b"a"), Entry(6, 1, 1, 0, 1, b"bc")]
     raw = raw_of(7, entries)
     assert decode_run(7, 4, 2, raw) == entries
-    with pytest.raises(BadRequest, match="cover"):
+    with pytest.raises(BadRequest, match="add up"):
         decode_run(7, 4, 2, memoryview(raw.tobytes() + b"x"))
     with pytest.raises(BadRequest, match="entry count"):
         decode_run(7, 4, 3, raw)
