@@ -59,6 +59,7 @@ MUTANTS = (
         "A partition that could not be told what a transaction comes to never hears of it.",
         (edit(Deciding._heard, ("self._again.append((key, group))", "pass")),),
         Layer.QUEUES,
+        kinds=("partition", "bridge", "one way"),
         workload="transactions",
     ),
     Mutant(
