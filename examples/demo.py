@@ -36,7 +36,7 @@ NODES = 3
 PARTITIONS = 3
 """The topic's partition count. Events are keyed by id."""
 WORKERS = 3
-GIVE_UP_AFTER_S = 120
+TIMEOUT_S = 120
 """Overall timeout. A normal run takes a few seconds."""
 
 
@@ -49,11 +49,11 @@ class Broker:
         self._folder.mkdir()
         self._ready = self._folder / "ready.json"
         addresses = ["--native", native, "--peer", peer, "--initial", initial, "--http", "off"]
-        places = ["--ready-file", str(self._ready), "--data", str(self._folder / "data")]
-        self._command = [sys.executable, "-m", "plait", "serve", *addresses, *places]
+        paths = ["--ready-file", str(self._ready), "--data", str(self._folder / "data")]
+        self._command = [sys.executable, "-m", "plait", "serve", *addresses, *paths]
         self._process: subprocess.Popen[bytes] | None = None
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Start the process without waiting for it to be ready."""
         self._ready.unlink(missing_ok=True)
         with (self._folder / "log").open("ab") as log:
@@ -96,7 +96,7 @@ class Cluster:
     async def start(self) -> None:
         """Start all nodes and wait until they are ready."""
         for node in self.nodes.values():
-            node.begin()
+            node.start()
         for node in self.nodes.values():
             await node.ready()
 
@@ -130,26 +130,26 @@ class Ledger:
     work: Counter[str] = field(default_factory=Counter)
     """Messages by worker."""
     redelivered: int = 0
-    without_service_s: float = 0.0
+    downtime_s: float = 0.0
     """Time from the kill until publishing resumed."""
     strongest: tuple[float, str] = (0.0, "")
     regions: Counter[str] = field(default_factory=Counter)
-    news: anyio.Event = field(default_factory=anyio.Event)
+    changed: anyio.Event = field(default_factory=anyio.Event)
 
-    def note(self, who: str, event_id: str) -> None:
+    def record(self, consumer: str, event_id: str) -> None:
         """Count one delivery of an event."""
-        self.seen.setdefault(who, Counter())[event_id] += 1
-        self.tell()
+        self.seen.setdefault(consumer, Counter())[event_id] += 1
+        self.notify()
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Wake the tasks waiting in `until`."""
-        self.news.set()
-        self.news = anyio.Event()
+        self.changed.set()
+        self.changed = anyio.Event()
 
     async def until(self, reached: Callable[[], bool]) -> None:
         """Wait until `reached()` is true."""
         while not reached():
-            await self.news.wait()
+            await self.changed.wait()
 
 
 class Stopwatch:
@@ -159,10 +159,10 @@ class Stopwatch:
         self.laps: list[tuple[str, float]] = []
         self._last = time.perf_counter()
 
-    def lap(self, what: str) -> None:
+    def lap(self, label: str) -> None:
         """Record the time since the previous call under a label."""
         now = time.perf_counter()
-        self.laps.append((what, now - self._last))
+        self.laps.append((label, now - self._last))
         self._last = now
 
 
@@ -180,7 +180,7 @@ async def feed(to: plait.Topic | plait.Queue, feed_events: list[plait.Message], 
     for at in range(0, len(feed_events), CHUNK_EVENTS):
         chunk = feed_events[at : at + CHUNK_EVENTS]
         ledger.published[to.name] += await to.publish_many(chunk)
-        ledger.tell()
+        ledger.notify()
 
 
 async def find_strongest(topic: plait.Topic, ledger: Ledger) -> None:
@@ -188,14 +188,14 @@ async def find_strongest(topic: plait.Topic, ledger: Ledger) -> None:
     async for message in topic.subscribe("strongest"):
         found = json.loads(message.value)["properties"]
         ledger.strongest = max(ledger.strongest, (found["mag"] or 0.0, found["place"]))
-        ledger.note("strongest", (message.key or b"").decode())
+        ledger.record("strongest", (message.key or b"").decode())
 
 
 async def count_regions(topic: plait.Topic, ledger: Ledger) -> None:
     """Count earthquakes by seismic network."""
     async for message in topic.subscribe("regions"):
         ledger.regions[json.loads(message.value)["properties"]["net"]] += 1
-        ledger.note("regions", (message.key or b"").decode())
+        ledger.record("regions", (message.key or b"").decode())
 
 
 async def work(address: str, name: str, ledger: Ledger) -> None:
@@ -209,7 +209,7 @@ async def work(address: str, name: str, ledger: Ledger) -> None:
                 ledger.work[name] += 1
                 ledger.redelivered += message.deliveries > 1
                 ledger.offsets[message.offset] = event_id
-                ledger.note("alarms", event_id)
+                ledger.record("alarms", event_id)
                 message.ack_soon()
 
 
@@ -219,7 +219,7 @@ async def settled(queue: plait.Queue) -> None:
         await anyio.sleep(0.02)
 
 
-async def stored_twice(topic: plait.Topic) -> int:
+async def count_duplicates(topic: plait.Topic) -> int:
     """Count the duplicate events in the topic."""
     found: Counter[str] = Counter()
     async for message in topic.read(to_end=True):
@@ -251,7 +251,7 @@ async def run(folder: Path, rounds: int) -> bool:
     try:
         await cluster.start()
         watch.lap("start three nodes")
-        with anyio.fail_after(GIVE_UP_AFTER_S):
+        with anyio.fail_after(TIMEOUT_S):
             async with plait.connect(cluster.addresses, name="demo") as client:
                 topic, queue = await client.topic("quakes", partitions=PARTITIONS), await client.queue("alarms")
                 async with in_background(
@@ -264,13 +264,15 @@ async def run(folder: Path, rounds: int) -> bool:
                     await ledger.until(lambda: all(len(ledger.seen.get(n, ())) >= len(stream) for n in names))
                     await settled(queue)
                     watch.lap("deliver and acknowledge the rest")
-                doubled = await stored_twice(topic) + len(ledger.offsets) - len(set(ledger.offsets.values()))
+                duplicates = (
+                    await count_duplicates(topic) + len(ledger.offsets) - len(set(ledger.offsets.values()))
+                )
                 watch.lap("read the topic again to check")
-        ended_well = await cluster.stop()
+        clean_exit = await cluster.stop()
         watch.lap("stop the nodes")
     finally:
         cluster.kill()
-    return report(len(stream), ledger, doubled, watch) and ended_well
+    return report(len(stream), ledger, duplicates, watch) and clean_exit
 
 
 async def publish_through_a_kill(
@@ -297,15 +299,15 @@ async def publish_through_a_kill(
         # The chunk in flight at the kill may already be acknowledged, so wait for the one after it.
         after = {name: min(before[name] + CHUNK_EVENTS, len(stream) - 1) for name in (topic.name, queue.name)}
         await ledger.until(lambda: all(ledger.published[name] > count for name, count in after.items()))
-        ledger.without_service_s = time.perf_counter() - killed
+        ledger.downtime_s = time.perf_counter() - killed
         watch.lap("the others take over")
-        cluster.nodes[number].begin()
+        cluster.nodes[number].start()
         await cluster.nodes[number].ready()
         watch.lap("the node is back")
     watch.lap("publish the second half")
 
 
-def report(total: int, ledger: Ledger, doubled: int, watch: Stopwatch) -> bool:
+def report(total: int, ledger: Ledger, duplicates: int, watch: Stopwatch) -> bool:
     """Print the report, and return whether no event was lost or duplicated."""
     lost = sum(ledger.published[name] - total for name in ("quakes", "alarms"))
     print()
@@ -325,20 +327,20 @@ def report(total: int, ledger: Ledger, doubled: int, watch: Stopwatch) -> bool:
     line("processed from the queue", len(done), shares)
     line("redelivered by the queue", ledger.redelivered)
     line("lost", lost)
-    line("doubled", doubled)
-    print(f"{'seconds without service':<42}{ledger.without_service_s:>8.2f}")
+    line("doubled", duplicates)
+    print(f"{'seconds without service':<42}{ledger.downtime_s:>8.2f}")
     print(f"\nstrongest: magnitude {ledger.strongest[0]}, {ledger.strongest[1]}")
     print("busiest networks:", ", ".join(f"{name} {count:,}" for name, count in ledger.regions.most_common(3)))
     print("\nwhere the time went")
-    for what, seconds in watch.laps:
-        print(f"  {what:<34}{seconds:>8.2f} s")
+    for label, seconds in watch.laps:
+        print(f"  {label:<34}{seconds:>8.2f} s")
     print(f"  {'total':<34}{sum(seconds for _, seconds in watch.laps):>8.2f} s")
-    return lost == 0 and doubled == 0
+    return lost == 0 and duplicates == 0
 
 
-def line(what: str, count: int, more: str = "") -> None:
+def line(label: str, count: int, more: str = "") -> None:
     """Print one line of the report."""
-    print(f"{what:<42}{count:>8,}   {more}".rstrip())
+    print(f"{label:<42}{count:>8,}   {more}".rstrip())
 
 
 def main() -> int:

@@ -16,61 +16,61 @@ import structlog
 import trio
 
 from cluster.admission.limits import NodePressure
-from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, first_voters
+from cluster.catalogue.machine import COORDINATORS, METADATA_GROUP, Result, initial_voters
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import (
     Bootstrap,
     ChangeTopic,
+    CompleteReassignment,
     CreateTopic,
     DeleteTopic,
     RegisterNode,
     ResizeTopic,
-    WentOver,
 )
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import FEATURES
 from cluster.model.nodes import Node as ClusterNode
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.broker.consumer import Attachments
-from node.broker.dead_letter_drain import LastLetters, Parting
-from node.broker.ephemeral_subscriptions import Vanishing
-from node.broker.exclusive_queues import Exclusives
+from node.broker.dead_letter_drain import AutoDeleter, DeadLetterProbe
+from node.broker.ephemeral_subscriptions import EphemeralSubscriptions
+from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.facade import Broker
 from node.broker.publisher import publish_dead_letters
 from node.broker.resolver import NameResolver
-from node.groups.controlled_shutdown import Handover
-from node.groups.disk_alarms import Spaces
-from node.groups.leader_cache import Leaders
-from node.groups.preferred_leader import Leading
-from node.groups.reassignment import Moving
-from node.groups.registry import Groups
-from node.metadata.bootstrap import Founding
+from node.groups.controlled_shutdown import ControlledShutdown
+from node.groups.disk_alarms import DiskAlarms
+from node.groups.leader_cache import LeaderCache
+from node.groups.preferred_leader import LeaderBalancer
+from node.groups.reassignment import Reassigner
+from node.groups.registry import GroupRegistry
+from node.metadata.bootstrap import ClusterBootstrap
 from node.metadata.controller import Controller, ControllerSettings
-from node.metadata.feature_upgrade import Upgrading
+from node.metadata.feature_upgrade import FeatureUpgrader
 from node.metadata.identity import DISK_BITS, FILES, IdentityFile, NodeIdentity, read_identity
-from node.metadata.join import Doorkeeper, check_cluster, join_cluster
-from node.metadata.peer_addresses import Neighbours
+from node.metadata.join import JoinHandler, check_cluster, join_cluster
+from node.metadata.peer_addresses import PeerAddresses
 from node.metadata.service import Metadata
-from node.monitoring.health import MEETING, OPENING, REGISTERING, SERVING, Health
-from node.monitoring.resource_monitor import Watch
-from node.monitoring.status import Status
+from node.monitoring.health import CONNECTING, OPENING, REGISTERING, SERVING, Health
+from node.monitoring.resource_monitor import ResourceMonitor
+from node.monitoring.status import StatusService
 from node.partition.context import PartitionContext
 from node.replicas import Replicas
-from node.routing.consumer_cleanup import Departures
-from node.routing.consumer_proxy import Attendance
-from node.routing.publish_forwarder import Lanes
-from node.routing.remote_consumers import Hosting
-from node.routing.rpc_client import Routes
-from node.routing.rpc_server import Door
-from node.rpc.partition import ApplyAgain, Find, ReturnLeases
-from node.rpc.transactions import EndIn
+from node.routing.consumer_cleanup import ConsumerCleanup
+from node.routing.consumer_proxy import ConsumerRouter
+from node.routing.publish_forwarder import PublishForwarder
+from node.routing.remote_consumers import RemoteConsumers
+from node.routing.rpc_client import RpcClient
+from node.routing.rpc_server import RpcServer
+from node.rpc.partition import FindOffsetRpc, IdempotentCommandRpc, ReleaseLeasesRpc
+from node.rpc.transactions import TransactionMarkerRpc
 from node.state.forward_dedup import incarnation_of
 from plait.wire.addresses import join_address
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import BadRequest, StorageDamaged, Unavailable
 from replication.group.driver import Group
 from replication.peers.auth import ClusterKey
-from replication.peers.incarnations import MARK_BITS, Life
+from replication.peers.incarnations import TOKEN_BITS, Incarnation
 from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
@@ -163,12 +163,12 @@ class Node:
 
     async def hand_over(self) -> None:
         """Transfer leaderships to other nodes where possible. This is the first step of a graceful shutdown."""
-        self._leading.stop()
+        self._leader_balancer.stop()
         await self.handover.run()
 
     async def close(self) -> None:
         """Fail pending requests, disconnect from peers and seal the log."""
-        self.routes.stop()
+        self.rpc.stop()
         for partition in self.replicas.all_partitions():
             partition.close(
                 Unavailable("this node is shutting down; nothing was done; reconnect or use another node")
@@ -186,45 +186,45 @@ class Node:
         self._check_storage(found)
         environment.tasks.spawn("storage", self.store.run)
         environment.tasks.spawn("host", self.host.run)
-        health.stage = MEETING
+        health.stage = CONNECTING
         if settings.secret:
             self._key = await environment.tasks.offload("secret", partial(ClusterKey, settings.secret))
-        identity = found or await self._begin()
-        self._check(identity)
+        identity = found or await self._create_identity()
+        self._check_identity(identity)
         self._identity = IdentityFile(environment, identity)
         if found is not None and settings.join:
-            await check_cluster(environment, settings.join, self._introduction(identity), self._key)
-        await self._meet_the_others()
+            await check_cluster(environment, settings.join, self._join_request(identity), self._key)
+        await self._connect_peers()
         health.peers, health.stage = self.peers, REGISTERING
         await self._open_catalogue()
         health.stage = OPENING
         await self._open_replicas()
-        self.watch = Watch(
+        self.watch = ResourceMonitor(
             environment,
             self.store,
             self.pressure,
-            self.groups.standings,
+            self.groups.leadership_log,
             lambda: self.metadata.catalogue.settings,
             settings.memory_bytes_max,
-            self._spaces.look,
+            self._disk_alarms.update,
             shares_space=settings.shares_space,
         )
         environment.tasks.spawn("watch", self.watch.run)
-        self.peers.on_forgotten = self._forgotten
+        self.peers.on_removed = self._on_removed
         health.stage = SERVING
 
     def _check_storage(self, identity: NodeIdentity | None) -> None:
         """Raise StorageDamaged if a single broker may have lost whole groups, which it would recreate empty."""
         if identity is None or {*identity.addresses, *(self._settings.initial or ())} - {identity.node_id}:
             return
-        if self.store.forgot is not None:
+        if self.store.unattributed_loss is not None:
             raise StorageDamaged(
-                f"{self.store.forgot}, so acknowledged messages may be lost. Restore the file from a backup"
+                f"{self.store.unattributed_loss}, so acknowledged messages may be lost. Restore the file from a backup"
             )
 
     # identity and peers
 
-    async def _begin(self) -> NodeIdentity:
+    async def _create_identity(self) -> NodeIdentity:
         """Create the identity of a new node. Raises StorageDamaged if the data directory is not empty."""
         settings, environment = self._settings, self._environment
         if self.store.groups():
@@ -235,7 +235,7 @@ class Node:
         disk = environment.random.getrandbits(DISK_BITS) | 1
         if settings.join:
             identity = NodeIdentity(0, disk, 0)
-            joined = await join_cluster(environment, settings.join, self._introduction(identity), self._key)
+            joined = await join_cluster(environment, settings.join, self._join_request(identity), self._key)
             addresses = dict(joined.addresses)
             return replace(identity, node_id=joined.node, cluster=joined.cluster, addresses=addresses)
         if settings.initial is not None:
@@ -243,7 +243,7 @@ class Node:
         alone = NodeIdentity(settings.node_id, disk, 0, founders={settings.node_id: disk})
         return replace(alone, cluster=alone.cluster_id)
 
-    def _introduction(self, identity: NodeIdentity) -> Join:
+    def _join_request(self, identity: NodeIdentity) -> Join:
         settings = self._settings
         if self._peer is None or self._peer[1] == 0:
             raise BadRequest("a joining node must advertise a peer address; set an address with a port")
@@ -258,7 +258,7 @@ class Node:
             identity.node_id,
         )
 
-    def _check(self, identity: NodeIdentity) -> None:
+    def _check_identity(self, identity: NodeIdentity) -> None:
         """Raise BadRequest if the stored identity conflicts with the settings."""
         initial = self._settings.initial
         if initial is None:
@@ -274,31 +274,33 @@ class Node:
                 f"{sorted(initial)}; pass the original --initial, omit it, or use another directory"
             )
 
-    async def _meet_the_others(self) -> None:
+    async def _connect_peers(self) -> None:
         """Record a new incarnation, connect to peers, and bootstrap the cluster if necessary."""
         settings, environment = self._settings, self._environment
-        mark = environment.random.getrandbits(MARK_BITS)
-        identity = await self._keep(lambda known: known.started(mark))
-        own = Identity(identity.cluster, identity.node_id, identity.starts, identity.past)
+        mark = environment.random.getrandbits(TOKEN_BITS)
+        identity = await self._update_identity(lambda known: known.started(mark))
+        own = Identity(identity.cluster, identity.node_id, identity.starts, identity.start_nonces)
         peers = self.peers = Peers(environment, self.host, own, settings.peers, self._key)
-        peers.lives = {node: meeting.life for node, meeting in identity.met.items()}
-        peers.keep = self._identity.met
-        peers.on_outlived = peers.on_forgotten = self._outlived
+        peers.incarnations = {node: meeting.incarnation for node, meeting in identity.contacts.items()}
+        peers.save_incarnation = self._identity.record_contact
+        peers.on_stale_disk = peers.on_removed = self._abort_startup
         peers.members_only = True
-        self._neighbours = Neighbours(peers, self._identity, environment.tasks)
+        self._peer_addresses = PeerAddresses(peers, self._identity, environment.tasks)
         nodes = sorted(settings.initial or identity.founders or [identity.node_id])
-        founding = Founding(identity, nodes, peers, environment.clock)
+        bootstrap = ClusterBootstrap(identity, nodes, peers, environment.clock)
         await self._listen()
-        self._neighbours.expect(identity.addresses)
+        self._peer_addresses.connect_all(identity.addresses)
         if settings.initial is not None:
-            self._neighbours.expect({node: join_address(*each) for node, each in settings.initial.items()})
+            self._peer_addresses.connect_all(
+                {node: join_address(*each) for node, each in settings.initial.items()}
+            )
         if (
             settings.initial is not None
             and not identity.founders
             and identity.cluster == _name_of_cluster(settings.initial)
         ):
-            founders = await founding.agree()
-            founding.identity = await self._keep(lambda known: replace(known, founders=founders))
+            founders = await bootstrap.agree()
+            bootstrap.identity = await self._update_identity(lambda known: replace(known, founders=founders))
 
     async def _listen(self) -> None:
         settings = self._settings
@@ -316,24 +318,24 @@ class Node:
             raise OSError(error.errno, error.strerror, "peers", None, f"{host}:{port}") from error
         self._peer = self._peer or listening
 
-    async def _keep(self, changed: Callable[[NodeIdentity], NodeIdentity]) -> NodeIdentity:
+    async def _update_identity(self, changed: Callable[[NodeIdentity], NodeIdentity]) -> NodeIdentity:
         """Persist a change to the node's identity during startup. Raises StorageFailed."""
         try:
-            return await self._identity.change(changed)
+            return await self._identity.update(changed)
         except OSError as error:
             raise StorageFailed(f"cannot start: the node identity file cannot be written: {error}") from error
 
-    def _outlived(self, sentence: str) -> None:
+    def _abort_startup(self, reason: str) -> None:
         """Abort startup because a peer reports that this data directory is stale or that the node was removed."""
 
         async def end() -> None:
-            raise StorageDamaged(f"{sentence} [reported by another node]")
+            raise StorageDamaged(f"{reason} [reported by another node]")
 
         self._environment.tasks.spawn("outlived", end)
 
-    def _forgotten(self, sentence: str) -> None:
+    def _on_removed(self, reason: str) -> None:
         if not self.removed.is_set():
-            self._logger.info("removed from the cluster", why=sentence)
+            self._logger.info("removed from the cluster", why=reason)
             self.removed.set()
 
     # assembly
@@ -341,10 +343,10 @@ class Node:
     async def _open_catalogue(self) -> None:
         settings, environment, identity = self._settings, self._environment, self._identity.identity
         founders = dict(identity.founders)
-        founding = Bootstrap(identity.cluster_id, 0, founders, COORDINATORS) if founders else None
-        metadata = self.metadata = Metadata(self.host, environment, identity.node_id, founding, self.peers)
+        bootstrap = Bootstrap(identity.cluster_id, 0, founders, COORDINATORS) if founders else None
+        metadata = self.metadata = Metadata(self.host, environment, identity.node_id, bootstrap, self.peers)
         self.health.metadata = metadata
-        self.groups = Groups(
+        self.groups = GroupRegistry(
             environment,
             self.host,
             self.store,
@@ -353,10 +355,10 @@ class Node:
             self.peers,
             lambda: metadata.catalogue.settings.move_bytes_per_s,
         )
-        self._keep_house()
+        self._create_services()
         members = None
         if founders:
-            votes = first_voters(founders)
+            votes = initial_voters(founders)
             voters, learners = ({n: n for n in founders if votes[n] is each} for each in (True, False))
             members = Membership(voters, learners)
         await self.groups.open(METADATA_GROUP, identity.node_id, metadata.replica, members, eager=False)
@@ -376,90 +378,100 @@ class Node:
         )
         for node in metadata.catalogue.nodes():
             start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
-            if start > self.peers.seen(node.node_id).number and node.node_id != identity.node_id:
-                self.peers.lives[node.node_id] = Life(start)  # rejects a peer with a stale data directory
+            if start > self.peers.last_incarnation(node.node_id).number and node.node_id != identity.node_id:
+                self.peers.incarnations[node.node_id] = Incarnation(
+                    start
+                )  # rejects a peer with a stale data directory
         own = (identity.node_id, join_address(*self._peer) if self._peer is not None else "")
-        self.peers.let_in = Doorkeeper(metadata, identity.cluster, own).let_in
+        self.peers.on_join = JoinHandler(metadata, identity.cluster, own).admit
 
     def _is_alone(self) -> bool:
         """Return whether this node has the catalogue's only replica."""
         group = self.metadata.replica.group
         return group is not None and list(group.membership.members()) == [self.node_id]
 
-    def _keep_house(self) -> None:
+    def _create_services(self) -> None:
         """Create the background services for placement, leadership, automatic deletion and upgrades."""
         host, metadata, is_up = self.host, self.metadata, self.peers.is_up
         catalogue = metadata.catalogue
-        self._moving = Moving(host, catalogue, self.node_id, metadata.ask)
-        self.handover = Handover(self._environment.clock, self.peers, lambda: list(self.groups.opened.values()))
-        self._spaces = Spaces(self.peers, self.pressure, self._space_changed)
-        self._leading = Leading(
+        self._reassigner = Reassigner(host, catalogue, self.node_id, metadata.submit_nowait)
+        self.handover = ControlledShutdown(
+            self._environment.clock, self.peers, lambda: list(self.groups.opened.values())
+        )
+        self._disk_alarms = DiskAlarms(self.peers, self.pressure, self._space_changed)
+        self._leader_balancer = LeaderBalancer(
             host,
             catalogue,
             self.node_id,
-            lambda node: self.handover.may_lead(node) and self._spaces.may_take(node),
-            self.pressure.leaving,
-            spreads=self._settings.spread_leaders,
+            lambda node: self.handover.may_lead(node) and self._disk_alarms.has_space(node),
+            self.pressure.transferring,
+            use_preferred=self._settings.spread_leaders,
         )
         self._controller = Controller(
-            host, catalogue, self.node_id, is_up, metadata.ask, self._settings.controller
+            host, catalogue, self.node_id, is_up, metadata.submit_nowait, self._settings.controller
         )
-        self._parting = Parting(metadata.ask, self._environment.tasks)
-        self._exclusives = Exclusives(
+        self._auto_deleter = AutoDeleter(metadata.submit_nowait, self._environment.tasks)
+        self._exclusives = ExclusiveQueues(
             host,
             catalogue,
             lambda: (metadata.node_id, metadata.incarnation),
-            metadata.whereabouts.newest_start,
+            metadata.leader_hints.min_live_incarnation,
             lambda: metadata.replica.ready,
-            metadata.ask,
-            self._parting.ask,
+            metadata.submit_nowait,
+            self._auto_deleter.delete,
         )
-        self._vanishing = Vanishing(host, catalogue, self._parting.ask)
-        self._upgrading = Upgrading(host, catalogue, metadata.replica)
+        self._ephemeral_subscriptions = EphemeralSubscriptions(host, catalogue, self._auto_deleter.delete)
+        self._feature_upgrader = FeatureUpgrader(host, catalogue, metadata.replica)
         self.peers.on_node.append(self._node_changed)
-        metadata.on_standing = self._catalogue_stands
+        metadata.on_role_change = self._on_catalogue_leadership
         metadata.on_change = self._catalogue_changed
 
     async def _open_replicas(self) -> None:
         environment, metadata = self._environment, self.metadata
-        self.replicas = Replicas(self.groups, self._context(), metadata.catalogue, metadata.spread)
-        self.replicas.placed = self._placed
-        metadata.on_change = self._catalogue_changed_here
+        self.replicas = Replicas(self.groups, self._context(), metadata.catalogue, metadata.broadcast_commit)
+        self.replicas.on_assignment = self._placed
+        metadata.on_change = self._apply_catalogue_change
         self.broker = self._make_broker()
         await self.replicas.open_all()
-        environment.tasks.spawn("catalogue", self.replicas.follow)
+        environment.tasks.spawn("catalogue", self.replicas.follow_catalogue)
         self._placed(METADATA_GROUP)
 
     def _make_broker(self) -> Broker:
         """Build the routing layer and the broker facade."""
         environment, metadata, replicas, peers = self._environment, self.metadata, self.replicas, self.peers
         deleted = metadata.catalogue.group_is_deleted
-        leaders = Leaders(self.node_id, replicas.group, metadata.whereabouts.nodes_of)
-        routes = self.routes = Routes(
+        leaders = LeaderCache(self.node_id, replicas.group, metadata.leader_hints.nodes_of)
+        rpc = self.rpc = RpcClient(
             leaders, replicas, replicas.leads, deleted, peers, environment.tasks, environment.clock
         )
-        self._last_letters = self._parting.letters = LastLetters(metadata, routes)
-        replicas.coordinators.tell = lambda group, *word: routes.ask(group, EndIn(*word))
+        self._dead_letter_probe = self._auto_deleter.probe = DeadLetterProbe(metadata, rpc)
+        replicas.coordinators.send_marker = lambda group, *fields: rpc.call(group, TransactionMarkerRpc(*fields))
         incarnation = incarnation_of(metadata.node_id, metadata.incarnation)
-        lanes = self.lanes = Lanes(self.host, leaders, replicas, deleted, peers, incarnation, self.pressure)
-        door = self.door = Door(peers, replicas, deleted)
-        replicas.on_closed = [lanes.forget, leaders.forget, door.forget]
-        departures = Departures(self.host, lambda group, names: routes.ask(group, ReturnLeases(names)), deleted)
-        attendance = Attendance(
-            routes, replicas, deleted, departures.departed, peers, environment.tasks, environment.clock
+        forwarder = self.forwarder = PublishForwarder(
+            self.host, leaders, replicas, deleted, peers, incarnation, self.pressure
         )
-        Hosting(self.host, peers, replicas)
-        status = Status(environment, self.health, metadata.catalogue, peers, self.groups, replicas, self.store)
+        rpc_server = self.rpc_server = RpcServer(peers, replicas, deleted)
+        replicas.on_closed = [forwarder.forget, leaders.forget, rpc_server.forget]
+        cleanup = ConsumerCleanup(
+            self.host, lambda group, names: rpc.call(group, ReleaseLeasesRpc(names)), deleted
+        )
+        consumer_router = ConsumerRouter(
+            rpc, replicas, deleted, cleanup.enqueue, peers, environment.tasks, environment.clock
+        )
+        RemoteConsumers(self.host, peers, replicas)
+        status = StatusService(
+            environment, self.health, metadata.catalogue, peers, self.groups, replicas, self.store
+        )
         self._resolver = NameResolver(metadata, environment.tasks)
         self._attachments = Attachments(metadata.catalogue)
         return Broker(
             metadata,
             self._resolver,
-            routes,
+            rpc,
             environment.tasks,
             replicas,
-            lanes,
-            attendance,
+            forwarder,
+            consumer_router,
             self._attachments,
             self._exclusives,
             status,
@@ -475,79 +487,81 @@ class Node:
             environment.tasks,
             self.pressure,
             lambda: len(catalogue.nodes()) <= 1,
-            self.metadata.whereabouts,
+            self.metadata.leader_hints,
             topic=lambda name: catalogue.topic(name),
             is_deleted=catalogue.group_is_deleted,
-            shared=lambda: catalogue.settings,
+            cluster_settings=lambda: catalogue.settings,
             features=lambda: catalogue.features,
             catalogue_version=lambda: catalogue.version,
             subscriptions=lambda topic_id: (catalogue.version, catalogue.subscriptions.of_topic(topic_id)),
             send_dead_letters=lambda queue, group, batch: publish_dead_letters(
-                self._resolver, self.lanes, queue, group, batch
+                self._resolver, self.forwarder, queue, group, batch
             ),
-            apply_elsewhere=lambda group, command: self.routes.ask(group, ApplyAgain(command)),
-            end_elsewhere=lambda group: self.routes.ask(group, Find("end")),
-            standing=self._group_stands,
-            delete=lambda topic: self.metadata.ask(DeleteTopic(topic.name, topic.topic_id, 0)),
-            letters_wait=lambda topic: self._last_letters.of_queue(topic.topic_id),
+            submit_to_leader=lambda group, command: self.rpc.call(group, IdempotentCommandRpc(command)),
+            leader_end_offset=lambda group: self.rpc.call(group, FindOffsetRpc("end")),
+            on_leadership=self._on_group_leadership,
+            delete=lambda topic: self.metadata.submit_nowait(DeleteTopic(topic.name, topic.topic_id, 0)),
+            has_pending_dead_letters=lambda topic: self._dead_letter_probe.pending_in_queue(topic.topic_id),
         )
 
     # event handlers
 
-    def _group_stands(self, group: Group, leads: bool) -> None:
-        self._moving.standing(group, leads)
-        self._leading.standing(group, leads)
+    def _on_group_leadership(self, group: Group, leads: bool) -> None:
+        self._reassigner.on_leadership(group, leads)
+        self._leader_balancer.on_leadership(group, leads)
 
-    def _catalogue_stands(self) -> None:
+    def _on_catalogue_leadership(self) -> None:
         replica = self.metadata.replica
         if replica.group is not None:
-            self._moving.standing(replica.group, replica.ready)
-            self._leading.standing(replica.group, replica.ready)
-        self._controller.standing(replica.ready)
-        self._exclusives.look()
-        self._vanishing.standing(replica.ready)
-        self._upgrading.look()
+            self._reassigner.on_leadership(replica.group, replica.ready)
+            self._leader_balancer.on_leadership(replica.group, replica.ready)
+        self._controller.on_leadership(replica.ready)
+        self._exclusives.reconcile()
+        self._ephemeral_subscriptions.on_leadership(replica.ready)
+        self._feature_upgrader.reconcile()
 
     def _catalogue_changed(self, result: Result | None) -> None:
-        self._vanishing.look()
+        self._ephemeral_subscriptions.reconcile()
         if result is None or isinstance(result.value, ClusterNode):
-            self._neighbours.look(self.metadata.catalogue)
-            self._leading.look()
-            self._controller.look()
-            self._exclusives.look()
-            self._upgrading.look()
+            self._peer_addresses.reconcile(self.metadata.catalogue)
+            self._leader_balancer.reconcile()
+            self._controller.reconcile()
+            self._exclusives.reconcile()
+            self._feature_upgrader.reconcile()
         elif isinstance(result.command, CreateTopic) and isinstance(result.value, Topic):
             self._exclusives.created(result.value.settings)
         elif isinstance(result.command, ResizeTopic | DeleteTopic | ChangeClusterSettings):
-            self._controller.look()  # the balance, replica count or move limits may have changed
-        elif isinstance(result.command, WentOver) and not self.metadata.catalogue.assignments.unsettled:
-            self._controller.look()  # one move may make room for the next
+            self._controller.reconcile()  # the balance, replica count or move limits may have changed
+        elif (
+            isinstance(result.command, CompleteReassignment) and not self.metadata.catalogue.assignments.unsettled
+        ):
+            self._controller.reconcile()  # one move may make room for the next
 
-    def _catalogue_changed_here(self, result: Result | None) -> None:
+    def _apply_catalogue_change(self, result: Result | None) -> None:
         self._catalogue_changed(result)
         if result is None:
-            self.replicas.go_by_settings()
+            self.replicas.apply_settings()
         elif isinstance(result.command, ChangeTopic) and isinstance(result.value, Topic):
-            self.replicas.go_by_settings(result.value.topic_id)
-        self.replicas.changed(result)
+            self.replicas.apply_settings(result.value.topic_id)
+        self.replicas.on_catalogue_change(result)
         if result is None or isinstance(result.command, ResizeTopic | DeleteTopic | SubscriptionCommand):
-            self._attachments.look()
-            self.replicas.coordinators.topics_grew()
+            self._attachments.reconcile()
+            self.replicas.coordinators.on_partitions_added()
         if result is None or isinstance(result.command, ChangeClusterSettings):
             for partition in self.replicas.all_partitions():
-                partition.look_at_limits()
+                partition.update_limits()
 
     def _space_changed(self) -> None:
-        self._leading.relieve(self._spaces.is_short)
+        self._leader_balancer.on_disk_alarm(self._disk_alarms.is_low)
 
     def _placed(self, group: int) -> None:
-        self._moving.placed(group)
-        self._leading.look()
+        self._reassigner.on_assignment(group)
+        self._leader_balancer.reconcile()
 
     def _node_changed(self, node: int, up: bool) -> None:
         self.handover.node_changed(node)
-        self._leading.look()
-        self._controller.look()
+        self._leader_balancer.reconcile()
+        self._controller.reconcile()
 
     def _actor_failed(self, actor: Actor, error: Exception) -> None:
         """Fence the Raft group of a failed actor. The rest of the node keeps running."""
@@ -558,5 +572,5 @@ class Node:
 
 def _name_of_cluster(initial: Mapping[int, Address]) -> str:
     """Derive the cluster name from the initial members, so that only nodes with the same list connect."""
-    told = ",".join(f"{node}={host}:{port}" for node, (host, port) in sorted(initial.items()))
-    return f"members {sha256(told.encode()).hexdigest()[:16]}"
+    members = ",".join(f"{node}={host}:{port}" for node, (host, port) in sorted(initial.items()))
+    return f"members {sha256(members.encode()).hexdigest()[:16]}"

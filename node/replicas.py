@@ -19,25 +19,25 @@ from cluster.catalogue.topics import Topic
 from cluster.model.commands import (
     AddNode,
     ChangeTopic,
+    CompleteReassignment,
     CreateTopic,
-    Declare,
     DeleteTopic,
     Reassign,
     RegisterNode,
     RemoveNode,
     ResizeTopic,
-    WentOver,
+    SetLiveness,
 )
 from cluster.model.subscription_commands import SubscriptionCommand
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.registry import Coordinators
-from node.groups.registry import FOUNDER, Groups, founding_members
+from node.coordinator.registry import CoordinatorRegistry
+from node.groups.registry import INITIAL_REPLICA, GroupRegistry, initial_membership
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
-from node.partition.counters import Traffic
+from node.partition.counters import TrafficCounters
 from node.partition.mailbox import NodesChanged, SubscriptionsChanged
 from node.partition.publish import Publish
-from node.records.delivery_options import Wish
+from node.records.delivery_options import OptionRun
 from node.rpc.base import post
 from plait.wire.errors import NotFound, NotLeader, Unavailable
 from replication.group.driver import Group
@@ -45,14 +45,14 @@ from replication.runtime.actor import Promise
 
 OPEN_SLICE = 16
 """Number of topics or partitions processed before yielding to the event loop."""
-SERVED_WAIT_MS = 5_000
+LEADER_WAIT_MS = 5_000
 """How long topic creation waits for the partitions to elect leaders."""
-NEWS_MAX = 10_000
+PENDING_CHANGES_MAX = 10_000
 """Maximum queued catalogue changes. Beyond this, one full reconciliation replaces the queue."""
 
 
 @dataclass(slots=True)
-class _Held:
+class _LocalTopic:
     """A topic's partitions on this node."""
 
     topic: Topic
@@ -67,29 +67,33 @@ class Replicas:
     """Owns the partition and coordinator replicas on this node."""
 
     def __init__(
-        self, groups: Groups, context: PartitionContext, catalogue: Catalogue, spread: Callable[[], None]
+        self,
+        groups: GroupRegistry,
+        context: PartitionContext,
+        catalogue: Catalogue,
+        broadcast_commit: Callable[[], None],
     ) -> None:
         """`broadcast_commit` pushes catalogue changes to the followers if this node leads the catalogue."""
         self._groups = groups
-        self._spread = spread
+        self._broadcast_commit = broadcast_commit
         self._context = context
         self._catalogue = catalogue
-        self._held: dict[int, _Held] = {}  # by topic id
+        self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
-        self.placed: Callable[[int], None] = lambda group: None
+        self.on_assignment: Callable[[int], None] = lambda group: None
         """Called with the id of a group whose assignment has changed."""
-        self.coordinators = Coordinators(
+        self.coordinators = CoordinatorRegistry(
             context.host,
             context.clock,
             catalogue,
-            context.whereabouts,
+            context.leader_hints,
             groups,
-            lambda group, leads: self._context.standing(group, leads),
+            lambda group, leads: self._context.on_leadership(group, leads),
         )
         self.on_closed: Sequence[Callable[[int], None]] = ()
         """Called with each group whose topic is deleted."""
-        self._news: deque[Result | None] = deque()
-        self._has_news = trio.Event()
+        self._pending_changes: deque[Result | None] = deque()
+        self._has_changes = trio.Event()
         self._changed = trio.Event()
         """Set, and replaced, when a topic was opened or closed."""
         self._logger = structlog.get_logger("plait.node")
@@ -101,77 +105,77 @@ class Replicas:
 
         In a single-node cluster, also wait until each replica is serving or fenced.
         """
-        await self._compare()
-        for group_id, _ in self._groups.known():
+        await self._reconcile_all()
+        for group_id, _ in self._groups.stored_replicas():
             if group_id and not self._is_in_catalogue(group_id):
                 # Never delete data because metadata is missing: the catalogue may be stale.
                 self._logger.warning("group is in no catalogue, its data is kept", group=group_id)
         if self._context.alone():
-            for held in list(self._held.values()):
-                await held.ready.wait()
-            await self.coordinators.settled()
+            for local in list(self._topics.values()):
+                await local.ready.wait()
+            await self.coordinators.wait_ready()
 
-    def changed(self, result: Result | None) -> None:
+    def on_catalogue_change(self, result: Result | None) -> None:
         """Queue a catalogue change. None means that a snapshot has replaced the catalogue."""
-        if result is None or len(self._news) >= NEWS_MAX:
-            self._news.clear()
+        if result is None or len(self._pending_changes) >= PENDING_CHANGES_MAX:
+            self._pending_changes.clear()
             result = None
-        self._news.append(result)
-        self._has_news.set()
+        self._pending_changes.append(result)
+        self._has_changes.set()
 
-    async def follow(self) -> None:
+    async def follow_catalogue(self) -> None:
         """Process queued catalogue changes until cancelled."""
         while True:
-            await self._has_news.wait()
-            self._has_news = trio.Event()
+            await self._has_changes.wait()
+            self._has_changes = trio.Event()
             count = 0
-            while self._news:
-                await self._act(self._news.popleft())
+            while self._pending_changes:
+                await self._apply_change(self._pending_changes.popleft())
                 count += 1
                 if count % OPEN_SLICE == 0:
                     await trio.lowlevel.checkpoint()
 
-    async def _act(self, result: Result | None) -> None:
+    async def _apply_change(self, result: Result | None) -> None:
         if result is None:
-            await self._compare()
+            await self._reconcile_all()
             return
         value = result.value
         match result.command:
             case CreateTopic() | ResizeTopic() | ChangeTopic() if isinstance(value, Topic):
-                self._spread()
+                self._broadcast_commit()
                 await self._open(value)
-            case Reassign(group) | WentOver(group):
+            case Reassign(group) | CompleteReassignment(group):
                 if isinstance(value, Topic):
                     await self._open(value)
-                self._drop_gone(group)
-                self.placed(group)
+                self._drop_removed(group)
+                self.on_assignment(group)
             case DeleteTopic() if isinstance(value, Topic):
                 self._close(value)
             case command if isinstance(command, SubscriptionCommand) and isinstance(value, Topic):
                 self._subscriptions_changed(self.partitions(value.topic_id) or {})
-            case RegisterNode() | AddNode() | Declare():
-                self.placed(METADATA_GROUP)
+            case RegisterNode() | AddNode() | SetLiveness():
+                self.on_assignment(METADATA_GROUP)
                 await self._nodes_changed()
             case RemoveNode():
                 await self._nodes_changed()
 
-    async def _compare(self) -> None:
+    async def _reconcile_all(self) -> None:
         """Reconcile all local replicas with the catalogue."""
         for number, topic in enumerate(list(self._catalogue.topics())):
             if self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have been deleted since
                 await self._open(topic)
             if number % OPEN_SLICE == 0:
                 await trio.lowlevel.checkpoint()
-        for held in list(self._held.values()):
-            if self._catalogue.topic_is_deleted(held.topic.topic_id):
-                self._close(held.topic)
-        for group_id, replica in self._groups.known():
-            if self._is_gone(group_id, replica):
+        for local in list(self._topics.values()):
+            if self._catalogue.topic_is_deleted(local.topic.topic_id):
+                self._close(local.topic)
+        for group_id, replica in self._groups.stored_replicas():
+            if self._is_removed(group_id, replica):
                 self._groups.drop(group_id, replica)
         await self._nodes_changed()
         self._subscriptions_changed(dict(enumerate(self.all_partitions())))
         for group_id in list(self._catalogue.assignments.unsettled):
-            self.placed(group_id)  # resume reassignments that arrived in a snapshot
+            self.on_assignment(group_id)  # resume reassignments that arrived in a snapshot
 
     def _is_in_catalogue(self, group_id: int) -> bool:
         return self._catalogue.partition_of(group_id) is not None
@@ -180,8 +184,8 @@ class Replicas:
 
     def partitions(self, topic_id: int) -> Mapping[int, Partition] | None:
         """Return a topic's local partitions by number, or None if the topic is still opening or deleted."""
-        held = self._held.get(topic_id)
-        return held.partitions if held is not None and held.ready.is_set() else None
+        local = self._topics.get(topic_id)
+        return local.partitions if local is not None and local.ready.is_set() else None
 
     def all_partitions(self) -> Iterator[Partition]:
         """Iterate over all local partitions."""
@@ -189,7 +193,7 @@ class Replicas:
 
     def by_topic(self) -> Iterator[list[Partition]]:
         """Iterate over the local partitions, grouped by topic."""
-        return iter([list(held.partitions.values()) for held in self._held.values() if held.partitions])
+        return iter([list(local.partitions.values()) for local in self._topics.values() if local.partitions])
 
     def partition_of(self, group_id: int) -> Partition | None:
         """Return this node's replica of a partition, or None if none is open."""
@@ -200,9 +204,9 @@ class Replicas:
         return self.coordinators.get(group_id)
 
     @property
-    def past(self) -> Traffic:
+    def closed_counters(self) -> TrafficCounters:
         """The accumulated traffic counters of closed partitions."""
-        return self._context.past
+        return self._context.closed_traffic
 
     def group(self, group_id: int) -> Group | None:
         """Return the Raft group of a local partition or coordinator replica, if any."""
@@ -223,14 +227,16 @@ class Replicas:
     def store(self, group_id: int, publish: Publish) -> None:
         """Validate a batch and post it to the local partition, preserving each client's publish order."""
         partition = self._by_group.get(group_id)
-        question = partition.publishing.question(publish) if self.leads(group_id) and partition else None
-        if partition is None or question is None:
+        check = partition.publishes.validator(publish) if self.leads(group_id) and partition else None
+        if partition is None or check is None:
             post(self, group_id, publish, publish.promise)
             return
-        looked = self._context.inspection.look((group_id, publish.client), len(publish.batch), 0, question)
-        looked.then(partial(self._looked_at, group_id, partition.group.term, publish))
+        validated = self._context.validator.validate((group_id, publish.client), len(publish.batch), 0, check)
+        validated.then(partial(self._on_validated, group_id, partition.group.term, publish))
 
-    def _looked_at(self, group_id: int, term: int, publish: Publish, looked: Promise[list[Wish]]) -> None:
+    def _on_validated(
+        self, group_id: int, term: int, publish: Publish, validated: Promise[list[OptionRun]]
+    ) -> None:
         """Post a validated publish, unless the term has changed: it could then overtake lost publishes.
 
         Validation errors are left for the partition to report. The batch may be a retry that is already stored,
@@ -244,139 +250,139 @@ class Replicas:
                 )
             )
         else:
-            publish.asked, publish.refusal = looked.value, looked.error
+            publish.header_options, publish.validation_error = validated.value, validated.error
             post(self, group_id, publish, publish.promise)
 
-    async def opened(self, topic: Topic) -> Mapping[int, Partition]:
+    async def wait_opened(self, topic: Topic) -> Mapping[int, Partition]:
         """Wait until a new topic's local partitions have a leader or have failed, and return them.
 
         Raises NotFound if the topic is deleted meanwhile, and Unavailable after LEADER_WAIT_MS.
         """
-        while (held := self._held.get(topic.topic_id)) is None or not held.ready.is_set():
+        while (local := self._topics.get(topic.topic_id)) is None or not local.ready.is_set():
             if self._catalogue.topic_is_deleted(topic.topic_id):
-                raise _deleted(topic)
-            await (held.ready.wait() if held is not None else self._changed.wait())
-        with trio.move_on_after(SERVED_WAIT_MS / 1_000) as limit:
-            for partition in list(held.partitions.values()):
-                await partition.group.led()
-        if self._held.get(topic.topic_id) is not held:
-            raise _deleted(topic)
+                raise _deleted_error(topic)
+            await (local.ready.wait() if local is not None else self._changed.wait())
+        with trio.move_on_after(LEADER_WAIT_MS / 1_000) as limit:
+            for partition in list(local.partitions.values()):
+                await partition.group.wait_for_leader()
+        if self._topics.get(topic.topic_id) is not local:
+            raise _deleted_error(topic)
         if limit.cancelled_caught:
             raise Unavailable(f"{topic.name} was created, but some partitions have no leader yet; try again")
-        return held.partitions
+        return local.partitions
 
-    async def closed(self, topic: Topic) -> None:
+    async def wait_closed(self, topic: Topic) -> None:
         """Wait until this node has closed a deleted topic."""
-        while topic.topic_id in self._held:
+        while topic.topic_id in self._topics:
             await self._changed.wait()
 
     async def _open(self, topic: Topic) -> None:
         """Open or close a topic's local replicas to match their assignments, and apply its settings."""
         if topic.name == COORDINATOR_TOPIC:
-            await self.coordinators.fit(topic, self._drop_gone)
+            await self.coordinators.reconcile(topic, self._drop_removed)
             return
-        held = self._held.get(topic.topic_id)
-        if held is None:
-            held = self._held[topic.topic_id] = _Held(topic, {}, {}, trio.Event())
-        held.topic = topic
+        local = self._topics.get(topic.topic_id)
+        if local is None:
+            local = self._topics[topic.topic_id] = _LocalTopic(topic, {}, {}, trio.Event())
+        local.topic = topic
         for number, group_id in enumerate(topic.groups):
-            await self._fit(held, number, group_id)
+            await self._reconcile_partition(local, number, group_id)
             if number % OPEN_SLICE == OPEN_SLICE - 1:
                 await trio.lowlevel.checkpoint()
-        self.go_by_settings(topic.topic_id)
-        if not held.ready.is_set():
+        self.apply_settings(topic.topic_id)
+        if not local.ready.is_set():
             if self._context.alone():  # election is immediate, so let requests wait instead of failing
-                self._context.tasks.spawn(f"{topic.name}/settle", self._settle, held)
+                self._context.tasks.spawn(f"{topic.name}/settle", self._wait_ready, local)
             else:
-                held.ready.set()
-        self._tell_change()
+                local.ready.set()
+        self._notify_change()
 
     @property
     def catalogue_version(self) -> int:
         """The catalogue version that this node has applied."""
         return self._catalogue.version
 
-    def go_by_settings(self, topic_id: int | None = None) -> None:
+    def apply_settings(self, topic_id: int | None = None) -> None:
         """Apply the catalogue's current settings to one topic's partitions, or to all if `topic_id` is None."""
-        for each in (topic_id,) if topic_id is not None else tuple(self._held):
-            held, topic = self._held.get(each), self._catalogue.topic_by_id(each)
-            if held is not None and topic is not None:
-                for partition in held.partitions.values():
+        for each in (topic_id,) if topic_id is not None else tuple(self._topics):
+            local, topic = self._topics.get(each), self._catalogue.topic_by_id(each)
+            if local is not None and topic is not None:
+                for partition in local.partitions.values():
                     if (partition.topic.settings, partition.topic.groups) != (topic.settings, topic.groups):
-                        partition.change(topic)
+                        partition.apply_settings(topic)
 
-    async def _fit(self, held: _Held, number: int, group_id: int) -> None:
+    async def _reconcile_partition(self, local: _LocalTopic, number: int, group_id: int) -> None:
         """Open, replace or close the local replica of one partition to match its assignment."""
         assignment = self._catalogue.assignment(group_id)
         replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
-        former = held.replicas.get(number)
-        if former is not None and (replica is None or replica.replica != former):
-            self._take_away(held, number, group_id)
-        if assignment is None or replica is None or number in held.replicas:
+        previous = local.replicas.get(number)
+        if previous is not None and (replica is None or replica.replica != previous):
+            self._close_moved(local, number, group_id)
+        if assignment is None or replica is None or number in local.replicas:
             return
         log = self._groups.log_of(group_id, replica.replica)
-        topic = self._catalogue.topic_by_id(held.topic.topic_id)  # may have changed while opening
+        topic = self._catalogue.topic_by_id(local.topic.topic_id)  # may have changed while opening
         assert topic is not None, "a group with an assignment must have a topic"
-        partition = held.partitions[number] = Partition(self._context, topic, number, log)
-        held.replicas[number] = replica.replica
+        partition = local.partitions[number] = Partition(self._context, topic, number, log)
+        local.replicas[number] = replica.replica
         self._by_group[group_id] = partition
         eager = assignment.preferred == self._groups.node_id
-        members = founding_members(assignment, replica)
+        members = initial_membership(assignment, replica)
         await self._groups.open(group_id, replica.replica, partition, members, eager=eager)
 
-    def _is_gone(self, group_id: int, replica: int) -> bool:
+    def _is_removed(self, group_id: int, replica: int) -> bool:
         """Return whether the catalogue proves that a replica was removed, so its log can be deleted."""
         assignment = self._catalogue.assignment(group_id)
-        if replica == FOUNDER and assignment is not None:
-            replica = assignment.founder_on(self._groups.node_id)
+        if replica == INITIAL_REPLICA and assignment is not None:
+            replica = assignment.initial_replica_on(self._groups.node_id)
             return replica != 0 and self._catalogue.replica_is_gone(group_id, replica)
         return self._catalogue.replica_is_gone(group_id, replica)
 
-    def _drop_gone(self, group_id: int) -> None:
+    def _drop_removed(self, group_id: int) -> None:
         """Delete the local data of a group's removed replicas."""
         for replica in self._groups.replicas_of(group_id):
-            if self._is_gone(group_id, replica):
+            if self._is_removed(group_id, replica):
                 self._groups.drop(group_id, replica)
 
-    def _take_away(self, held: _Held, number: int, group_id: int) -> None:
+    def _close_moved(self, local: _LocalTopic, number: int, group_id: int) -> None:
         """Close a local replica that was moved to another node or replaced."""
-        del held.replicas[number]
+        del local.replicas[number]
         del self._by_group[group_id]
-        self.past.add(held.partitions[number].traffic)
-        held.partitions.pop(number).close(
+        self.closed_counters.add(local.partitions[number].traffic)
+        local.partitions.pop(number).close(
             NotLeader(
-                f"{held.topic.name}/{number} was moved to another node; nothing was done; try again", leader=0
+                f"{local.topic.name}/{number} was moved to another node; nothing was done; try again", leader=0
             )
         )
-        self._groups.leave(group_id)
-        self._drop_gone(group_id)
+        self._groups.unregister(group_id)
+        self._drop_removed(group_id)
 
-    async def _settle(self, held: _Held) -> None:
-        for partition in list(held.partitions.values()):
+    async def _wait_ready(self, local: _LocalTopic) -> None:
+        for partition in list(local.partitions.values()):
             await partition.settled.wait()
-        held.ready.set()
+        local.ready.set()
 
     def _close(self, topic: Topic) -> None:
         """Close a deleted topic: fail its pending requests, then delete its data."""
-        held = self._held.pop(topic.topic_id, None)
-        for partition in list(held.partitions.values()) if held is not None else ():
+        local = self._topics.pop(topic.topic_id, None)
+        for partition in list(local.partitions.values()) if local is not None else ():
             state = partition.state
             for name, shared in state.shared.items():
                 state.discards.delete(name, shared, state.next_offset)
             partition.report_discards()
-            self.past.add(partition.traffic)
-            partition.close(_deleted(topic))
+            self.closed_counters.add(partition.traffic)
+            partition.close(_deleted_error(topic))
         for group_id in topic.groups:
             self._by_group.pop(group_id, None)
-            self._drop_gone(group_id)
-            for told in self.on_closed:
-                told(group_id)
-        if held is not None:
-            held.ready.set()  # wake the waiters, so they see the deletion
+            self._drop_removed(group_id)
+            for callback in self.on_closed:
+                callback(group_id)
+        if local is not None:
+            local.ready.set()  # wake the waiters, so they see the deletion
         self.coordinators.forget_topic(topic.topic_id)
-        self._tell_change()
+        self._notify_change()
 
-    def _tell_change(self) -> None:
+    def _notify_change(self) -> None:
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
@@ -396,5 +402,5 @@ class Replicas:
                 partition.post(SubscriptionsChanged(), always=True)
 
 
-def _deleted(topic: Topic) -> NotFound:
+def _deleted_error(topic: Topic) -> NotFound:
     return NotFound(f"{topic.name} was deleted; nothing was done")

@@ -39,7 +39,7 @@ from plait.wire import Buffer
 
 PULL_RECORDS_MAX = 1_000
 """Maximum messages that a reader takes from the event loop thread at once."""
-INBOX_GATHER_S = 0.001
+INBOX_LINGER_S = 0.001
 """Linger time for batching items, since a thread switch costs as much as a hundred items."""
 INBOX_ITEMS_MAX = 10_000
 """The caller blocks when this many records or acks are queued for the event loop thread."""
@@ -85,14 +85,14 @@ def _make(method: Callable[Concatenate[Any, P], Any], wrapper: type[B]) -> Calla
     return call
 
 
-def _words_of(method: Callable[..., Any]) -> Callable[[F], F]:
+def _copy_doc(method: Callable[..., Any]) -> Callable[[F], F]:
     """Return a decorator that copies the docstring of `method`."""
 
-    def give(to: F) -> F:
+    def decorate(to: F) -> F:
         to.__doc__ = method.__doc__
         return to
 
-    return give
+    return decorate
 
 
 class _Inbox(Generic[T]):
@@ -124,7 +124,7 @@ class _Inbox(Generic[T]):
         self._raise_error()
 
     async def _gather(self) -> None:
-        await anyio.sleep(INBOX_GATHER_S)
+        await anyio.sleep(INBOX_LINGER_S)
         self._scheduled = False  # reset first, so that later items schedule another drain
         await self._drain()
 
@@ -144,7 +144,7 @@ class _Inbox(Generic[T]):
             raise error
 
 
-class _Block(_Wrapped[I]):
+class _ContextWrapper(_Wrapped[I]):
     """A blocking wrapper of an async context manager."""
 
     def __enter__(self: A) -> A:
@@ -157,14 +157,14 @@ class _Block(_Wrapped[I]):
         self._portal.call(self._inner.__aexit__, kind, error, traceback)  # type: ignore[attr-defined]  # as above
 
 
-class Producer(_Block[AsyncProducer]):
+class Producer(_ContextWrapper[AsyncProducer]):
     __doc__ = AsyncProducer.__doc__
 
     def __init__(self, portal: BlockingPortal, inner: AsyncProducer) -> None:
         super().__init__(portal, inner)
         self._inbox: _Inbox[tuple[Any, ...]] = _Inbox(portal, lambda item: inner.send(*item))
 
-    @_words_of(AsyncProducer.send)
+    @_copy_doc(AsyncProducer.send)
     def send(
         self,
         value: Buffer | None,
@@ -180,12 +180,12 @@ class Producer(_Block[AsyncProducer]):
             value = bytes(value)  # the caller may modify its buffer before the event loop reads it
         self._inbox.put((value, key, headers, timestamp_ms, partition))
 
-    @_words_of(AsyncProducer.flush)
+    @_copy_doc(AsyncProducer.flush)
     def flush(self) -> None:
         self._inbox.wait()
         self._portal.call(self._inner.flush)
 
-    @_words_of(AsyncProducer.aclose)
+    @_copy_doc(AsyncProducer.aclose)
     def close(self) -> None:
         try:
             self._inbox.wait()
@@ -207,7 +207,7 @@ class Leased(Received):
     __slots__ = ("_consumer", "_inner")
 
     def __init__(self, inner: AsyncLeased, consumer: Consumer) -> None:
-        super().__init__(inner._record, inner.partition, inner.lease.book.namespace)
+        super().__init__(inner._record, inner.partition, inner.lease.tracker.namespace)
         self._inner = inner
         self._consumer = consumer
 
@@ -225,20 +225,20 @@ class Leased(Received):
     reject = _call(AsyncLeased.reject)
     extend = _call(AsyncLeased.extend)
 
-    @_words_of(AsyncLeased.ack_soon)
+    @_copy_doc(AsyncLeased.ack_soon)
     def ack_soon(self, *, up_to: bool = False) -> None:
         self._consumer._inbox.put(partial(self._inner.ack_soon, up_to=True) if up_to else self._inner.ack_soon)
 
-    @_words_of(AsyncLeased.nack_soon)
+    @_copy_doc(AsyncLeased.nack_soon)
     def nack_soon(self, delay_s: float = 0, *, up_to: bool = False) -> None:
         self._consumer._inbox.put(partial(self._inner.nack_soon, delay_s, up_to=up_to))
 
-    @_words_of(AsyncLeased.reject_soon)
+    @_copy_doc(AsyncLeased.reject_soon)
     def reject_soon(self, *, up_to: bool = False) -> None:
         self._consumer._inbox.put(partial(self._inner.reject_soon, up_to=up_to))
 
 
-class Consumer(_Block[AsyncConsumer]):
+class Consumer(_ContextWrapper[AsyncConsumer]):
     __doc__ = AsyncConsumer.__doc__
 
     claim = _call(AsyncConsumer.claim)
@@ -260,12 +260,12 @@ class Consumer(_Block[AsyncConsumer]):
     async def _next(self) -> AsyncLeased | None:
         return await anext(self._inner, None)
 
-    @_words_of(AsyncConsumer.flush)
+    @_copy_doc(AsyncConsumer.flush)
     def flush(self) -> None:
         self._inbox.wait()
         self._portal.call(self._inner.flush)
 
-    @_words_of(AsyncConsumer.aclose)
+    @_copy_doc(AsyncConsumer.aclose)
     def close(self) -> None:
         self._inbox.wait()
         self._portal.call(self._inner.aclose)
@@ -277,22 +277,22 @@ class Consumer(_Block[AsyncConsumer]):
         super().__exit__(kind, error, traceback)
 
 
-class Reader(_Block[AsyncReader]):
+class Reader(_ContextWrapper[AsyncReader]):
     __doc__ = AsyncReader.__doc__
 
     def __init__(self, portal: BlockingPortal, inner: AsyncReader) -> None:
         super().__init__(portal, inner)
-        self._here: deque[Received] = deque()
+        self._buffered: deque[Received] = deque()
 
     def __iter__(self) -> Iterator[Received]:
         return self
 
     def __next__(self) -> Received:
         while True:
-            if not self._here:
-                self._here.extend(_or_stop(self._portal, self._inner))
-            message = self._here.popleft()
-            if self._inner.gave(message):
+            if not self._buffered:
+                self._buffered.extend(_pull_or_stop(self._portal, self._inner))
+            message = self._buffered.popleft()
+            if self._inner.mark_delivered(message):
                 return message
 
     close = _call(AsyncReader.aclose)
@@ -309,11 +309,11 @@ class Subscription(Reader):
     commit = _call(AsyncSubscription.commit)
     lag = _call(AsyncSubscription.lag)
 
-    @_words_of(AsyncSubscription.seek)
+    @_copy_doc(AsyncSubscription.seek)
     def seek(self, to: Position, partition: int | None = None) -> None:
         assert isinstance(self._inner, AsyncSubscription), "made by Topic.subscribe"
-        if partition is None or (self._here and self._here[0].partition == partition):
-            self._here.clear()  # all buffered messages are from one partition
+        if partition is None or (self._buffered and self._buffered[0].partition == partition):
+            self._buffered.clear()  # all buffered messages are from one partition
         self._portal.call(self._inner.seek, to, partition)
 
 
@@ -362,7 +362,7 @@ class Topic(_Wrapped[source.Topic]):
     @overload
     def subscribe(self, name: str, *, shared: Literal[False] = False, **how: Any) -> Subscription: ...
 
-    @_words_of(source.Topic.subscribe)
+    @_copy_doc(source.Topic.subscribe)
     def subscribe(self, name: str, *, shared: bool = False, **how: Any) -> Subscription | Consumer:
         inner = self._portal.call(partial(self._inner.subscribe, name, shared=shared, **how))
         wrapper: Any = Consumer if shared else Subscription
@@ -392,13 +392,13 @@ class Topic(_Wrapped[source.Topic]):
         return self._inner.partitions
 
 
-class Transaction(_Block[AsyncTransaction]):
+class Transaction(_ContextWrapper[AsyncTransaction]):
     __doc__ = AsyncTransaction.__doc__
 
     commit = _call(AsyncTransaction.commit)
     abort = _call(AsyncTransaction.abort)
 
-    @_words_of(AsyncTransaction.publish)
+    @_copy_doc(AsyncTransaction.publish)
     def publish(
         self,
         to: Queue | Topic,
@@ -415,11 +415,11 @@ class Transaction(_Block[AsyncTransaction]):
         publish = partial(self._inner.publish, key=key, headers=headers, timestamp_ms=timestamp_ms)
         self._portal.call(partial(publish, to._inner, value, partition=partition))
 
-    @_words_of(AsyncTransaction.ack)
+    @_copy_doc(AsyncTransaction.ack)
     def ack(self, message: Leased) -> None:
         self._portal.call(self._inner.ack, message._inner)
 
-    @_words_of(AsyncTransaction.commit_position)
+    @_copy_doc(AsyncTransaction.commit_position)
     def commit_position(self, subscription: Subscription) -> None:
         assert isinstance(subscription._inner, AsyncSubscription), "made by Topic.subscribe"
         self._portal.call(self._inner.commit_position, subscription._inner)
@@ -471,11 +471,11 @@ class connect(AbstractContextManager[Client]):  # noqa: N801 - used like a funct
         self._stack.__exit__(kind, error, traceback)
 
 
-def _or_stop(portal: BlockingPortal, inner: Any) -> list[Any]:
-    found: list[Any] = portal.call(_pull, inner)
-    if not found:
+def _pull_or_stop(portal: BlockingPortal, inner: Any) -> list[Any]:
+    messages: list[Any] = portal.call(_pull, inner)
+    if not messages:
         raise StopIteration
-    return found
+    return messages
 
 
 async def _pull(inner: Any) -> list[Any]:

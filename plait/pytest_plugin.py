@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 READY_S = 20.0
 """Broker startup timeout, allowing for a busy machine."""
-READY_LOOK_S = 0.005
+READY_POLL_S = 0.005
 """Polling interval for the broker's ready file."""
 CLEAN_UP_S = 10.0
 """Socket timeout for deleting a test's topics and queues."""
@@ -129,7 +129,7 @@ def _start(folder: Path) -> BrokerProcess:
             process.kill()
             code = process.wait()
             raise RuntimeError(f"the broker for the tests did not start (code {code}):\n{_tail(log)}")
-        time.sleep(READY_LOOK_S)
+        time.sleep(READY_POLL_S)
     return BrokerProcess(process, json.loads(ready.read_text())["native"], log)
 
 
@@ -150,36 +150,36 @@ def _clean_up(address: str, namespace: str) -> None:
     import socket
 
     from plait.client.address import parse_addresses
-    from plait.client.core import Answered, ConnectionCore, Ended
+    from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
     from plait.wire.errors import NotFound, PlaitError
     from plait.wire.messages import Delete, Listed, ListNames, Ok, read_result
 
     core: ConnectionCore[str] = ConnectionCore("pytest", namespace)
     [target] = parse_addresses(address)
 
-    def converse(connection: socket.socket) -> list[Ok]:
+    def round_trip(connection: socket.socket) -> list[Ok]:
         """Send the queued requests and wait for all responses."""
-        answers: list[Ok] = []
+        responses: list[Ok] = []
         connection.sendall(core.outgoing() or b"")
         while core.pending or core.welcome is None:
             data = connection.recv(1 << 16)
             if not data:
                 raise ConnectionError(f"the broker at {address} closed the connection during cleanup")
             for event in core.feed(data):
-                if isinstance(event, Ended):
+                if isinstance(event, ConnectionEnded):
                     raise event.error
-                result = event.result if isinstance(event, Answered) else None
+                result = event.result if isinstance(event, ResponseReceived) else None
                 if isinstance(result, PlaitError) and not isinstance(result, NotFound):
                     raise result
                 if isinstance(result, Ok):
-                    answers.append(result)
-        return answers
+                    responses.append(result)
+        return responses
 
     with socket.create_connection(target, CLEAN_UP_S) as connection:
-        converse(connection)
+        round_trip(connection)
         core.request(ListNames(0, ""), "list")
-        [listed] = converse(connection)
+        [listed] = round_trip(connection)
         for item in read_result(Listed, listed).items:
             core.request(Delete(0, item["name"]), "delete")
         if core.pending:
-            converse(connection)
+            round_trip(connection)

@@ -27,13 +27,13 @@ from plait.config.descriptors import (
     descriptors_needed,
     raise_descriptor_limit,
 )
-from plait.config.listeners import addresses_of, http_door, judge, native_door, peer_door
+from plait.config.listeners import check_exposure, http_listener, native_listener, peer_listener, resolve_host
 from plait.config.secret import cluster_secret
 from plait.config.settings import Settings, SettingsError, http_address, parse_address, parse_nodes
 from plait.wire.addresses import PORT_MAX, join_address
 
 if TYPE_CHECKING:
-    from node.monitoring.collector import Metrics
+    from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import Health
     from node.node import Node, NodeSettings
     from replication.runtime.environment import Environment
@@ -53,7 +53,7 @@ M_MMAP_THRESHOLD = -3
 """glibc's parameter numbers for mallopt(3)."""
 
 
-EVERYWHERE = ("0.0.0.0", "::")
+WILDCARD_HOSTS = ("0.0.0.0", "::")
 """Wildcard hosts, which can be bound but not advertised."""
 
 Address = tuple[str, int]
@@ -66,13 +66,13 @@ class Addresses:
     """This node's listen and advertised addresses, and the peers it bootstraps with or joins."""
 
     native: Address
-    native_told: Address | None
+    native_advertised: Address | None
     """None if the node listens on a wildcard host and no advertised address is set."""
     peer: Address
-    peer_told: Address | None
+    peer_advertised: Address | None
     http: Address | None
     """None if the HTTP listener is disabled."""
-    alone: bool
+    standalone: bool
     """True without --initial and --join. The default peer and HTTP listeners are then optional."""
     initial: Mapping[int, Address] | None
     """Peer addresses of the bootstrap nodes, by node ID."""
@@ -81,7 +81,7 @@ class Addresses:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class StartupPlan:
     """Validated startup values derived from the settings."""
 
     addresses: Addresses
@@ -96,9 +96,9 @@ def serve(settings: Settings) -> int:
     """Run a broker until it gets SIGTERM or SIGINT. Returns the process's exit code."""
     raise_descriptor_limit()
     try:
-        plan = planned(settings)
+        plan = plan_startup(settings)
     except SettingsError as error:
-        exit_codes.complain(str(error))
+        exit_codes.print_error(str(error))
         return exit_codes.USAGE
     gc.disable()  # imports create many objects but no garbage
     _use_server_packages()
@@ -107,45 +107,47 @@ def serve(settings: Settings) -> int:
     return _run_profiled(settings, plan, profile) if profile else _run(settings, plan)
 
 
-def planned(settings: Settings) -> Plan:
+def plan_startup(settings: Settings) -> StartupPlan:
     """Validate the settings before anything starts. Raises SettingsError."""
     addresses, secret = find_addresses(settings), cluster_secret(settings)
-    doors = [native_door(addresses.native), peer_door(addresses.peer, bool(secret))]
+    listeners = [native_listener(addresses.native), peer_listener(addresses.peer, bool(secret))]
     if addresses.http is not None:
-        doors.append(http_door(addresses.http))
-    return Plan(addresses, secret, judge(doors, settings.insecure, addresses_of), descriptor_budget())
+        listeners.append(http_listener(addresses.http))
+    return StartupPlan(
+        addresses, secret, check_exposure(listeners, settings.insecure, resolve_host), descriptor_budget()
+    )
 
 
 def find_addresses(settings: Settings) -> Addresses:
     """Parse the address settings and fill in defaults. Raises SettingsError."""
-    native = _parsed("native", settings.native)
-    native_told = _told("advertise_native", settings.advertise_native, native)
-    peer = _parsed("peer", settings.peer) if settings.peer else _beside(native)
-    peer_told = _told("advertise_peer", settings.advertise_peer, peer)
-    initial = _parsed_nodes("initial", settings.initial)
-    join = _parsed_nodes("join", settings.join)
+    native = _parse_address("native", settings.native)
+    native_advertised = _advertised_address("advertise_native", settings.advertise_native, native)
+    peer = _parse_address("peer", settings.peer) if settings.peer else _default_peer_address(native)
+    peer_advertised = _advertised_address("advertise_peer", settings.advertise_peer, peer)
+    initial = _parse_nodes("initial", settings.initial)
+    join = _parse_nodes("join", settings.join)
     if initial and join:
         raise SettingsError(
             "settings initial and join are both set; use initial to bootstrap a cluster or join to enter one"
         )
-    if (initial or join) and (peer_told is None or peer_told[1] == 0):
+    if (initial or join) and (peer_advertised is None or peer_advertised[1] == 0):
         raise SettingsError("setting advertise_peer: required; give the HOST:PORT that other nodes can connect to")
-    if initial and peer_told not in initial:
+    if initial and peer_advertised not in initial:
         initial, join = [], initial
     return Addresses(
         native,
-        native_told,
+        native_advertised,
         peer,
-        peer_told,
+        peer_advertised,
         _http(settings.http, native),
         not initial and not join,
         dict(enumerate(initial, start=1)) if initial else None,
-        initial.index(peer_told) + 1 if initial and peer_told is not None else 1,
+        initial.index(peer_advertised) + 1 if initial and peer_advertised is not None else 1,
         join,
     )
 
 
-def _parsed(setting: str, text: str) -> Address:
+def _parse_address(setting: str, text: str) -> Address:
     try:
         return parse_address(text)
     except SettingsError as error:
@@ -159,29 +161,29 @@ def _http(text: str, native: Address) -> Address | None:
         raise SettingsError(f"setting http: {error}") from None
 
 
-def _parsed_nodes(setting: str, text: str) -> list[Address]:
+def _parse_nodes(setting: str, text: str) -> list[Address]:
     try:
         return parse_nodes(text) if text else []
     except SettingsError as error:
         raise SettingsError(f"setting {setting}: {error}") from None
 
 
-def _told(setting: str, text: str, listen: Address) -> Address | None:
+def _advertised_address(setting: str, text: str, listen: Address) -> Address | None:
     if text:
-        host, port = _parsed(setting, text)
-        if host in EVERYWHERE or port == 0:
+        host, port = _parse_address(setting, text)
+        if host in WILDCARD_HOSTS or port == 0:
             raise SettingsError(f"setting {setting}: cannot advertise {text}; give a reachable host and port")
         return host, port
-    return None if listen[0] in EVERYWHERE else listen
+    return None if listen[0] in WILDCARD_HOSTS else listen
 
 
-def _beside(native: Address) -> Address:
+def _default_peer_address(native: Address) -> Address:
     """Return the default peer address: the native host and the next port."""
     host, port = native
     return host, port + 1 if 0 < port < PORT_MAX else 0
 
 
-def _run(settings: Settings, plan: Plan) -> int:
+def _run(settings: Settings, plan: StartupPlan) -> int:
     # structlog imports rich for coloured tracebacks, which are unused here and cost 45 ms at startup.
     sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None blocks the import
     import structlog
@@ -192,7 +194,7 @@ def _run(settings: Settings, plan: Plan) -> int:
     from replication.storage.damage import StorageFailed, StorageLocked
 
     expected = (OSError, PlaitError, StorageFailed, StorageLocked)
-    logging.set_up(settings.log.format, settings.log.level)
+    logging.configure(settings.log.format, settings.log.level)
     for warning in plan.warnings:
         structlog.get_logger("plait.serve").warning("not guarded", why=warning)
     try:
@@ -205,32 +207,32 @@ def _run(settings: Settings, plan: Plan) -> int:
             return exit_codes.INTERRUPTED
         if not all(isinstance(cause, expected) for cause in causes):
             raise
-        exit_codes.complain(_explained(causes[0], settings))
+        exit_codes.print_error(_format_error(causes[0], settings))
         return exit_codes.FAILED
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)  # a late SIGTERM must not change the exit code
     return exit_codes.DONE
 
 
-async def _serve(settings: Settings, plan: Plan) -> None:
+async def _serve(settings: Settings, plan: StartupPlan) -> None:
     import trio
 
     from gateways.native import metrics as figures
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
-    from node.monitoring.collector import Metrics
+    from node.monitoring.collector import MetricsCollector
     from node.monitoring.health import STOPPING, Health
     from plait.config import logging
     from replication.runtime.real import real_environment
 
     health = Health()
-    _withdraw_ready_file(settings)
+    _remove_ready_file(settings)
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             environment = real_environment(settings.data, nursery)
-            metrics = Metrics(environment, health)
+            metrics = MetricsCollector(environment, health)
             http = await _open_http(environment, settings, plan, metrics)
-            node = await _open(environment, node_settings(settings, plan), health, signals)
+            node = await _open_node(environment, node_settings(settings, plan), health, signals)
             if node is None:
                 nursery.cancel_scope.cancel()
                 return
@@ -245,19 +247,21 @@ async def _serve(settings: Settings, plan: Plan) -> None:
             nursery.start_soon(gateway.run, name="native gateway")
             metrics.node = node
             metrics.sources.append(partial(figures.put, counters=gateway.counters))
-            _settle_down()
+            _enable_gc()
             _announce(settings, node, native, http)
-            await _unless_asked_to_end(signals, node.removed.wait)
+            await _run_until_signal(signals, node.removed.wait)
             health.stage = STOPPING
-            nursery.start_soon(_end_at_once_when_asked_again, signals)
-            _withdraw_ready_file(settings)
+            nursery.start_soon(_force_exit_on_sigint, signals)
+            _remove_ready_file(settings)
             await node.hand_over()
             await gateway.stop()
             await node.close()
             nursery.cancel_scope.cancel()
 
 
-async def _open_http(environment: Environment, settings: Settings, plan: Plan, metrics: Metrics) -> str:
+async def _open_http(
+    environment: Environment, settings: Settings, plan: StartupPlan, metrics: MetricsCollector
+) -> str:
     """Start the HTTP gateway and return its address, or "" if it does not run. Raises OSError.
 
     A standalone broker that cannot bind the default address only logs a warning.
@@ -268,27 +272,27 @@ async def _open_http(environment: Environment, settings: Settings, plan: Plan, m
     if address is None:
         return ""
     from gateways.http.limits import HttpLimits
-    from gateways.http.routes import Pages
+    from gateways.http.routes import HttpRoutes
     from gateways.http.server import HttpGateway
 
     limits = HttpLimits(connections_max=plan.descriptors.transient)
-    gateway = HttpGateway(environment, Pages(metrics.health, metrics.scrape), *address, limits)
+    gateway = HttpGateway(environment, HttpRoutes(metrics.health, metrics.scrape), *address, limits)
     try:
         listening = await gateway.start()
     except OSError as error:
-        where = join_address(*address)
-        if settings.http or not plan.addresses.alone:
-            raise OSError(error.errno, error.strerror, HTTP, None, where) from error
+        endpoint = join_address(*address)
+        if settings.http or not plan.addresses.standalone:
+            raise OSError(error.errno, error.strerror, HTTP, None, endpoint) from error
         _logger = structlog.get_logger("plait.serve")
         _logger.warning(
-            "no health, readiness or metrics pages", address=where, why=error.strerror, setting="--http"
+            "no health, readiness or metrics pages", address=endpoint, why=error.strerror, setting="--http"
         )
         return ""
     environment.tasks.spawn("http gateway", gateway.run)
     return join_address(*listening)
 
 
-async def _open(
+async def _open_node(
     environment: Environment, settings: NodeSettings, health: Health, signals: AsyncIterator[int]
 ) -> Node | None:
     """Open the node, which may wait for its peers. Return None if a shutdown signal arrives first."""
@@ -296,38 +300,38 @@ async def _open(
 
     node: Node | None = None
 
-    async def open_it() -> None:
+    async def open_node() -> None:
         nonlocal node
         node = await Node.open(environment, settings, health)
 
-    await _unless_asked_to_end(signals, open_it)
+    await _run_until_signal(signals, open_node)
     return node
 
 
-async def _unless_asked_to_end(signals: AsyncIterator[int], work: Callable[[], Awaitable[None]]) -> None:
+async def _run_until_signal(signals: AsyncIterator[int], work: Callable[[], Awaitable[None]]) -> None:
     """Run `work`, cancelling it if a shutdown signal arrives."""
     import trio
 
-    async def end_when_asked() -> None:
+    async def cancel_on_signal() -> None:
         await anext(signals)
-        working.cancel_scope.cancel()
+        nursery.cancel_scope.cancel()
 
-    async with trio.open_nursery() as working:
-        working.start_soon(end_when_asked)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_on_signal)
         await work()
-        working.cancel_scope.cancel()
+        nursery.cancel_scope.cancel()
 
 
-async def _end_at_once_when_asked_again(signals: AsyncIterator[int]) -> None:
+async def _force_exit_on_sigint(signals: AsyncIterator[int]) -> None:
     async for number in signals:
         if number == signal.SIGINT:
             raise KeyboardInterrupt
 
 
-def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
+def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
     """Build the node's settings. Overrides that are not set fall back to the cluster-wide settings."""
     from node.metadata.controller import ControllerSettings
-    from node.monitoring.resource_monitor import space_of
+    from node.monitoring.resource_monitor import space_thresholds
     from node.node import NodeSettings
     from plait.wire.batch import MAX_BATCH_BYTES, BatchLimits
     from replication.peers.settings import PeerSettings
@@ -337,7 +341,7 @@ def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
     record_bytes = settings.max_record_bytes
     storage = StorageSettings(wal_file_bytes=settings.storage.wal_file_bytes)
     if settings.storage.min_free_bytes is not None:
-        low, critical = space_of(settings.storage.min_free_bytes)
+        low, critical = space_thresholds(settings.storage.min_free_bytes)
         storage = replace(storage, low_space_bytes=low, critical_space_bytes=critical)
     dead_after_s = settings.dead_after_s
     return NodeSettings(
@@ -349,9 +353,13 @@ def node_settings(settings: Settings, plan: Plan) -> NodeSettings:
         initial=addresses.initial,
         join=addresses.join,
         peer_listen=addresses.peer,
-        peer_optional=addresses.alone and not settings.peer,
-        peer=addresses.peer_told if addresses.peer_told is not None and addresses.peer_told[1] else None,
-        native=addresses.native_told if addresses.native_told is not None and addresses.native_told[1] else None,
+        peer_optional=addresses.standalone and not settings.peer,
+        peer=addresses.peer_advertised
+        if addresses.peer_advertised is not None and addresses.peer_advertised[1]
+        else None,
+        native=addresses.native_advertised
+        if addresses.native_advertised is not None and addresses.native_advertised[1]
+        else None,
         rack=settings.rack,
         secret=plan.secret,
         peers=PeerSettings(handshakes_max=plan.descriptors.transient),
@@ -368,7 +376,7 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
     data = os.path.abspath(settings.data)
     cluster_id, node_id = node.broker.cluster_id, node.broker.node_id
     if settings.ready_file:
-        facts = {
+        ready_info = {
             "pid": os.getpid(),
             "native": native,
             "http": http,
@@ -376,10 +384,10 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
             "node_id": node_id,
             "data": data,
         }
-        draft = f"{settings.ready_file}.{os.getpid()}.tmp"
-        with open(draft, "wb") as file:
-            file.write(msgspec.json.encode(facts))
-        os.replace(draft, settings.ready_file)  # atomic, so readers never see a partial file
+        temp_path = f"{settings.ready_file}.{os.getpid()}.tmp"
+        with open(temp_path, "wb") as file:
+            file.write(msgspec.json.encode(ready_info))
+        os.replace(temp_path, settings.ready_file)  # atomic, so readers never see a partial file
     if settings.log.format == "console":
         print(
             f"Plait {__version__} is ready: node {node_id} of cluster {cluster_id}\n"
@@ -389,13 +397,13 @@ def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
         )
 
 
-def _withdraw_ready_file(settings: Settings) -> None:
+def _remove_ready_file(settings: Settings) -> None:
     if settings.ready_file:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(settings.ready_file)
 
 
-def _settle_down() -> None:
+def _enable_gc() -> None:
     """Enable garbage collection, exempting the long-lived objects created during startup."""
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD_OBJECTS, 20, 100)
@@ -432,7 +440,7 @@ def _connection_limit(settings: Settings, descriptors: DescriptorBudget) -> int:
     return min(descriptors.clients, settings.connections_max)
 
 
-def _run_profiled(settings: Settings, plan: Plan, file: str) -> int:
+def _run_profiled(settings: Settings, plan: StartupPlan, file: str) -> int:
     import cProfile
 
     profile = cProfile.Profile()
@@ -451,17 +459,17 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def _explained(error: BaseException, settings: Settings) -> str:
+def _format_error(error: BaseException, settings: Settings) -> str:
     """Format a fatal error as one line, with the fix if one is known."""
     if not isinstance(error, OSError):
         return f"{os.path.abspath(settings.data)}: {error}"
-    where, flag = settings.native, "--native"
+    endpoint, flag = settings.native, "--native"
     if error.filename2:
-        where, flag = error.filename2, "--http" if error.filename == HTTP else "--peer"
+        endpoint, flag = error.filename2, "--http" if error.filename == HTTP else "--peer"
     if error.errno == errno.EADDRINUSE:
-        return f"{where} is in use by another program; choose another address with {flag}"
+        return f"{endpoint} is in use by another program; choose another address with {flag}"
     if error.errno in (errno.EADDRNOTAVAIL, errno.EACCES) and (error.filename2 or not error.filename):
-        return f"cannot listen on {where}: {error.strerror}; choose another address with {flag}"
+        return f"cannot listen on {endpoint}: {error.strerror}; choose another address with {flag}"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST, errno.ENOENT):
         return f"cannot use {error.filename or settings.data}: {error.strerror}; choose a folder with --data"
     return f"operating system error: {error}"

@@ -32,11 +32,11 @@ class Waiter:
     cost_bytes: int
     """Credit the publish consumes: at least 1, and at most the partition's in-flight limit."""
     deadline_ns: int
-    through: int = 0
+    via_node: int = 0
     """The node that forwarded the publish, or 0 for a local client."""
 
 
-class _Line:
+class _ProducerQueue:
     __slots__ = ("deficit_bytes", "waiters", "waiting_bytes")
 
     def __init__(self) -> None:
@@ -45,15 +45,15 @@ class _Line:
         self.waiting_bytes = 0
 
 
-class FairLine:
+class FairQueue:
     """The waiting publishes of one partition."""
 
-    __slots__ = ("_deadlines", "_lines", "_tickets", "_turns", "waiting_bytes")
+    __slots__ = ("_deadlines", "_queues", "_round_robin", "_tickets", "waiting_bytes")
 
     def __init__(self) -> None:
-        self._lines: dict[str, _Line] = {}
+        self._queues: dict[str, _ProducerQueue] = {}
         # Round-robin order. The first producer is served next.
-        self._turns: deque[_Line] = deque()
+        self._round_robin: deque[_ProducerQueue] = deque()
         self._tickets: dict[int, Waiter] = {}
         self._deadlines: list[tuple[int, int]] = []
         self.waiting_bytes = 0
@@ -63,8 +63,8 @@ class FairLine:
 
     def producer_full(self, producer: str) -> bool:
         """Return whether the producer has reached its limit of waiting publishes."""
-        line = self._lines.get(producer)
-        return line is not None and len(line.waiters) >= WAITING_PUBLISHES_PER_PRODUCER_MAX
+        queue = self._queues.get(producer)
+        return queue is not None and len(queue.waiters) >= WAITING_PUBLISHES_PER_PRODUCER_MAX
 
     def full_for(self, size_bytes: int) -> bool:
         """Return whether a publish of this size would exceed the queue's limits."""
@@ -74,30 +74,30 @@ class FairLine:
 
     def bytes_ahead(self, producer: str, size_bytes: int) -> int:
         """Return an upper bound on the bytes served before a new publish from this producer."""
-        line = self._lines.get(producer)
-        own_bytes = (line.waiting_bytes if line is not None else 0) + size_bytes
-        return min(self.waiting_bytes, (own_bytes + QUANTUM_BYTES) * len(self._lines))
+        queue = self._queues.get(producer)
+        own_bytes = (queue.waiting_bytes if queue is not None else 0) + size_bytes
+        return min(self.waiting_bytes, (own_bytes + QUANTUM_BYTES) * len(self._queues))
 
     def heaviest(self, than_bytes: int) -> Waiter | None:
         """Return the newest publish of the producer with the most waiting bytes, if they exceed `than_bytes`."""
-        heaviest: _Line | None = None
-        for line in self._turns:
-            if line.waiting_bytes > than_bytes:
-                heaviest, than_bytes = line, line.waiting_bytes
+        heaviest: _ProducerQueue | None = None
+        for queue in self._round_robin:
+            if queue.waiting_bytes > than_bytes:
+                heaviest, than_bytes = queue, queue.waiting_bytes
         return heaviest.waiters[-1] if heaviest is not None else None
 
     def waiting_bytes_of(self, producer: str) -> int:
-        line = self._lines.get(producer)
-        return line.waiting_bytes if line is not None else 0
+        queue = self._queues.get(producer)
+        return queue.waiting_bytes if queue is not None else 0
 
     def add(self, waiter: Waiter) -> None:
         """Append a publish to its producer's queue."""
-        line = self._lines.get(waiter.producer)
-        if line is None:
-            line = self._lines[waiter.producer] = _Line()
-            self._turns.append(line)
-        line.waiters.append(waiter)
-        line.waiting_bytes += waiter.size_bytes
+        queue = self._queues.get(waiter.producer)
+        if queue is None:
+            queue = self._queues[waiter.producer] = _ProducerQueue()
+            self._round_robin.append(queue)
+        queue.waiters.append(waiter)
+        queue.waiting_bytes += waiter.size_bytes
         self.waiting_bytes += waiter.size_bytes
         self._tickets[waiter.ticket] = waiter
         heapq.heappush(self._deadlines, (waiter.deadline_ns, waiter.ticket))
@@ -107,42 +107,42 @@ class FairLine:
 
     def next(self) -> Waiter | None:
         """Return the next publish to serve. The result is stable until a publish is taken or removed."""
-        if not self._turns:
+        if not self._round_robin:
             return None
         while True:
-            for _ in range(len(self._turns)):
-                line = self._turns[0]
-                if line.waiters[0].cost_bytes <= line.deficit_bytes:
-                    return line.waiters[0]
-                self._turns.rotate(-1)
+            for _ in range(len(self._round_robin)):
+                queue = self._round_robin[0]
+                if queue.waiters[0].cost_bytes <= queue.deficit_bytes:
+                    return queue.waiters[0]
+                self._round_robin.rotate(-1)
             self._grant()
 
     def _grant(self) -> None:
         """Credit every producer with as many quanta as it takes to serve one publish, skipping empty rounds."""
         rounds = min(
-            -(-(line.waiters[0].cost_bytes - line.deficit_bytes) // QUANTUM_BYTES) for line in self._turns
+            -(-(queue.waiters[0].cost_bytes - queue.deficit_bytes) // QUANTUM_BYTES) for queue in self._round_robin
         )
-        for line in self._turns:
-            line.deficit_bytes += rounds * QUANTUM_BYTES
+        for queue in self._round_robin:
+            queue.deficit_bytes += rounds * QUANTUM_BYTES
 
     def take(self, waiter: Waiter) -> None:
         """Dequeue the waiter returned by `next` and charge its producer."""
-        line = self._lines[waiter.producer]
-        line.deficit_bytes -= waiter.cost_bytes
-        assert line.deficit_bytes >= 0, "producer exceeded its credit"
-        self._leave(waiter)
+        queue = self._queues[waiter.producer]
+        queue.deficit_bytes -= waiter.cost_bytes
+        assert queue.deficit_bytes >= 0, "producer exceeded its credit"
+        self._dequeue(waiter)
 
     def remove(self, ticket: int) -> Waiter | None:
         """Remove and return a waiting publish, or return None if the ticket is not queued."""
         waiter = self._tickets.get(ticket)
         if waiter is not None:
             # Later publishes must not inherit the credit saved for this one.
-            line = self._lines[waiter.producer]
-            line.deficit_bytes = min(line.deficit_bytes, QUANTUM_BYTES)
-            self._leave(waiter)
+            queue = self._queues[waiter.producer]
+            queue.deficit_bytes = min(queue.deficit_bytes, QUANTUM_BYTES)
+            self._dequeue(waiter)
         return waiter
 
-    def of_owner(self, owner: str) -> list[int]:
+    def tickets_of(self, owner: str) -> list[int]:
         """Return the tickets of an owner's publishes, oldest first."""
         return [ticket for ticket, waiter in self._tickets.items() if waiter.owner == owner]
 
@@ -156,23 +156,23 @@ class FairLine:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None
 
-    def expired(self, now_ns: int) -> list[Waiter]:
+    def pop_expired(self, now_ns: int) -> list[Waiter]:
         """Remove and return the publishes whose deadline has passed."""
-        gone = []
+        expired = []
         while (deadline_ns := self.next_deadline_ns()) is not None and deadline_ns <= now_ns:
             waiter = self.remove(self._deadlines[0][1])
             assert waiter is not None, "the earliest deadline has no waiter"
-            gone.append(waiter)
-        return gone
+            expired.append(waiter)
+        return expired
 
-    def _leave(self, waiter: Waiter) -> None:
+    def _dequeue(self, waiter: Waiter) -> None:
         del self._tickets[waiter.ticket]
         self.waiting_bytes -= waiter.size_bytes
-        line = self._lines[waiter.producer]
-        line.waiters.remove(waiter)
-        line.waiting_bytes -= waiter.size_bytes
-        if not line.waiters:
-            assert line.waiting_bytes == 0, "an empty queue has waiting bytes"
-            del self._lines[waiter.producer]
-            self._turns.remove(line)
+        queue = self._queues[waiter.producer]
+        queue.waiters.remove(waiter)
+        queue.waiting_bytes -= waiter.size_bytes
+        if not queue.waiters:
+            assert queue.waiting_bytes == 0, "an empty queue has waiting bytes"
+            del self._queues[waiter.producer]
+            self._round_robin.remove(queue)
         assert self.waiting_bytes >= 0, "waiting bytes are negative"

@@ -44,10 +44,10 @@ class InFlight:
     def blocks(self, size_bytes: int) -> Reason | None:
         """Return the limit that blocks a publish of this size, or None if the publish fits."""
         node, limits = self._node, self._limits
-        cap = node.tightened(limits.in_flight_bytes)
+        cap = node.effective_limit(limits.in_flight_bytes)
         if self.charged_bytes + min(size_bytes, cap) > cap or len(self._permits) >= limits.in_flight_publishes:
             return "in_flight"
-        node_cap = node.tightened(node.in_flight_bytes_max)
+        node_cap = node.effective_limit(node.in_flight_bytes_max)
         if node.in_flight_bytes + min(size_bytes, node_cap) > node_cap:
             return "node_in_flight"
         return None
@@ -69,7 +69,7 @@ class InFlight:
         assert self._node.in_flight_bytes <= self._node.in_flight_bytes_max, "node in-flight limit exceeded"
         return permit
 
-    def give_back(self, permit: Permit) -> None:
+    def release(self, permit: Permit) -> None:
         assert permit.held, "permit released twice"
         permit.held = False
         del self._permits[permit.number]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from cluster.admission.wait_budget import NODE_WAITING_BYTES, WaitingRoom
+from cluster.admission.wait_budget import NODE_WAITING_BYTES, WaitBudget
 from cluster.model.topic_settings import Overflow
 
 IN_FLIGHT_BYTES = 8 * 1_048_576
@@ -32,12 +32,12 @@ class NodePressure:
     __slots__ = (
         "in_flight_bytes",
         "in_flight_bytes_max",
-        "leaving",
         "memory_percent",
+        "peer_disk_pressure",
         "refused",
-        "room",
-        "scarce",
         "storage",
+        "transferring",
+        "wait_budget",
     )
 
     def __init__(
@@ -45,23 +45,23 @@ class NodePressure:
     ) -> None:
         self.storage: Storage = "none"
         self.memory_percent = 0
-        self.scarce: dict[int, Storage] = {}
+        self.peer_disk_pressure: dict[int, Storage] = {}
         """Disk pressure of the other nodes that are short of space."""
-        self.leaving: dict[int, None] = {}
+        self.transferring: dict[int, None] = {}
         """Raft groups whose leadership is moving from this node to one with more disk space."""
         self.in_flight_bytes = 0
         """Total over all partitions' permits, between 0 and `in_flight_bytes_max`."""
         self.in_flight_bytes_max = in_flight_bytes_max
-        self.room = WaitingRoom(waiting_bytes_max)
+        self.wait_budget = WaitBudget(waiting_bytes_max)
         self.refused: dict[str, int] = {}
         """Count of refused publishes by reason."""
 
-    def tightened(self, cap: int) -> int:
+    def effective_limit(self, cap: int) -> int:
         """Scale a limit down when memory use exceeds MEMORY_TIGHT_PERCENT, but never to zero."""
         if self.memory_percent <= MEMORY_TIGHT_PERCENT:
             return cap
-        left = cap * (100 - self.memory_percent) // (100 - MEMORY_TIGHT_PERCENT)
-        return max(left, cap // MEMORY_CAP_DIVISOR, 1)
+        scaled = cap * (100 - self.memory_percent) // (100 - MEMORY_TIGHT_PERCENT)
+        return max(scaled, cap // MEMORY_CAP_DIVISOR, 1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

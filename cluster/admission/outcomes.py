@@ -29,13 +29,13 @@ Reason = Literal[
 STORAGE_REASONS: tuple[Reason, ...] = ("storage_full", "replicas_full")
 """Refusals that last until disk space is freed."""
 
-_GOES_ON = "consuming and acknowledging still work; check the disks with `plait cluster status`"
-_WORDS: dict[Reason, str] = {
+_DISK_ADVICE = "consuming and acknowledging still work; check the disks with `plait cluster status`"
+_MESSAGES: dict[Reason, str] = {
     "in_flight": "has too many bytes or publishes that are not on disk yet",
     "rate": "has reached its publish rate",
     "backlog": "has a full backlog",
-    "storage_full": f"is on a disk that is nearly full ({_GOES_ON})",
-    "replicas_full": f"has most of its replicas on disks that are nearly full ({_GOES_ON})",
+    "storage_full": f"is on a disk that is nearly full ({_DISK_ADVICE})",
+    "replicas_full": f"has most of its replicas on disks that are nearly full ({_DISK_ADVICE})",
     "storage_busy": "is on a disk that cannot keep up with writes",
     "memory": "is on a node that is short of memory",
     "node_in_flight": "is on a node that has too many bytes not on disk yet",
@@ -80,7 +80,7 @@ class Evict:
     """Minimum records to evict."""
     size_bytes: int
     """Minimum bytes to evict."""
-    keeps: tuple[int | None, int | None]
+    backlog_target: tuple[int | None, int | None]
     """Maximum (records, bytes) of the backlog once this publish is applied. None means unlimited."""
     to_dead_letter: bool
     """Whether evicted records are dead-lettered instead of dropped."""
@@ -99,7 +99,7 @@ class Refuse:
     def error(self, name: str, partition: int) -> PlaitError:
         """Build the error to send to the client."""
         message = (
-            f"{name}, partition {partition}, {_WORDS[self.reason]}; nothing was stored; "
+            f"{name}, partition {partition}, {_MESSAGES[self.reason]}; nothing was stored; "
             f"try again in {self.retry_after_ms} ms"
         )
         kind = StorageFull if self.reason in STORAGE_REASONS else Overloaded
@@ -116,7 +116,7 @@ class Wait:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class WaitResult:
     """The final outcome of a queued publish."""
 
     ticket: int

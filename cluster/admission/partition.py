@@ -11,10 +11,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from cluster.admission.fair_queue import FairLine, Waiter
+from cluster.admission.fair_queue import FairQueue, Waiter
 from cluster.admission.in_flight import InFlight
 from cluster.admission.limits import Backlog, NodePressure, PartitionLimits, Storage
-from cluster.admission.outcomes import STORAGE_REASONS, Admit, Answer, Evict, Outcome, Permit, Reason, Refuse, Wait
+from cluster.admission.outcomes import (
+    STORAGE_REASONS,
+    Admit,
+    Evict,
+    Outcome,
+    Permit,
+    Reason,
+    Refuse,
+    Wait,
+    WaitResult,
+)
 from cluster.admission.rates import NS_PER_MS, DrainMeter, TokenBucket
 
 WAIT_MS_MAX = 30_000
@@ -62,11 +72,11 @@ class PartitionAdmission:
         self._bytes_bucket = _bucket(limits.bytes_per_s, now_ns)
         self.limits_backlog = limits.backlog_records is not None or limits.backlog_bytes is not None
         """Whether a backlog limit is set, so that the caller must measure the backlog."""
-        self._line = FairLine()
+        self._waiters = FairQueue()
         self._drain = DrainMeter()
         self._in_flight = InFlight(limits, node)
         self._next_ticket = 1
-        self._shed: list[tuple[str, Answer]] = []
+        self._shed: list[tuple[str, WaitResult]] = []
         """(owner, refusal) of publishes shed from the queue, returned by the next `tick` or `release`."""
         self._reason: Reason = "in_flight"
         """Why the head of the queue is blocked."""
@@ -97,13 +107,13 @@ class PartitionAdmission:
     @property
     def waiting(self) -> int:
         """Number of queued publishes."""
-        return len(self._line)
+        return len(self._waiters)
 
     def next_deadline_ns(self) -> int | None:
         """Return when `tick` is next due: 0 for immediately, or None if no tick is needed."""
         if self._shed:
             return 0
-        first = self._line.next_deadline_ns()
+        first = self._waiters.next_deadline_ns()
         if first is None or self._retry_ns is None:
             return first
         return min(first, self._retry_ns)
@@ -119,7 +129,7 @@ class PartitionAdmission:
         size_bytes: int,
         backlog: Backlog,
         max_wait_ms: int,
-        through: int = 0,
+        via_node: int = 0,
     ) -> Outcome:
         """Admit, queue or refuse a publish.
 
@@ -131,11 +141,11 @@ class PartitionAdmission:
         assert records > 0, "a publish without records"
         assert size_bytes > 0, "a publish without bytes"
         blocked = self._blocked(now_ns, records, size_bytes, backlog)
-        if blocked is None and not len(self._line):
+        if blocked is None and not len(self._waiters):
             return self._admit(now_ns, records, size_bytes, backlog)
         reason = blocked or self._reason
         if max_wait_ms <= 0 or self._never_waits(reason):
-            return self._refuse(now_ns, reason, self._line.bytes_ahead(producer, size_bytes), size_bytes)
+            return self._refuse(now_ns, reason, self._waiters.bytes_ahead(producer, size_bytes), size_bytes)
         waiter = Waiter(
             ticket=self._next_ticket,
             owner=owner,
@@ -144,51 +154,51 @@ class PartitionAdmission:
             size_bytes=size_bytes,
             cost_bytes=min(size_bytes, self.limits.in_flight_bytes),
             deadline_ns=now_ns + min(max_wait_ms, WAIT_MS_MAX) * NS_PER_MS,
-            through=through,
+            via_node=via_node,
         )
-        return self._queue(now_ns, waiter, reason)
+        return self._enqueue(now_ns, waiter, reason)
 
-    def _queue(self, now_ns: int, waiter: Waiter, reason: Reason) -> Outcome:
-        refused = self._no_place(now_ns, waiter, reason)
+    def _enqueue(self, now_ns: int, waiter: Waiter, reason: Reason) -> Outcome:
+        refused = self._check_can_wait(now_ns, waiter, reason)
         if refused is not None:
             return refused
         self._next_ticket += 1
-        first = not len(self._line)
-        self._line.add(waiter)
-        self._node.room.enters(waiter)
+        first = not len(self._waiters)
+        self._waiters.add(waiter)
+        self._node.wait_budget.charge(waiter)
         if first:
-            self._blocked_by(now_ns, reason)
+            self._schedule_recheck(now_ns, reason)
         return Wait(waiter.ticket, reason, waiter.deadline_ns)
 
-    def _no_place(self, now_ns: int, waiter: Waiter, reason: Reason) -> Refuse | None:
+    def _check_can_wait(self, now_ns: int, waiter: Waiter, reason: Reason) -> Refuse | None:
         size_bytes = waiter.size_bytes
-        ahead_bytes = self._line.bytes_ahead(waiter.producer, size_bytes)
-        if self._line.producer_full(waiter.producer):
+        ahead_bytes = self._waiters.bytes_ahead(waiter.producer, size_bytes)
+        if self._waiters.producer_full(waiter.producer):
             return self._refuse(now_ns, "producer_queue", ahead_bytes, size_bytes, reason)
         if now_ns + self._estimate_ns(now_ns, reason, ahead_bytes, size_bytes) > waiter.deadline_ns:
             return self._refuse(now_ns, reason, ahead_bytes, size_bytes)
-        full = self._node.room.refuses(waiter, long=reason in _LONG_REASONS)
+        full = self._node.wait_budget.refusal_reason(waiter, long=reason in _LONG_REASONS)
         if full is not None:
             return self._refuse(now_ns, full, ahead_bytes, size_bytes, reason)
-        if not self._make_place(now_ns, waiter):
+        if not self._shed_for(now_ns, waiter):
             return self._refuse(now_ns, "partition_queue", ahead_bytes, size_bytes, reason)
         return None
 
-    def _make_place(self, now_ns: int, waiter: Waiter) -> bool:
+    def _shed_for(self, now_ns: int, waiter: Waiter) -> bool:
         """Shed the newest publishes of heavier producers until `waiter` fits, and return whether it does."""
-        while self._line.full_for(waiter.size_bytes):
-            own_bytes = self._line.waiting_bytes_of(waiter.producer) + waiter.size_bytes
-            newest = self._line.heaviest(own_bytes)
+        while self._waiters.full_for(waiter.size_bytes):
+            own_bytes = self._waiters.waiting_bytes_of(waiter.producer) + waiter.size_bytes
+            newest = self._waiters.heaviest(own_bytes)
             if newest is None:
                 return False
-            self._take_out(newest.ticket)
-            refusal = self._refuse(now_ns, "partition_queue", self._line.waiting_bytes, newest.size_bytes)
-            self._shed.append((newest.owner, Answer(newest.ticket, refusal)))
+            self._dequeue(newest.ticket)
+            refusal = self._refuse(now_ns, "partition_queue", self._waiters.waiting_bytes, newest.size_bytes)
+            self._shed.append((newest.owner, WaitResult(newest.ticket, refusal)))
         return True
 
     # Completion and cancellation
 
-    def release(self, now_ns: int, permits: Iterable[Permit], backlog: Backlog) -> list[Answer]:
+    def release(self, now_ns: int, permits: Iterable[Permit], backlog: Backlog) -> list[WaitResult]:
         """Release the permits of committed or failed publishes, then serve the queue.
 
         `backlog` must reflect all these publishes. Release permits of entries applied together in one call, or
@@ -196,23 +206,23 @@ class PartitionAdmission:
         permit would count twice.
         """
         for permit in permits:
-            self.give_back(now_ns, permit)
-        return self._serve(now_ns, backlog) if self._shed or len(self._line) else []
+            self.release_permit(now_ns, permit)
+        return self._serve(now_ns, backlog) if self._shed or len(self._waiters) else []
 
-    def give_back(self, now_ns: int, permit: Permit) -> None:
+    def release_permit(self, now_ns: int, permit: Permit) -> None:
         """Release a permit if it is still held. The queue is served on the next `tick`."""
         if permit.held:
-            self._in_flight.give_back(permit)
+            self._in_flight.release(permit)
             self._drain.drained(permit.charged_bytes, now_ns, busy=len(self._in_flight) > 0)
             self._retry_ns = 0
 
-    def tick(self, now_ns: int, backlog: Backlog) -> list[Answer]:
+    def tick(self, now_ns: int, backlog: Backlog) -> list[WaitResult]:
         """Admit the queued publishes that now fit, and refuse those that timed out."""
         return self._serve(now_ns, backlog)
 
     def cancel(self, ticket: int) -> bool:
         """Cancel a queued publish. Return False if it was already resolved or cancelled."""
-        if self._take_out(ticket):
+        if self._dequeue(ticket):
             self._retry_ns = 0  # the next publish may be small enough to fit
             return True
         shed = len(self._shed)
@@ -223,52 +233,55 @@ class PartitionAdmission:
         """Cancel and count an owner's queued publishes. Admitted ones may still commit, so they keep their
         permits.
         """
-        tickets = [*self._line.of_owner(owner), *(a.ticket for who, a in self._shed if who == owner)]
+        tickets = [
+            *self._waiters.tickets_of(owner),
+            *(a.ticket for shed_owner, a in self._shed if shed_owner == owner),
+        ]
         return sum(self.cancel(ticket) for ticket in tickets)
 
     def close(self) -> list[int]:
         """Release all permits on loss of leadership, and return the unresolved tickets."""
-        tickets = [*(answer.ticket for _, answer in self._shed), *self._line.all()]
+        tickets = [*(result.ticket for _, result in self._shed), *self._waiters.all()]
         self._shed.clear()
-        for ticket in self._line.all():
-            self._take_out(ticket)
+        for ticket in self._waiters.all():
+            self._dequeue(ticket)
         for permit in self._in_flight.all():
-            self._in_flight.give_back(permit)
+            self._in_flight.release(permit)
         return tickets
 
-    def _serve(self, now_ns: int, backlog: Backlog) -> list[Answer]:
-        answers = [answer for _, answer in self._shed]
+    def _serve(self, now_ns: int, backlog: Backlog) -> list[WaitResult]:
+        results = [result for _, result in self._shed]
         self._shed.clear()
-        for late in self._line.expired(now_ns):
-            self._node.room.leaves(late)
-            refusal = self._refuse(now_ns, self._reason, self._line.waiting_bytes, late.size_bytes)
-            answers.append(Answer(late.ticket, refusal))
-        while (waiter := self._line.next()) is not None:
+        for expired in self._waiters.pop_expired(now_ns):
+            self._node.wait_budget.refund(expired)
+            refusal = self._refuse(now_ns, self._reason, self._waiters.waiting_bytes, expired.size_bytes)
+            results.append(WaitResult(expired.ticket, refusal))
+        while (waiter := self._waiters.next()) is not None:
             blocked = self._blocked(now_ns, waiter.records, waiter.size_bytes, backlog)
             if blocked is None:
-                self._line.take(waiter)
-                self._node.room.leaves(waiter)
+                self._waiters.take(waiter)
+                self._node.wait_budget.refund(waiter)
                 admitted = self._admit(now_ns, waiter.records, waiter.size_bytes, backlog)
-                answers.append(Answer(waiter.ticket, admitted))
+                results.append(WaitResult(waiter.ticket, admitted))
             elif self._never_waits(blocked):
-                self._take_out(waiter.ticket)
-                answers.append(Answer(waiter.ticket, self._refuse(now_ns, blocked, 0, waiter.size_bytes)))
+                self._dequeue(waiter.ticket)
+                results.append(WaitResult(waiter.ticket, self._refuse(now_ns, blocked, 0, waiter.size_bytes)))
             else:
-                self._blocked_by(now_ns, blocked)
+                self._schedule_recheck(now_ns, blocked)
                 break
-        return answers
+        return results
 
     # Limit checks
 
     def _blocked(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Reason | None:
         """Return the limit that blocks a publish, ignoring queue order, or None if the publish fits."""
         node = self._node
-        if node.scarce and self._is_short(self._replicas_storage(), backlog):
+        if node.peer_disk_pressure and self._disk_blocks(self._replicas_storage(), backlog):
             return "replicas_full"
         if node.storage != "none":
             if node.storage == "busy":
                 return "storage_busy"
-            if self._is_short(node.storage, backlog):
+            if self._disk_blocks(node.storage, backlog):
                 return "storage_full"
         if node.memory_percent >= 100:
             return "memory"
@@ -278,14 +291,14 @@ class PartitionAdmission:
             return "backlog"
         return self._in_flight.blocks(size_bytes)
 
-    def _is_short(self, storage: Storage, backlog: Backlog) -> bool:
+    def _disk_blocks(self, storage: Storage, backlog: Backlog) -> bool:
         """Return whether this level of disk pressure blocks publishes to the partition."""
         return storage == "critical" or (storage == "low" and not self._frees_space(backlog))
 
     def _never_waits(self, reason: Reason) -> bool:
         # Refuse immediately when disks are full, or when the backlog is full and the policy is not "block".
         if reason == "storage_full":
-            return self._group not in self._node.leaving  # wait for the leadership transfer
+            return self._group not in self._node.transferring  # wait for the leadership transfer
         return reason == "replicas_full" or (reason == "backlog" and self.limits.overflow != "block")
 
     def _admit(self, now_ns: int, records: int, size_bytes: int, backlog: Backlog) -> Admit | Evict:
@@ -299,15 +312,15 @@ class PartitionAdmission:
             debt_ns = self._records_bucket.take(records, now_ns)
         if self._bytes_bucket is not None:
             debt_ns = max(debt_ns, self._bytes_bucket.take(size_bytes, now_ns))
-        throttle_ms = _up_to_ms(debt_ns)
+        throttle_ms = _ceil_ms(debt_ns)
         if evict_records or evict_bytes:
             to_dead_letter = self.limits.overflow == "dead-letter"
-            left = self._held(backlog)
+            left = self._projected_backlog(backlog)
             keeps = left.records if evict_records else None, left.size_bytes if evict_bytes else None
             return Evict(evict_records, evict_bytes, keeps, to_dead_letter, permit, throttle_ms)
         return Admit(permit, throttle_ms)
 
-    def _held(self, backlog: Backlog) -> Backlog:
+    def _projected_backlog(self, backlog: Backlog) -> Backlog:
         """Return the backlog as it will be once all in-flight publishes are applied."""
         pending = self._in_flight
         return Backlog(
@@ -316,7 +329,7 @@ class PartitionAdmission:
 
     def _excess(self, records: int, size_bytes: int, backlog: Backlog) -> tuple[int, int]:
         """Return the (records, bytes) by which a publish would exceed the backlog limits."""
-        held = self._held(backlog)
+        held = self._projected_backlog(backlog)
         return (
             _over(held.records, records, self.limits.backlog_records),
             _over(held.size_bytes, size_bytes, self.limits.backlog_bytes),
@@ -324,16 +337,18 @@ class PartitionAdmission:
 
     def _evictions(self, records: int, size_bytes: int, backlog: Backlog) -> tuple[int, int]:
         excess_records, excess_bytes = self._excess(records, size_bytes, backlog)
-        low = self._node.storage == "low" or (bool(self._node.scarce) and self._replicas_storage() == "low")
+        low = self._node.storage == "low" or (
+            bool(self._node.peer_disk_pressure) and self._replicas_storage() == "low"
+        )
         if low:  # evict at least as much as the publish adds
-            held = self._held(backlog)
+            held = self._projected_backlog(backlog)
             excess_records = max(excess_records, min(records, held.records))
             excess_bytes = max(excess_bytes, min(size_bytes, held.size_bytes))
         return excess_records, excess_bytes
 
     def _frees_space(self, backlog: Backlog) -> bool:
         """Return whether a publish needs no net disk space because it evicts older records."""
-        return self.limits.overflow == "drop-oldest" and self._held(backlog).records > 0
+        return self.limits.overflow == "drop-oldest" and self._projected_backlog(backlog).records > 0
 
     # Wait estimates
 
@@ -368,10 +383,10 @@ class PartitionAdmission:
         waited_for = (blocked or self._reason) if reason in _QUEUE_REASONS else reason
         if waited_for in _LONG_REASONS and waited_for != "rate":
             return Refuse(reason, BACKLOG_RETRY_MS)
-        retry_after_ms = _up_to_ms(self._estimate_ns(now_ns, waited_for, ahead_bytes, size_bytes))
+        retry_after_ms = _ceil_ms(self._estimate_ns(now_ns, waited_for, ahead_bytes, size_bytes))
         return Refuse(reason, min(max(retry_after_ms, RETRY_MS_MIN), RETRY_MS_MAX))
 
-    def _blocked_by(self, now_ns: int, reason: Reason) -> None:
+    def _schedule_recheck(self, now_ns: int, reason: Reason) -> None:
         """Record why the head of the queue is blocked, and schedule the next check."""
         self._reason = reason
         if reason == "rate":
@@ -381,11 +396,11 @@ class PartitionAdmission:
         else:  # a release or a smaller backlog triggers the next check
             self._retry_ns = None
 
-    def _take_out(self, ticket: int) -> bool:
-        waiter = self._line.remove(ticket)
+    def _dequeue(self, ticket: int) -> bool:
+        waiter = self._waiters.remove(ticket)
         if waiter is None:
             return False
-        self._node.room.leaves(waiter)
+        self._node.wait_budget.refund(waiter)
         return True
 
 
@@ -398,5 +413,5 @@ def _over(held: int, more: int, limit: int | None) -> int:
     return 0 if limit is None else max(held + min(more, limit) - limit, 0)
 
 
-def _up_to_ms(duration_ns: int) -> int:
+def _ceil_ms(duration_ns: int) -> int:
     return -(-duration_ns // NS_PER_MS)

@@ -7,9 +7,9 @@ NS_PER_MS = 1_000_000
 
 BURST_MS = 1_000
 """A token bucket's capacity, as time at its rate."""
-DRAIN_MEMORY_NS = NS_PER_S
+DRAIN_DECAY_NS = NS_PER_S
 """Busy time after which a drain meter halves the weight of its history."""
-DRAIN_KNOWN_NS = 10 * NS_PER_MS
+DRAIN_WARMUP_NS = 10 * NS_PER_MS
 """Busy time a drain meter must observe before it gives estimates."""
 
 
@@ -40,7 +40,7 @@ class TokenBucket:
         self._fill(now_ns)
         return max(0, self._level // NS_PER_S)
 
-    def whole_ns(self, now_ns: int) -> int:
+    def next_token_ns(self, now_ns: int) -> int:
         """Return the time until a whole token is available."""
         self._fill(now_ns)
         return max(0, -((self._level - NS_PER_S) // self.rate_per_s))
@@ -65,34 +65,34 @@ class TokenBucket:
 class DrainMeter:
     """Measures commit throughput over the periods in which publishes are in flight."""
 
-    __slots__ = ("_busy", "_busy_ns", "_drained_bytes", "_marked_ns")
+    __slots__ = ("_busy", "_busy_ns", "_drained_bytes", "_updated_ns")
 
     def __init__(self) -> None:
         self._busy = False
         self._busy_ns = 0
         self._drained_bytes = 0
-        self._marked_ns = 0
+        self._updated_ns = 0
 
     def admitted(self, now_ns: int) -> None:
         """Start a busy period unless one is running."""
         if not self._busy:
             self._busy = True
-            self._marked_ns = now_ns
+            self._updated_ns = now_ns
 
     def drained(self, size_bytes: int, now_ns: int, *, busy: bool) -> None:
         """Record committed bytes. `busy` says whether other publishes are still in flight."""
-        self._busy_ns += now_ns - self._marked_ns
+        self._busy_ns += now_ns - self._updated_ns
         self._drained_bytes += size_bytes
-        self._marked_ns = now_ns
+        self._updated_ns = now_ns
         self._busy = busy
-        if self._busy_ns > DRAIN_MEMORY_NS:
+        if self._busy_ns > DRAIN_DECAY_NS:
             self._busy_ns //= 2
             self._drained_bytes //= 2
 
     def estimate_ns(self, size_bytes: int, now_ns: int) -> int:
         """Estimate the time to commit `size_bytes`. Return 0 until there is enough history."""
         # Include the current stall, or a stopped disk would still appear fast.
-        busy_ns = self._busy_ns + (now_ns - self._marked_ns if self._busy else 0)
-        if busy_ns < DRAIN_KNOWN_NS or self._drained_bytes == 0:
+        busy_ns = self._busy_ns + (now_ns - self._updated_ns if self._busy else 0)
+        if busy_ns < DRAIN_WARMUP_NS or self._drained_bytes == 0:
             return 0
         return size_bytes * busy_ns // self._drained_bytes

@@ -16,9 +16,9 @@ K = TypeVar("K")
 
 NODE_WAITING_BYTES = 64 * 1_048_576
 """Maximum waiting bytes across all partitions of a node."""
-THROUGH_PUBLISHES_MAX = 2_048
+PEER_WAITING_PUBLISHES_MAX = 2_048
 """Maximum waiting publishes forwarded by one peer: half of a link's capacity."""
-THROUGH_BYTES_MAX = 32 * 1_048_576
+PEER_WAITING_BYTES_MAX = 32 * 1_048_576
 """Maximum waiting bytes forwarded by one peer."""
 LONG_WAITS_DIVISOR = 2
 """Node and link budgets are divided by this factor for indefinite waits."""
@@ -28,7 +28,7 @@ CLIENT_BYTES_MAX = 2 * 1_048_576
 """Maximum bytes per client for indefinite waits."""
 
 
-class Share:
+class Usage:
     """The waiting publishes and bytes of one client or peer."""
 
     __slots__ = ("publishes", "size_bytes")
@@ -38,7 +38,7 @@ class Share:
         self.size_bytes = 0
 
 
-class WaitingRoom:
+class WaitBudget:
     """One node's budgets for waiting publishes. A publish larger than a budget may wait alone."""
 
     __slots__ = ("bytes_max", "clients", "nodes", "size_bytes")
@@ -47,20 +47,20 @@ class WaitingRoom:
         self.bytes_max = bytes_max
         self.size_bytes = 0
         """Waiting bytes across all partitions."""
-        self.nodes: dict[int, Share] = {}
+        self.nodes: dict[int, Usage] = {}
         """Usage by forwarding node. Each publish occupies an RPC slot on that node's link."""
-        self.clients: dict[str, Share] = {}
+        self.clients: dict[str, Usage] = {}
         """Usage by client. Each publish occupies a request slot on the client's connection."""
 
-    def refuses(self, waiter: Waiter, *, long: bool) -> Reason | None:
+    def refusal_reason(self, waiter: Waiter, *, long: bool) -> Reason | None:
         """Return why a publish may not wait, or None if it may. `long` marks an indefinite wait."""
         size_bytes = waiter.size_bytes
-        parts = LONG_WAITS_DIVISOR if long else 1
-        if self.size_bytes and self.size_bytes + size_bytes > self.bytes_max // parts:
+        divisor = LONG_WAITS_DIVISOR if long else 1
+        if self.size_bytes and self.size_bytes + size_bytes > self.bytes_max // divisor:
             return "node_queue"
-        node = self.nodes.get(waiter.through)
+        node = self.nodes.get(waiter.via_node)
         if node is not None and _is_full(
-            node, size_bytes, THROUGH_PUBLISHES_MAX // parts, THROUGH_BYTES_MAX // parts
+            node, size_bytes, PEER_WAITING_PUBLISHES_MAX // divisor, PEER_WAITING_BYTES_MAX // divisor
         ):
             return "link_queue"
         client = self.clients.get(waiter.owner) if long else None
@@ -68,32 +68,32 @@ class WaitingRoom:
             return "client_queue"
         return None
 
-    def enters(self, waiter: Waiter) -> None:
+    def charge(self, waiter: Waiter) -> None:
         """Charge a newly queued publish to its budgets."""
         self.size_bytes += waiter.size_bytes
-        shares = [self.clients.setdefault(waiter.owner, Share())]
-        if waiter.through:
-            shares.append(self.nodes.setdefault(waiter.through, Share()))
-        for share in shares:
-            share.publishes += 1
-            share.size_bytes += waiter.size_bytes
+        usages = [self.clients.setdefault(waiter.owner, Usage())]
+        if waiter.via_node:
+            usages.append(self.nodes.setdefault(waiter.via_node, Usage()))
+        for usage in usages:
+            usage.publishes += 1
+            usage.size_bytes += waiter.size_bytes
 
-    def leaves(self, waiter: Waiter) -> None:
+    def refund(self, waiter: Waiter) -> None:
         """Refund a publish that has left the queue."""
         self.size_bytes -= waiter.size_bytes
-        _take_from(self.clients, waiter.owner, waiter.size_bytes)
-        if waiter.through:
-            _take_from(self.nodes, waiter.through, waiter.size_bytes)
+        _subtract(self.clients, waiter.owner, waiter.size_bytes)
+        if waiter.via_node:
+            _subtract(self.nodes, waiter.via_node, waiter.size_bytes)
 
 
-def _is_full(share: Share, size_bytes: int, publishes_max: int, bytes_max: int) -> bool:
-    return share.publishes >= publishes_max or share.size_bytes + size_bytes > bytes_max
+def _is_full(usage: Usage, size_bytes: int, publishes_max: int, bytes_max: int) -> bool:
+    return usage.publishes >= publishes_max or usage.size_bytes + size_bytes > bytes_max
 
 
-def _take_from(shares: dict[K, Share], key: K, size_bytes: int) -> None:
-    share = shares[key]
-    share.publishes -= 1
-    share.size_bytes -= size_bytes
-    if not share.publishes:
-        assert share.size_bytes == 0, "waiting bytes without a waiting publish"
-        del shares[key]
+def _subtract(usages: dict[K, Usage], key: K, size_bytes: int) -> None:
+    usage = usages[key]
+    usage.publishes -= 1
+    usage.size_bytes -= size_bytes
+    if not usage.publishes:
+        assert usage.size_bytes == 0, "waiting bytes without a waiting publish"
+        del usages[key]

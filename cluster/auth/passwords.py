@@ -27,10 +27,10 @@ HASH_CHARACTERS_MAX = 256
 MECHANISM = "SCRAM-SHA-256"
 
 _BASE64 = "([A-Za-z0-9+/=]+)"
-_FORM = re.compile(rf"SCRAM-SHA-256\$([1-9][0-9]{{3,6}}):{_BASE64}\${_BASE64}:{_BASE64}", re.ASCII)
+_HASH_FORMAT = re.compile(rf"SCRAM-SHA-256\$([1-9][0-9]{{3,6}}):{_BASE64}\${_BASE64}:{_BASE64}", re.ASCII)
 
 
-def hashed(password: str, salt: bytes, iterations: int = ITERATIONS_DEFAULT) -> str:
+def hash_password(password: str, salt: bytes, iterations: int = ITERATIONS_DEFAULT) -> str:
     """Hash a password, which takes milliseconds. Raises BadRequest if the password is invalid."""
     try:
         plain = password.encode()
@@ -41,30 +41,30 @@ def hashed(password: str, salt: bytes, iterations: int = ITERATIONS_DEFAULT) -> 
     salted = pbkdf2_hmac("sha256", plain, salt, iterations)
     stored = sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
     server = hmac.digest(salted, b"Server Key", "sha256")
-    return f"{MECHANISM}${iterations}:{_text(salt)}${_text(stored)}:{_text(server)}"
+    return f"{MECHANISM}${iterations}:{_base64(salt)}${_base64(stored)}:{_base64(server)}"
 
 
-def check_hash(kept: str) -> str:
+def check_hash(password_hash: str) -> str:
     """Validate and return a password hash. Raises BadRequest without revealing the hash."""
-    found = _FORM.fullmatch(kept) if len(kept) <= HASH_CHARACTERS_MAX else None
-    if found is None or int(found[1]) > ITERATIONS_MAX or not all(map(_is_base64, found.groups()[1:])):
+    parsed = _HASH_FORMAT.fullmatch(password_hash) if len(password_hash) <= HASH_CHARACTERS_MAX else None
+    if parsed is None or int(parsed[1]) > ITERATIONS_MAX or not all(map(_is_base64, parsed.groups()[1:])):
         raise BadRequest("the password hash is not in SCRAM-SHA-256 format; nothing was done")
-    return kept
+    return password_hash
 
 
-def matches(password: str, kept: str) -> bool:
+def verify_password(password: str, password_hash: str) -> bool:
     """Verify a password with a constant-time comparison. Takes milliseconds. An empty hash never matches."""
-    found = _FORM.fullmatch(kept)
-    if found is None:
+    parsed = _HASH_FORMAT.fullmatch(password_hash)
+    if parsed is None:
         return False
     try:
-        again = hashed(password, b64decode(found[2]), int(found[1]))
+        computed = hash_password(password, b64decode(parsed[2]), int(parsed[1]))
     except BadRequest:
         return False
-    return hmac.compare_digest(again.encode(), kept.encode())
+    return hmac.compare_digest(computed.encode(), password_hash.encode())
 
 
-def _text(data: bytes) -> str:
+def _base64(data: bytes) -> str:
     return b64encode(data).decode()
 
 

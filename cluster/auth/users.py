@@ -72,7 +72,7 @@ class Users:
 
     def permissions_of(self, user: str) -> dict[str, Permissions]:
         """Return a user's permissions by virtual host."""
-        return {host: given for (name, host), given in self._permissions.items() if name == user}
+        return {host: granted for (name, host), granted in self._permissions.items() if name == user}
 
     # Commands. Each validates before modifying the state, and returns whether the state changed.
 
@@ -80,18 +80,18 @@ class Users:
         """Create or update a user. Raises NameInvalid, BadRequest or LimitReached."""
         check_short_text("user name", command.name, 1)
         tags = _checked_tags(command.tags)
-        known = self._users.get(command.name)
+        existing = self._users.get(command.name)
         if command.keep_password:
-            password = known.password if known is not None else ""
+            password = existing.password if existing is not None else ""
         else:
             password = check_hash(command.password) if command.password else ""
-        if known is None and len(self._users) >= USERS_MAX:
+        if existing is None and len(self._users) >= USERS_MAX:
             raise LimitReached(
                 f"user {command.name!r} was not created: a cluster has at most {USERS_MAX:,}; delete some first"
             )
         user = User(command.name, password, tags)
         self._users[command.name] = user
-        return user != known
+        return user != existing
 
     def delete(self, command: DeleteUser) -> bool:
         """Delete a user and the user's permissions. Raises NotFound."""
@@ -101,7 +101,7 @@ class Users:
             del self._permissions[key]
         return True
 
-    def permit(self, command: SetPermissions) -> bool:
+    def set_permissions(self, command: SetPermissions) -> bool:
         """Set a user's permissions in a virtual host. Raises NotFound, BadRequest or LimitReached."""
         self._find(command.user)
         for pattern in (command.configure, command.write, command.read):
@@ -111,17 +111,17 @@ class Users:
                     "nothing was changed"
                 )
         key = command.user, command.host
-        known = self._permissions.get(key)
-        if known is None and len(self._permissions) >= PERMISSIONS_MAX:
+        existing = self._permissions.get(key)
+        if existing is None and len(self._permissions) >= PERMISSIONS_MAX:
             raise LimitReached(
                 f"cannot set permissions for user {command.user!r}: a cluster keeps at most "
                 f"{PERMISSIONS_MAX:,} permissions; clear some first"
             )
-        given = Permissions(command.configure, command.write, command.read)
-        self._permissions[key] = given
-        return given != known
+        granted = Permissions(command.configure, command.write, command.read)
+        self._permissions[key] = granted
+        return granted != existing
 
-    def clear(self, command: ClearPermissions) -> bool:
+    def clear_permissions(self, command: ClearPermissions) -> bool:
         """Remove a user's permissions in a virtual host. Raises NotFound."""
         self._find(command.user)
         return self._permissions.pop((command.user, command.host), None) is not None
@@ -137,15 +137,17 @@ class Users:
             raise NotFound(f"there is no user {name!r:.300}; nothing was done")
         return user
 
-    def plain(self) -> list[list[list[Any]]]:
+    def to_snapshot(self) -> list[list[list[Any]]]:
         """Return the users and permissions as canonical plain values."""
         users = [[user.name, user.password, list(user.tags)] for user in self._users.values()]
-        rows = [[*key, given.configure, given.write, given.read] for key, given in self._permissions.items()]
+        rows = [
+            [*key, granted.configure, granted.write, granted.read] for key, granted in self._permissions.items()
+        ]
         return [users, rows]
 
-    def become(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
+    def restore(self, users: Sequence[Sequence[Any]], permissions: Sequence[Sequence[Any]]) -> None:
         self._users = {name: User(name, password, tuple(tags)) for name, password, tags in users}
-        self._permissions = {(user, host): Permissions(*given) for user, host, *given in permissions}
+        self._permissions = {(user, host): Permissions(*granted) for user, host, *granted in permissions}
 
 
 def check_pattern(pattern: str) -> str:

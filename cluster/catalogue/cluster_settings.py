@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from cluster.admission.limits import IN_FLIGHT_BYTES, IN_FLIGHT_PUBLISHES, NODE_IN_FLIGHT_BYTES, PartitionLimits
-from cluster.model.topic_settings import QUANTITY_MAX, REPLICAS_MAX, Check, QueueSettings, Settings, whole
+from cluster.model.topic_settings import QUANTITY_MAX, REPLICAS_MAX, Check, QueueSettings, Settings, integer_check
 from cluster.placement.placer import REPLICAS_DEFAULT
 from plait.wire.errors import SettingInvalid
 
@@ -43,17 +43,17 @@ Value = int | None
 """A setting's value. None means unlimited."""
 
 
-def _setting(default: Value, check: Check, unit: str, description: str, over: str = "") -> Any:
-    told = {"check": check, "unit": unit, "description": description, "over": over}
-    return field(default=default, metadata=told)
+def _setting(default: Value, check: Check, unit: str, description: str, overridden_by: str = "") -> Any:
+    metadata = {"check": check, "unit": unit, "description": description, "over": overridden_by}
+    return field(default=default, metadata=metadata)
 
 
-def _number(default: int, low: int, high: int, unit: str, description: str, over: str = "") -> Any:
-    return _setting(default, whole(low, high, unit), unit, description, over)
+def _number(default: int, low: int, high: int, unit: str, description: str, overridden_by: str = "") -> Any:
+    return _setting(default, integer_check(low, high, unit), unit, description, overridden_by)
 
 
 def _limit(unit: str, description: str) -> Any:
-    check = whole(1, QUANTITY_MAX, unit, optional=True)
+    check = integer_check(1, QUANTITY_MAX, unit, optional=True)
     return _setting(None, check, unit, description, "the same setting of the topic or queue")
 
 
@@ -86,7 +86,7 @@ class ClusterSettings:
     )
     move_bytes_per_s: int | None = _setting(
         MOVE_BYTES_PER_S_DEFAULT,
-        whole(MOVE_BYTES_PER_S_MIN, QUANTITY_MAX, "bytes per second", optional=True),
+        integer_check(MOVE_BYTES_PER_S_MIN, QUANTITY_MAX, "bytes per second", optional=True),
         "bytes per second",
         "Rate limit per node for copying data to new replicas; existing replicas are not throttled",
     )
@@ -136,23 +136,23 @@ class SharedSettings:
 
     def __init__(self) -> None:
         self.values = ClusterSettings()
-        self._changed: dict[str, Value] = {}
+        self._overrides: dict[str, Value] = {}
 
     def change(self, values: Mapping[str, Any], reset: Sequence[Any]) -> bool:
         """Atomically set `values` and reset the names in `reset`. Return whether anything changed.
 
         Raises SettingInvalid.
         """
-        given = checked(values, reset)
-        wanted = {name: value for name, value in {**self._changed, **given}.items() if name not in reset}
-        if wanted == self._changed:
+        given = validate_change(values, reset)
+        overrides = {name: value for name, value in {**self._overrides, **given}.items() if name not in reset}
+        if overrides == self._overrides:
             return False
-        self._become(wanted)
+        self._set_overrides(overrides)
         return True
 
     def is_changed(self, name: str) -> bool:
         """Return whether a setting has an explicit value."""
-        return name in self._changed
+        return name in self._overrides
 
     def describe(self) -> list[dict[str, Any]]:
         """Return each setting's value and metadata for display."""
@@ -169,17 +169,17 @@ class SharedSettings:
             for name, each in _FIELDS.items()
         ]
 
-    def _become(self, changed: Mapping[str, Value]) -> None:
-        self._changed = {name: changed[name] for name in NAMES if name in changed}
-        given: dict[str, Any] = dict(self._changed)
+    def _set_overrides(self, changed: Mapping[str, Value]) -> None:
+        self._overrides = {name: changed[name] for name in NAMES if name in changed}
+        given: dict[str, Any] = dict(self._overrides)
         self.values = ClusterSettings(**given)
 
-    def plain(self) -> dict[str, Value]:
+    def to_snapshot(self) -> dict[str, Value]:
         """Return the explicitly set values in canonical order."""
-        return dict(self._changed)
+        return dict(self._overrides)
 
-    def become(self, changed: Mapping[str, Value]) -> None:
-        self._become(changed)
+    def restore(self, changed: Mapping[str, Value]) -> None:
+        self._set_overrides(changed)
 
 
 def limits_of(settings: Settings, shared: ClusterSettings) -> PartitionLimits:
@@ -196,7 +196,7 @@ def limits_of(settings: Settings, shared: ClusterSettings) -> PartitionLimits:
     )
 
 
-def checked(values: Mapping[str, Any], reset: Sequence[Any]) -> dict[str, Value]:
+def validate_change(values: Mapping[str, Any], reset: Sequence[Any]) -> dict[str, Value]:
     """Validate a settings change and return the new values. Raises SettingInvalid."""
     for name in (*values, *reset):
         if name not in _FIELDS:
@@ -209,6 +209,6 @@ def checked(values: Mapping[str, Any], reset: Sequence[Any]) -> dict[str, Value]
 def _unknown(name: object) -> str:
     if not isinstance(name, str):
         return f"a setting name must be a string, not {name!r:.60}"
-    near = get_close_matches(name, NAMES, n=1, cutoff=0.5)
-    hint = f"did you mean {near[0]}?" if near else f"valid settings are {', '.join(NAMES)}"
+    suggestions = get_close_matches(name, NAMES, n=1, cutoff=0.5)
+    hint = f"did you mean {suggestions[0]}?" if suggestions else f"valid settings are {', '.join(NAMES)}"
     return f"the cluster has no setting {name!r:.60}: {hint}"

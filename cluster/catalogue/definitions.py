@@ -28,7 +28,7 @@ from cluster.model.definition_commands import (
 from cluster.model.names import unqualified
 from plait.wire.errors import InUse, NotFound
 
-NOTHING_DEFINED: tuple[list[Any], ...] = ([], [[], []], [[], []])
+EMPTY_DEFINITIONS: tuple[list[Any], ...] = ([], [[], []], [[], []])
 """The snapshot of empty Definitions."""
 
 
@@ -41,7 +41,7 @@ class Definitions:
         self.exchanges = Exchanges()
         self.users = Users()
 
-    def carry_out(self, command: Definition) -> bool:
+    def apply(self, command: Definition) -> bool:
         """Apply a command and return whether the state changed. A PlaitError leaves the state unchanged."""
         match command:
             case CreateVirtualHost():
@@ -64,16 +64,16 @@ class Definitions:
             case Unbind():
                 return self.exchanges.unbind(command)
             case SetPermissions():
-                return self.users.permit(command)
+                return self.users.set_permissions(command)
             case ClearPermissions():
-                return self.users.clear(command)
+                return self.users.clear_permissions(command)
 
     def topic_deleted(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic."""
         self.exchanges.drop_queue(name)
 
     def _delete_host(self, name: str) -> bool:
-        host = self.hosts.removable(name)
+        host = self.hosts.check_delete(name)
         if any(unqualified(host.namespace, topic.name) is not None for topic in self._topics.all()):
             raise InUse(
                 f"virtual host {name!r} has queues or topics (names that begin with {host.namespace}.); it was "
@@ -95,11 +95,11 @@ class Definitions:
                 "was bound: create it first"
             )
 
-    def plain(self) -> list[list[Any]]:
+    def to_snapshot(self) -> list[list[Any]]:
         """Return the definitions as canonical plain values."""
-        return [self.hosts.plain(), self.exchanges.plain(), self.users.plain()]
+        return [self.hosts.to_snapshot(), self.exchanges.to_snapshot(), self.users.to_snapshot()]
 
-    def become(self, hosts: Sequence[Any], exchanges: Sequence[Any], users: Sequence[Any]) -> None:
-        self.hosts.become(hosts)
-        self.exchanges.become(*exchanges)
-        self.users.become(*users)
+    def restore(self, hosts: Sequence[Any], exchanges: Sequence[Any], users: Sequence[Any]) -> None:
+        self.hosts.restore(hosts)
+        self.exchanges.restore(*exchanges)
+        self.users.restore(*users)

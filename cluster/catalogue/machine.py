@@ -12,43 +12,43 @@ from dataclasses import dataclass
 import cbor2
 
 from cluster.catalogue.cluster_settings import ClusterSettings, SharedSettings
-from cluster.catalogue.definitions import NOTHING_DEFINED, Definitions
+from cluster.catalogue.definitions import EMPTY_DEFINITIONS, Definitions
 from cluster.catalogue.subscriptions import Subscriptions
 from cluster.catalogue.topics import Topic, Topics
 from cluster.model.commands import (
+    ActivateFeatures,
     AddNode,
     AllocateProducers,
     Bootstrap,
     ChangeNode,
     ChangeTopic,
     Command,
+    CompleteReassignment,
     CreateTopic,
-    Declare,
     DeleteTopic,
     Reassign,
     RegisterNode,
     RemoveNode,
     ResizeTopic,
-    UseFeatures,
-    WentOver,
+    SetLiveness,
     decode_command,
     feature_of,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, Definition
-from cluster.model.features import AGREED_FEATURE, FIRST_FEATURE, check_features
+from cluster.model.features import ACTIVATION_FEATURE, FIRST_FEATURE, check_features
 from cluster.model.nodes import Node, Nodes
 from cluster.model.subscription_commands import SubscriptionCommand
 from cluster.model.topic_settings import Kind, Settings, settings_from
-from cluster.placement.assignment import Assignment, Place, founded, metadata_founded
+from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
-from cluster.placement.placer import Site, metadata_voters, place
+from cluster.placement.placer import NodeLoad, metadata_voters, place
 from plait.wire.errors import AlreadyExists, BadRequest, NotFound, PlaitError, Unavailable
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
 SNAPSHOT_FORMAT = 3
 """Snapshot format that adds the feature level, cluster settings and definitions."""
-DEPTH_SNAPSHOT_FORMAT = 4
+SECTIONS_SNAPSHOT_FORMAT = 4
 """Snapshot format that appends a map of named sections. Used while shared subscriptions exist (level 5)."""
 FIRST_SNAPSHOT_FORMAT = 2
 """Snapshot format used until a newer feature is in use, so that older nodes can read it."""
@@ -101,7 +101,7 @@ class Catalogue:
         self.version = 0
         """Number of commands that have changed the catalogue."""
         self.applied_index = 0
-        self.last_stamp_ms = 0
+        self.log_time_ms = 0
         """The highest command timestamp so far."""
         self._next_producer = 1
         self._members = Nodes()
@@ -165,10 +165,10 @@ class Catalogue:
         All nodes support this level. From ACTIVATION_FEATURE on, older nodes are also barred from joining.
         """
         used = self.features_used
-        return used if used >= AGREED_FEATURE else min(self.features_known, AGREED_FEATURE - 1)
+        return used if used >= ACTIVATION_FEATURE else min(self.features_supported, ACTIVATION_FEATURE - 1)
 
     @property
-    def features_known(self) -> int:
+    def features_supported(self) -> int:
         """The highest feature level that all nodes support."""
         return self._members.features
 
@@ -192,10 +192,10 @@ class Catalogue:
         assignment = self._assignments.get(group)
         if assignment is None:
             return self.group_is_deleted(group)
-        there = any(each.replica == replica for each in (*assignment.wanted, *assignment.leaving))
+        there = any(each.replica == replica for each in (*assignment.target, *assignment.leaving))
         return group != METADATA_GROUP and replica < assignment.next_replica and not there
 
-    def consumer_may_live(self, consumer: str) -> bool:
+    def consumer_is_live(self, consumer: str) -> bool:
         """Return whether a consumer's node is alive and has not restarted since the consumer attached."""
         node_id, incarnation, _ = map(int, consumer.split("."))
         node = self._members.get(node_id)
@@ -225,9 +225,9 @@ class Catalogue:
             return self._bootstrap(command)
         if not self.cluster_id:
             raise Unavailable("the cluster is not bootstrapped yet; nothing was done; try again")
-        return self._carry_out(command)
+        return self._dispatch(command)
 
-    def _carry_out(self, command: Command) -> Value:
+    def _dispatch(self, command: Command) -> Value:
         match command:
             case CreateTopic():
                 return self._create(command)
@@ -241,8 +241,8 @@ class Catalogue:
                 return self._allocate(command)
             case Reassign():
                 return self._reassign(command)
-            case WentOver():
-                return self._went_over(command)
+            case CompleteReassignment():
+                return self._complete_reassignment(command)
             case RegisterNode():
                 return self._register(command)
             case AddNode():
@@ -251,10 +251,10 @@ class Catalogue:
                 return self._change_node(command)
             case RemoveNode():
                 return self._remove_node(command)
-            case Declare():
-                return self._declare(command)
-            case UseFeatures():
-                self._use_features(command)
+            case SetLiveness():
+                return self._set_liveness(command)
+            case ActivateFeatures():
+                self._activate_features(command)
                 return None
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
@@ -272,34 +272,36 @@ class Catalogue:
                 f"cannot bootstrap {command.cluster_id}: this is already cluster {self.cluster_id}"
             )
         if not self.cluster_id:
-            if not command.founders:
+            if not command.initial_nodes:
                 raise BadRequest("bootstrapping a cluster requires at least one node")
-            self._members.found(command.founders, command.stamp_ms)
+            self._members.bootstrap(command.initial_nodes, command.log_time_ms)
             self.cluster_id = command.cluster_id
-            self._assignments.keep(METADATA_GROUP, metadata_founded(first_voters(command.founders)))
+            self._assignments.put(
+                METADATA_GROUP, initial_metadata_assignment(initial_voters(command.initial_nodes))
+            )
             settings = settings_from("topic", {"partitions": command.coordinators, "retention_ms": None})
-            self._add("topic", COORDINATOR_TOPIC, settings, self._changed(command.stamp_ms), ())
+            self._add("topic", COORDINATOR_TOPIC, settings, self._bump_version(command.log_time_ms), ())
         return self.cluster_id
 
     # Nodes
 
     def _register(self, command: RegisterNode) -> Node:
-        known = self._members.registered(command)
-        if known is not None:
-            return known
+        existing = self._members.check_registration(command)
+        if existing is not None:
+            return existing
         self._check_version(command.features)
-        node = self._members.register(command, self._changed(command.stamp_ms))
-        self._give_catalogue(node)
+        node = self._members.register(command, self._bump_version(command.log_time_ms))
+        self._add_metadata_learner(node)
         return node
 
     def _add_node(self, command: AddNode) -> Node:
-        known = self._members.joined(command.disk)
-        if known is not None:
-            return known
+        existing = self._members.by_disk(command.disk)
+        if existing is not None:
+            return existing
         self._check_version(command.features)
-        node = self._members.add(command, max(self.last_stamp_ms, command.stamp_ms))
-        self._changed(command.stamp_ms)
-        self._give_catalogue(node)
+        node = self._members.add(command, max(self.log_time_ms, command.log_time_ms))
+        self._bump_version(command.log_time_ms)
+        self._add_metadata_learner(node)
         return node
 
     def _check_version(self, features: int) -> None:
@@ -309,40 +311,40 @@ class Catalogue:
                 f"{self.features_used}; upgrade it to the version the other nodes run"
             )
 
-    def _use_features(self, command: UseFeatures) -> None:
-        if command.features > self.features_known:
+    def _activate_features(self, command: ActivateFeatures) -> None:
+        if command.features > self.features_supported:
             raise Unavailable(f"not every node supports feature level {command.features}; nothing was changed")
         if command.features > self.features_used:
-            self._changed(command.stamp_ms)
+            self._bump_version(command.log_time_ms)
             self.features_used = command.features
 
-    def _give_catalogue(self, node: Node) -> None:
+    def _add_metadata_learner(self, node: Node) -> None:
         """Add a node to the metadata group as a learner. The controller chooses the voters."""
         assignment = self._assignments.get(METADATA_GROUP)
         assert assignment is not None, "the metadata group is assigned at bootstrap"
         if assignment.replica_on(node.node_id) is None:
-            places = [*assignment.places, Place(node.node_id, False)]
-            self._assignments.keep(METADATA_GROUP, assignment.reassigned(places, numbered=True))
+            places = [*assignment.placements, Placement(node.node_id, False)]
+            self._assignments.put(METADATA_GROUP, assignment.reassigned(places, numbered=True))
 
     def _change_node(self, command: ChangeNode) -> Node:
-        node = self._members.changed(command)
-        known = self._members.find(command.node_id)
-        if node == known:
-            return known
+        node = self._members.with_state(command)
+        existing = self._members.find(command.node_id)
+        if node == existing:
+            return existing
         others = [each for each in self.nodes() if each.state == "active" and each.node_id != node.node_id]
         if node.state != "active" and not others:
             raise Unavailable(
                 f"node {node.node_id} is the last active node; nothing was changed: add a node to take "
                 "over its replicas first"
             )
-        self._changed(command.stamp_ms)
-        return self._members.change(node)
+        self._bump_version(command.log_time_ms)
+        return self._members.update(node)
 
-    def _declare(self, command: Declare) -> Node:
-        node = self._members.declared(command)
+    def _set_liveness(self, command: SetLiveness) -> Node:
+        node = self._members.with_liveness(command)
         if node != self._members.get(command.node_id):
-            self._changed(command.stamp_ms)
-            self._members.change(node)
+            self._bump_version(command.log_time_ms)
+            self._members.update(node)
         return node
 
     def _remove_node(self, command: RemoveNode) -> Node:
@@ -352,7 +354,7 @@ class Catalogue:
                 f"node {node.node_id} still has {self._assignments.replicas_on(node.node_id)} replicas "
                 "or is not leaving; it was not removed"
             )
-        self._changed(command.stamp_ms)
+        self._bump_version(command.log_time_ms)
         self._members.remove(node.node_id)
         return node
 
@@ -360,107 +362,109 @@ class Catalogue:
 
     def _create(self, command: CreateTopic) -> Topic:
         needed = feature_of(command)
-        check_features(needed, self.features_known)
-        wanted = self._topics.created(command)
+        check_features(needed, self.features_supported)
+        wanted = self._topics.check_create(command)
         if isinstance(wanted, Topic):
             return wanted
         self.features_used = max(self.features_used, needed)
-        return self._add(wanted[0], command.name, wanted[1], self._changed(command.stamp_ms), command.avoid)
+        return self._add(
+            wanted[0], command.name, wanted[1], self._bump_version(command.log_time_ms), command.avoid
+        )
 
     def _delete(self, command: DeleteTopic) -> Topic:
-        found = self._topics.deleted(command)
-        self._changed(command.stamp_ms)
-        self._topics.remove(found)
-        self.definitions.topic_deleted(found.name)
-        self.subscriptions.topic_deleted(found.topic_id)
-        for group in found.groups:
+        topic = self._topics.check_delete(command)
+        self._bump_version(command.log_time_ms)
+        self._topics.remove(topic)
+        self.definitions.topic_deleted(topic.name)
+        self.subscriptions.topic_deleted(topic.topic_id)
+        for group in topic.groups:
             self._assignments.drop(group)
-        return found
+        return topic
 
     def _resize(self, command: ResizeTopic) -> Topic:
-        found, settings = self._topics.resized(command)
-        if settings == found.settings:
-            return found
-        self._changed(command.stamp_ms)
-        groups = self._new_groups(settings.partitions - len(found.groups), settings, command.avoid)
-        return self._topics.grow(found, settings, groups)
+        topic, settings = self._topics.check_resize(command)
+        if settings == topic.settings:
+            return topic
+        self._bump_version(command.log_time_ms)
+        groups = self._new_groups(settings.partitions - len(topic.groups), settings, command.avoid)
+        return self._topics.update(topic, settings, groups)
 
     def _change(self, command: ChangeTopic) -> Topic:
         needed = feature_of(command)
-        check_features(needed, self.features_known)
-        found, settings = self._topics.changed(command)
-        if settings == found.settings:
-            return found
-        self._changed(command.stamp_ms)
+        check_features(needed, self.features_supported)
+        topic, settings = self._topics.check_change(command)
+        if settings == topic.settings:
+            return topic
+        self._bump_version(command.log_time_ms)
         self.features_used = max(self.features_used, needed)
-        return self._topics.grow(found, settings, ())
+        return self._topics.update(topic, settings, ())
 
     def _add(self, kind: Kind, name: str, settings: Settings, created_ms: int, avoid: Sequence[int]) -> Topic:
         groups = self._new_groups(settings.partitions, settings, avoid)
         return self._topics.add(kind, name, settings, groups, created_ms)
 
     def _new_groups(self, count: int, settings: Settings, avoid: Sequence[int]) -> tuple[int, ...]:
-        groups = self._topics.take_groups(count)
+        groups = self._topics.allocate_groups(count)
         wanted, default = settings.replicas, self.settings.default_replicas
-        sites = self._sites(avoid)
+        loads = self._candidates(avoid)
         for group in groups:
-            self._assignments.keep(group, founded(place(wanted, sites, default)))
+            self._assignments.put(group, initial_assignment(place(wanted, loads, default)))
         return groups
 
-    def _sites(self, avoid: Sequence[int]) -> list[Site]:
+    def _candidates(self, avoid: Sequence[int]) -> list[NodeLoad]:
         """Return the candidate nodes for new replicas."""
         active = [node for node in self.nodes() if node.state == "active"] or self.nodes()
-        sites = self._assignments.sites(active)
-        for node, site in zip(active, sites, strict=True):
-            site.down = not node.incarnation or node.node_id in avoid
-        return sites
+        loads = self._assignments.node_loads(active)
+        for node, load in zip(active, loads, strict=True):
+            load.down = not node.incarnation or node.node_id in avoid
+        return loads
 
     # Subscriptions, definitions and cluster settings
 
     def _change_subscriptions(self, command: SubscriptionCommand) -> Topic | None:
         """Apply a subscription command. Return the topic if its subscriptions changed."""
         needed = feature_of(command)
-        check_features(needed, self.features_known)
-        topic_id = self.subscriptions.carry_out(command, self.version + 1, self.consumer_may_live)
+        check_features(needed, self.features_supported)
+        topic_id = self.subscriptions.apply(command, self.version + 1, self.consumer_is_live)
         if topic_id:
-            self._changed(command.stamp_ms)
+            self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)
         return self._topics.by_id(topic_id)
 
     def _define(self, command: Definition | ChangeClusterSettings) -> None:
         needed = feature_of(command)
-        check_features(needed, self.features_known)
+        check_features(needed, self.features_supported)
         if isinstance(command, ChangeClusterSettings):
             changed = self._shared.change(command.values, command.reset)
         else:
-            changed = self.definitions.carry_out(command)
+            changed = self.definitions.apply(command)
         if changed:
-            self._changed(command.stamp_ms)
+            self._bump_version(command.log_time_ms)
             self.features_used = max(self.features_used, needed)
 
     # Replicas
 
     def _reassign(self, command: Reassign) -> Topic | None:
-        assignment = self._current(command.group, command.epoch)
-        places = [Place(node, bool(votes)) for node, votes in command.places]
+        assignment = self._assignment_at_epoch(command.group, command.epoch)
+        places = [Placement(node, bool(votes)) for node, votes in command.places]
         if not any(votes for _, votes in places) or len({node for node, _ in places}) < len(places):
             raise BadRequest(f"group {command.group} needs a voter and distinct nodes; nothing was changed")
         for node, _ in places:
             self._members.find(node)
-        self._changed(command.stamp_ms)
+        self._bump_version(command.log_time_ms)
         numbered = command.group == METADATA_GROUP
         changed = assignment.reassigned(places, command.renew, numbered=numbered)
-        self._assignments.keep(command.group, changed)
+        self._assignments.put(command.group, changed)
         return self._topic_of(command.group)
 
-    def _went_over(self, command: WentOver) -> Topic | None:
-        assignment = self._current(command.group, command.epoch)
+    def _complete_reassignment(self, command: CompleteReassignment) -> Topic | None:
+        assignment = self._assignment_at_epoch(command.group, command.epoch)
         if not assignment.settled:
-            self._changed(command.stamp_ms)
-            self._assignments.keep(command.group, assignment.went_over())
+            self._bump_version(command.log_time_ms)
+            self._assignments.put(command.group, assignment.completed())
         return self._topic_of(command.group)
 
-    def _current(self, group: int, epoch: int) -> Assignment:
+    def _assignment_at_epoch(self, group: int, epoch: int) -> Assignment:
         assignment = self._assignments.get(group)
         if assignment is None:
             raise NotFound(f"group {group} does not exist; nothing was changed")
@@ -469,8 +473,8 @@ class Catalogue:
         return assignment
 
     def _topic_of(self, group: int) -> Topic | None:
-        found = self._topics.partition_of(group)
-        return found[0] if found is not None else None
+        topic = self._topics.partition_of(group)
+        return topic[0] if topic is not None else None
 
     # Ids and time
 
@@ -481,15 +485,15 @@ class Catalogue:
                 f"cannot allocate producer ids: incarnation {command.incarnation} of node "
                 f"{command.node_id} is not current"
             )
-        self._changed(command.stamp_ms)
+        self._bump_version(command.log_time_ms)
         first = self._next_producer
         self._next_producer += PRODUCER_BLOCK_IDS
         return ProducerBlock(first, self._next_producer - 1)
 
-    def _changed(self, stamp_ms: int) -> int:
+    def _bump_version(self, log_time_ms: int) -> int:
         self.version += 1
-        self.last_stamp_ms = max(self.last_stamp_ms, stamp_ms)
-        return self.last_stamp_ms
+        self.log_time_ms = max(self.log_time_ms, log_time_ms)
+        return self.log_time_ms
 
     # Snapshots
 
@@ -500,41 +504,41 @@ class Catalogue:
             self.cluster_id,
             self.version,
             self.applied_index,
-            self.last_stamp_ms,
+            self.log_time_ms,
             [*self._topics.counters, self._next_producer],
-            self._members.plain(),
+            self._members.to_snapshot(),
             self._topics.encoded(),
             self._assignments.encoded(),
         ]
         if self.features_used > FIRST_FEATURE:
             parts[0] = SNAPSHOT_FORMAT
-            parts += [self.features_used, self._shared.plain(), self.definitions.plain()]
+            parts += [self.features_used, self._shared.to_snapshot(), self.definitions.to_snapshot()]
         if self.subscriptions:
-            parts[0] = DEPTH_SNAPSHOT_FORMAT
-            parts.append({"subscriptions": self.subscriptions.plain()})
+            parts[0] = SECTIONS_SNAPSHOT_FORMAT
+            parts.append({"subscriptions": self.subscriptions.to_snapshot()})
         return cbor2.dumps(parts, canonical=True)
 
     def restore(self, state: bytes) -> None:
         """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
-        form, *rest = cbor2.loads(state)
-        if form not in (FIRST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, DEPTH_SNAPSHOT_FORMAT):
+        format_version, *rest = cbor2.loads(state)
+        if format_version not in (FIRST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT, SECTIONS_SNAPSHOT_FORMAT):
             raise NewerVersion(
-                f"a catalogue snapshot of format {form}; this version reads {FIRST_SNAPSHOT_FORMAT} to "
-                f"{DEPTH_SNAPSHOT_FORMAT}"
+                f"a catalogue snapshot of format {format_version}; this version reads {FIRST_SNAPSHOT_FORMAT} to "
+                f"{SECTIONS_SNAPSHOT_FORMAT}"
             )
-        self.cluster_id, self.version, self.applied_index, self.last_stamp_ms, *rest = rest
+        self.cluster_id, self.version, self.applied_index, self.log_time_ms, *rest = rest
         counters, nodes, topics, assignments, *later = rest
         next_topic_id, next_group, self._next_producer = counters
-        self._members.become(*nodes)
-        self._topics.become(next_topic_id, next_group, topics)
+        self._members.restore(*nodes)
+        self._topics.restore(next_topic_id, next_group, topics)
         self._assignments.become(assignments)
-        self.features_used, settings, definitions, *named = later or (FIRST_FEATURE, {}, NOTHING_DEFINED)
-        self._shared.become(settings)
-        self.definitions.become(*definitions)
-        self.subscriptions.become(named[0].get("subscriptions", []) if named else [])
+        self.features_used, settings, definitions, *sections = later or (FIRST_FEATURE, {}, EMPTY_DEFINITIONS)
+        self._shared.restore(settings)
+        self.definitions.restore(*definitions)
+        self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
 
 
-def first_voters(founders: Mapping[int, int]) -> dict[int, bool]:
+def initial_voters(initial_members: Mapping[int, int]) -> dict[int, bool]:
     """Map each bootstrap node to whether it starts as a voter in the metadata group."""
-    voters = metadata_voters(len(founders))
-    return {node: number < voters for number, node in enumerate(sorted(founders))}
+    voters = metadata_voters(len(initial_members))
+    return {node: number < voters for number, node in enumerate(sorted(initial_members))}

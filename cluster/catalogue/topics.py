@@ -87,17 +87,17 @@ class Topics:
 
     # Validation. These methods change nothing, and raise PlaitError for an invalid command.
 
-    def created(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
+    def check_create(self, command: CreateTopic) -> Topic | tuple[Kind, Settings]:
         """Return the topic if an identical one exists, or else the kind and settings to create."""
         kind = check_kind(command.kind)
         (check_topic_name if kind == "topic" else check_queue_name)(command.name)
         settings = settings_from(kind, command.settings)
         _check_dead_letter(command.name, settings)
-        found = self._by_name.get(command.name)
-        if found is not None:
-            if found.kind == kind and found.settings == settings:
-                return found
-            raise AlreadyExists(_difference(found, kind, settings))
+        existing = self._by_name.get(command.name)
+        if existing is not None:
+            if existing.kind == kind and existing.settings == settings:
+                return existing
+            raise AlreadyExists(_difference(existing, kind, settings))
         if len(self._topics) >= TOPICS_MAX or len(self._by_group) + settings.partitions > PARTITIONS_TOTAL_MAX:
             raise LimitReached(
                 f"{command.name} was not created: a cluster has at most {TOPICS_MAX:,} topics and queues and "
@@ -105,50 +105,50 @@ class Topics:
             )
         return kind, settings
 
-    def deleted(self, command: DeleteTopic) -> Topic:
+    def check_delete(self, command: DeleteTopic) -> Topic:
         """Return the topic to delete."""
-        found = self._by_name.get(command.name)
-        if found is None or command.topic_id not in (0, found.topic_id):
+        existing = self._by_name.get(command.name)
+        if existing is None or command.topic_id not in (0, existing.topic_id):
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was deleted")
-        if found.internal:
+        if existing.internal:
             raise NameInvalid(f"{command.name} is an internal topic and cannot be deleted")
-        return found
+        return existing
 
-    def resized(self, command: ResizeTopic) -> tuple[Topic, Settings]:
+    def check_resize(self, command: ResizeTopic) -> tuple[Topic, Settings]:
         """Return the topic and its settings after the resize."""
-        found = self._by_name.get(command.name)
-        if found is None or found.internal:
+        existing = self._by_name.get(command.name)
+        if existing is None or existing.internal:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
-        plain = settings_to_mapping(found.settings)
+        values = settings_to_mapping(existing.settings)
         if command.partitions:
-            plain["partitions"] = command.partitions
+            values["partitions"] = command.partitions
         if command.replicas:
-            plain["replicas"] = command.replicas
-        settings = settings_from(found.kind, plain)
-        more = settings.partitions - len(found.groups)
-        if more < 0:
+            values["replicas"] = command.replicas
+        settings = settings_from(existing.kind, values)
+        added = settings.partitions - len(existing.groups)
+        if added < 0:
             raise SettingInvalid(
-                f"{found.name} has {len(found.groups)} partitions, and cannot have fewer: keys would move; "
+                f"{existing.name} has {len(existing.groups)} partitions, and cannot have fewer: keys would move; "
                 "nothing was changed"
             )
-        if len(self._by_group) + more > PARTITIONS_TOTAL_MAX:
+        if len(self._by_group) + added > PARTITIONS_TOTAL_MAX:
             raise LimitReached(
-                f"{found.name} was not changed: a cluster has at most {PARTITIONS_TOTAL_MAX:,} partitions"
+                f"{existing.name} was not changed: a cluster has at most {PARTITIONS_TOTAL_MAX:,} partitions"
             )
-        return found, settings
+        return existing, settings
 
-    def changed(self, command: ChangeTopic) -> tuple[Topic, Settings]:
+    def check_change(self, command: ChangeTopic) -> tuple[Topic, Settings]:
         """Return the topic and its settings after the change."""
-        found = self._by_name.get(command.name)
-        if found is None or found.internal:
+        existing = self._by_name.get(command.name)
+        if existing is None or existing.internal:
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was changed")
-        settings = settings_changed(found.kind, found.settings, command.settings)
-        _check_dead_letter(found.name, settings)
-        return found, settings
+        settings = settings_changed(existing.kind, existing.settings, command.settings)
+        _check_dead_letter(existing.name, settings)
+        return existing, settings
 
     # Updates
 
-    def take_groups(self, count: int) -> tuple[int, ...]:
+    def allocate_groups(self, count: int) -> tuple[int, ...]:
         """Allocate `count` new Raft group ids."""
         groups = tuple(range(self._next_group, self._next_group + count))
         self._next_group += count
@@ -157,11 +157,11 @@ class Topics:
     def add(self, kind: Kind, name: str, settings: Settings, groups: Sequence[int], created_ms: int) -> Topic:
         topic = Topic(self._next_topic_id, kind, name, settings, tuple(groups), created_ms)
         self._next_topic_id += 1
-        return self._keep(topic)
+        return self._store(topic)
 
-    def grow(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
+    def update(self, topic: Topic, settings: Settings, groups: Sequence[int]) -> Topic:
         """Replace a topic's settings and append partitions for `groups`."""
-        return self._keep(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
+        return self._store(replace(topic, settings=settings, groups=(*topic.groups, *groups)))
 
     def remove(self, topic: Topic) -> None:
         del self._topics[topic.topic_id], self._by_name[topic.name], self._encoded[topic.topic_id]
@@ -172,7 +172,7 @@ class Topics:
         for group in topic.groups:
             del self._by_group[group]
 
-    def _keep(self, topic: Topic) -> Topic:
+    def _store(self, topic: Topic) -> Topic:
         self._topics[topic.topic_id] = topic
         self._by_name[topic.name] = topic
         if name := _connection_of(topic):
@@ -193,14 +193,14 @@ class Topics:
         """Return one snapshot row per topic."""
         return list(self._encoded.values())
 
-    def become(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:
+    def restore(self, next_topic_id: int, next_group: int, encoded: Sequence[bytes]) -> None:
         """Restore the table from the results of `counters` and `encoded`."""
         self._next_topic_id, self._next_group = next_topic_id, next_group
-        for former in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
-            former.clear()
+        for index in (self._topics, self._by_name, self._by_group, self._encoded, self.exclusive):
+            index.clear()
         for each in encoded:
             topic_id, kind, name, settings, groups, created_ms = cbor2.loads(each)
-            self._keep(Topic(topic_id, kind, name, settings_from(kind, settings), tuple(groups), created_ms))
+            self._store(Topic(topic_id, kind, name, settings_from(kind, settings), tuple(groups), created_ms))
 
 
 def _encode(topic: Topic) -> bytes:
@@ -218,9 +218,11 @@ def _check_dead_letter(name: str, settings: Settings) -> None:
         raise SettingInvalid(f"setting dead_letter: {name} cannot receive its own dead letters")
 
 
-def _difference(found: Topic, kind: Kind, settings: Settings) -> str:
-    if found.kind != kind:
-        return f"{found.name} is a {found.kind}; no {kind} of that name was created"
-    ours, asked = settings_to_mapping(found.settings), settings_to_mapping(settings)
-    differing = [f"{key} is {ours[key]!r}, not {value!r}" for key, value in asked.items() if ours[key] != value]
-    return f"{kind} {found.name} exists with other settings: {', '.join(differing)}; nothing was changed"
+def _difference(existing: Topic, kind: Kind, settings: Settings) -> str:
+    if existing.kind != kind:
+        return f"{existing.name} is a {existing.kind}; no {kind} of that name was created"
+    current, requested = settings_to_mapping(existing.settings), settings_to_mapping(settings)
+    differing = [
+        f"{key} is {current[key]!r}, not {value!r}" for key, value in requested.items() if current[key] != value
+    ]
+    return f"{kind} {existing.name} exists with other settings: {', '.join(differing)}; nothing was changed"

@@ -9,25 +9,25 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable, Mapping
 
-Place = tuple[int, int]
+TopicPartition = tuple[int, int]
 """A (topic id, partition) pair."""
 
 
 def assign(
     members: Mapping[str, Iterable[int]],
     partitions: Mapping[int, int],
-    targets: Mapping[Place, str],
-    owners: Mapping[Place, str],
-) -> dict[Place, str]:
+    targets: Mapping[TopicPartition, str],
+    owners: Mapping[TopicPartition, str],
+) -> dict[TopicPartition, str]:
     """Return the target member for each partition.
 
     `members` gives each member's topics, and `partitions` each topic's partition count. A partition preferably
     stays with its previous target in `targets`, or else with its current owner in `owners`.
     """
-    return _Assigning(members, partitions).assign(targets, owners)
+    return _Assignor(members, partitions).assign(targets, owners)
 
 
-class _Assigning:
+class _Assignor:
     """Working state of one assignment."""
 
     def __init__(self, members: Mapping[str, Iterable[int]], partitions: Mapping[int, int]) -> None:
@@ -39,20 +39,22 @@ class _Assigning:
             for topic in members[name]:
                 if topic in self._members_of:
                     self._members_of[topic].append(name)
-        self._wants = {topic: frozenset(names) for topic, names in self._members_of.items()}
+        self._subscribers = {topic: frozenset(names) for topic, names in self._members_of.items()}
 
-    def assign(self, targets: Mapping[Place, str], owners: Mapping[Place, str]) -> dict[Place, str]:
-        free = self._keep(targets, owners)
-        if len(set(self._wants.values())) == 1:  # the common case: identical subscriptions
-            free += self._take_back(owners)
-            free = self._give_back(free, owners)
-            self._share_out(free)
+    def assign(
+        self, targets: Mapping[TopicPartition, str], owners: Mapping[TopicPartition, str]
+    ) -> dict[TopicPartition, str]:
+        free = self._retain(targets, owners)
+        if len(set(self._subscribers.values())) == 1:  # the common case: identical subscriptions
+            free += self._revoke_excess(owners)
+            free = self._return_to_owners(free, owners)
+            self._distribute(free)
         else:
-            self._share_out(free)
+            self._distribute(free)
             owned: dict[tuple[int, str], set[int]] = {}
             for (topic, partition), name in owners.items():
                 owned.setdefault((topic, name), set()).add(partition)
-            while any(self._level(topic, owned) for topic in self._members_of):
+            while any(self._balance_topic(topic, owned) for topic in self._members_of):
                 pass
         return {
             (topic, partition): name
@@ -61,31 +63,33 @@ class _Assigning:
             for partition in numbers
         }
 
-    def _keep(self, targets: Mapping[Place, str], owners: Mapping[Place, str]) -> list[Place]:
+    def _retain(
+        self, targets: Mapping[TopicPartition, str], owners: Mapping[TopicPartition, str]
+    ) -> list[TopicPartition]:
         """Assign partitions to their previous target or owner, and return the unassigned ones."""
-        free: list[Place] = []
+        free: list[TopicPartition] = []
         for topic in self._members_of if self._held else ():
             for partition in range(self._partitions[topic]):
-                place = (topic, partition)
-                keeper = self._keeper(topic, targets.get(place), owners.get(place))
+                topic_partition = (topic, partition)
+                keeper = self._first_subscriber(topic, targets.get(topic_partition), owners.get(topic_partition))
                 if keeper is not None:
-                    self._give(place, keeper)
+                    self._assign_to(topic_partition, keeper)
                 elif self._members_of[topic]:
-                    free.append(place)
+                    free.append(topic_partition)
         return free
 
-    def _keeper(self, topic: int, *names: str | None) -> str | None:
-        return next((name for name in names if name in self._wants[topic]), None)
+    def _first_subscriber(self, topic: int, *names: str | None) -> str | None:
+        return next((name for name in names if name in self._subscribers[topic]), None)
 
-    def _give(self, place: Place, name: str) -> None:
-        self._held[name].setdefault(place[0], set()).add(place[1])
+    def _assign_to(self, topic_partition: TopicPartition, name: str) -> None:
+        self._held[name].setdefault(topic_partition[0], set()).add(topic_partition[1])
         self._load[name] += 1
 
-    def _share_out(self, free: list[Place]) -> None:
+    def _distribute(self, free: list[TopicPartition]) -> None:
         """Assign each free partition to the least loaded subscriber."""
         heaps: dict[int, list[tuple[int, str]]] = {}
-        for place in free:
-            topic = place[0]
+        for topic_partition in free:
+            topic = topic_partition[0]
             if topic not in heaps:
                 heaps[topic] = [(self._load[name], name) for name in self._members_of[topic]]
                 heapq.heapify(heaps[topic])
@@ -93,49 +97,55 @@ class _Assigning:
             while heap[0][0] != self._load[heap[0][1]]:  # stale entry: another topic raised the load
                 heapq.heapreplace(heap, (self._load[heap[0][1]], heap[0][1]))
             name = heap[0][1]
-            self._give(place, name)
+            self._assign_to(topic_partition, name)
             heapq.heapreplace(heap, (self._load[name], name))
 
     # Identical subscriptions
 
-    def _take_back(self, owners: Mapping[Place, str]) -> list[Place]:
+    def _revoke_excess(self, owners: Mapping[TopicPartition, str]) -> list[TopicPartition]:
         """Revoke and return the partitions above each member's quota, preferring those it does not own yet.
 
         The most loaded members get the larger quotas, which minimizes moves.
         """
         total = sum(self._partitions[topic] for topic in self._members_of)
-        least, more = divmod(total, len(self._held))
-        taken: list[Place] = []
+        min_quota, extra = divmod(total, len(self._held))
+        revoked: list[TopicPartition] = []
         by_load = sorted(self._held, key=lambda name: (-self._load[name], name))
         for number, name in enumerate(by_load):
-            share = least + (number < more)
-            if self._load[name] <= share:
+            quota = min_quota + (number < extra)
+            if self._load[name] <= quota:
                 continue
-            places = sorted(
+            candidates = sorted(
                 ((topic, number) for topic, numbers in self._held[name].items() for number in numbers),
-                key=lambda place: (owners.get(place, name) == name, place),
+                key=lambda topic_partition: (owners.get(topic_partition, name) == name, topic_partition),
             )
-            for topic, partition in places[: self._load[name] - share]:
+            for topic, partition in candidates[: self._load[name] - quota]:
                 self._held[name][topic].remove(partition)
-                taken.append((topic, partition))
-            self._load[name] = share
-        return taken
+                revoked.append((topic, partition))
+            self._load[name] = quota
+        return revoked
 
-    def _give_back(self, free: list[Place], owners: Mapping[Place, str]) -> list[Place]:
+    def _return_to_owners(
+        self, free: list[TopicPartition], owners: Mapping[TopicPartition, str]
+    ) -> list[TopicPartition]:
         """Assign free partitions to their current owners if those are below quota, and return the rest."""
-        least = sum(self._partitions[topic] for topic in self._members_of) // len(self._held)
-        rest: list[Place] = []
-        for place in free:
-            owner = owners.get(place)
-            if owner in self._wants[place[0]] and owner is not None and self._load[owner] < least:
-                self._give(place, owner)
+        min_quota = sum(self._partitions[topic] for topic in self._members_of) // len(self._held)
+        rest: list[TopicPartition] = []
+        for topic_partition in free:
+            owner = owners.get(topic_partition)
+            if (
+                owner in self._subscribers[topic_partition[0]]
+                and owner is not None
+                and self._load[owner] < min_quota
+            ):
+                self._assign_to(topic_partition, owner)
             else:
-                rest.append(place)
+                rest.append(topic_partition)
         return rest
 
     # Differing subscriptions
 
-    def _level(self, topic: int, owned: Mapping[tuple[int, str], set[int]]) -> bool:
+    def _balance_topic(self, topic: int, owned: Mapping[tuple[int, str], set[int]]) -> bool:
         """Move a topic's partitions from the most to the least loaded member, and return whether any moved.
 
         `owned` is the current ownership by (topic, member). Each move lowers the sum of squared loads, so the loop
@@ -143,25 +153,25 @@ class _Assigning:
         """
         names, moved = self._members_of[topic], False
         while len(names) > 1:
-            givers = [name for name in names if self._held[name].get(topic)]
-            if not givers:
+            donors = [name for name in names if self._held[name].get(topic)]
+            if not donors:
                 break
-            giver = max(givers, key=lambda name: (self._load[name], name))
-            taker = min(names, key=lambda name: (self._load[name], name))
-            if self._load[giver] < self._load[taker] + 2:
+            donor = max(donors, key=lambda name: (self._load[name], name))
+            recipient = min(names, key=lambda name: (self._load[name], name))
+            if self._load[donor] < self._load[recipient] + 2:
                 break
-            self._move(topic, giver, taker, owned)
+            self._move(topic, donor, recipient, owned)
             moved = True
         return moved
 
-    def _move(self, topic: int, giver: str, taker: str, owned: Mapping[tuple[int, str], set[int]]) -> None:
+    def _move(self, topic: int, donor: str, recipient: str, owned: Mapping[tuple[int, str], set[int]]) -> None:
         """Move one partition, preferring one that the recipient owns, then one that the donor does not own yet.
 
         Set operations make this ten times faster with thousands of partitions.
         """
-        given = self._held[giver][topic]
-        of_taker, of_giver = owned.get((topic, taker), set()), owned.get((topic, giver), set())
-        partition = max(given & of_taker or given - of_giver or given)
-        given.remove(partition)
-        self._load[giver] -= 1
-        self._give((topic, partition), taker)
+        assigned = self._held[donor][topic]
+        recipient_owns, donor_owns = owned.get((topic, recipient), set()), owned.get((topic, donor), set())
+        partition = max(assigned & recipient_owns or assigned - donor_owns or assigned)
+        assigned.remove(partition)
+        self._load[donor] -= 1
+        self._assign_to((topic, partition), recipient)

@@ -29,7 +29,7 @@ class JoinGroup:
     """(topic id, partition count) of each subscribed topic."""
     session_ms: int
     """The session timeout."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class LeaveGroup:
     group: str
     member: str
     expired: bool
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,16 +49,16 @@ class AcknowledgeAssignment:
     group: str
     member: str
     generation: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class TopicGrew:
+class PartitionsAdded:
     """Record a topic's increased partition count."""
 
     topic_id: int
     partitions: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,13 +73,13 @@ class CommitAsMember:
     """The encoded offset commit, in the format used without a group."""
 
 
-GroupCommand = JoinGroup | LeaveGroup | AcknowledgeAssignment | TopicGrew | CommitAsMember
+GroupCommand = JoinGroup | LeaveGroup | AcknowledgeAssignment | PartitionsAdded | CommitAsMember
 
 _KINDS: dict[int, tuple[type[GroupCommand], tuple[type, ...]]] = {
     1: (JoinGroup, (str, str, str, list, int, int)),
     2: (LeaveGroup, (str, str, bool, int)),
     3: (AcknowledgeAssignment, (str, str, int, int)),
-    4: (TopicGrew, (int, int, int)),
+    4: (PartitionsAdded, (int, int, int)),
     5: (CommitAsMember, (str, str, int, bytes)),
 }
 _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}

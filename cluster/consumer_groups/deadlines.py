@@ -41,7 +41,7 @@ class Deadlines(Generic[K]):
 
     def due(self, now_ns: int) -> list[K]:
         """Remove and return the expired keys in deadline order."""
-        found: list[K] = []
+        expired: list[K] = []
         while self._queue and self._queue[0][0] <= now_ns:
             queued_ns, _, key = heapq.heappop(self._queue)
             if self._queued.get(key) != queued_ns:
@@ -52,10 +52,10 @@ class Deadlines(Generic[K]):
                 continue
             if at_ns == queued_ns:
                 del self._at[key]
-                found.append(key)
+                expired.append(key)
             else:  # extended: requeue even if already expired, to keep deadline order
                 self._enqueue(key, at_ns)
-        return found
+        return expired
 
     @property
     def next_ns(self) -> int | None:

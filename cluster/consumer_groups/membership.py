@@ -17,13 +17,13 @@ from dataclasses import dataclass, field
 
 import cbor2
 
-from cluster.consumer_groups.assignor import Place, assign
+from cluster.consumer_groups.assignor import TopicPartition, assign
 from cluster.consumer_groups.commands import (
     AcknowledgeAssignment,
     CommitAsMember,
     JoinGroup,
     LeaveGroup,
-    TopicGrew,
+    PartitionsAdded,
 )
 from plait.wire.errors import LimitReached, StaleGeneration
 from replication.machine.interface import NewerVersion
@@ -50,11 +50,11 @@ SNAPSHOT_FORMAT = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Assigned:
+class MemberAssignment:
     """The sorted partitions that a member may read in a generation."""
 
     generation: int
-    partitions: tuple[Place, ...]
+    partitions: tuple[TopicPartition, ...]
 
 
 @dataclass(slots=True)
@@ -66,7 +66,7 @@ class Member:
     session_ms: int
     joined_ms: int
     generation: int
-    held: dict[Place, int] = field(default_factory=dict)
+    held: dict[TopicPartition, int] = field(default_factory=dict)
     """The partitions the member owns, each with the generation in which it was granted."""
 
 
@@ -77,18 +77,18 @@ class Group:
     members: dict[str, Member] = field(default_factory=dict)
     partitions: dict[int, int] = field(default_factory=dict)
     """Partition count of each subscribed topic."""
-    targets: dict[Place, str] = field(default_factory=dict)
+    targets: dict[TopicPartition, str] = field(default_factory=dict)
     """The target owner of each partition, always a current member."""
-    holders: dict[Place, str] = field(default_factory=dict)
+    owners: dict[TopicPartition, str] = field(default_factory=dict)
     """The current owner of each partition: the inverse of `Member.held`."""
 
-    def told(self, place: Place) -> str | None:
+    def assignee(self, topic_partition: TopicPartition) -> str | None:
         """Return a partition's owner, or None if the partition is unowned or being revoked."""
-        holder = self.holders.get(place)
-        return holder if holder is not None and self.targets.get(place) == holder else None
+        owner = self.owners.get(topic_partition)
+        return owner if owner is not None and self.targets.get(topic_partition) == owner else None
 
 
-Woken = list[tuple[str, str]]
+ChangedMembers = list[tuple[str, str]]
 """The (group, member) pairs whose assignment changed."""
 
 
@@ -101,12 +101,12 @@ class GroupMembership:
         self._members = 0
         self._partitions = 0
         self._generation = 0
-        self.last_stamp_ms = 0
+        self.log_time_ms = 0
         """The highest command timestamp so far."""
 
     # Commands
 
-    def join(self, command: JoinGroup) -> tuple[Assigned, Woken]:
+    def join(self, command: JoinGroup) -> tuple[MemberAssignment, ChangedMembers]:
         """Add a member and rebalance. Raises LimitReached without changing the state."""
         self._check_join(command)
         group = self._groups.get(command.group)
@@ -114,65 +114,71 @@ class GroupMembership:
             group = self._groups[command.group] = Group()
         topics = tuple(sorted({topic for topic, _ in command.topics}))
         member = group.members.get(command.member)
-        self._passed(command.stamp_ms)
+        self._advance_time(command.log_time_ms)
         if member is None:
-            member = group.members[command.member] = Member("", (), 0, self.last_stamp_ms, 0)
+            member = group.members[command.member] = Member("", (), 0, self.log_time_ms, 0)
             self._members += 1
         member.client, member.topics, member.session_ms = command.client, topics, command.session_ms
         sizes = {topic: max(count, group.partitions.get(topic, 0)) for topic, count in command.topics}
-        woken = self._rebalance(command.group, group, sizes, set() if member.generation else {command.member})
-        return self._assigned(group, command.member), woken
+        affected = self._rebalance(command.group, group, sizes, set() if member.generation else {command.member})
+        return self._assigned(group, command.member), affected
 
-    def leave(self, command: LeaveGroup) -> Woken:
+    def leave(self, command: LeaveGroup) -> ChangedMembers:
         """Remove a member and reassign its partitions. Unknown members are ignored."""
         group = self._groups.get(command.group)
         member = group.members.pop(command.member, None) if group is not None else None
         if group is None or member is None:
             return []
-        self._passed(command.stamp_ms)
+        self._advance_time(command.log_time_ms)
         self._members -= 1
-        for place in member.held:
-            del group.holders[place]
-        woken = self._rebalance(command.group, group, {})
+        for topic_partition in member.held:
+            del group.owners[topic_partition]
+        affected = self._rebalance(command.group, group, {})
         if not group.members:
             del self._groups[command.group]
-        return woken
+        return affected
 
-    def acknowledge(self, command: AcknowledgeAssignment) -> Woken:
+    def acknowledge(self, command: AcknowledgeAssignment) -> ChangedMembers:
         """Transfer a member's revoked partitions to their targets. Stale generations are ignored."""
         group = self._groups.get(command.group)
         member = group.members.get(command.member) if group is not None else None
         if group is None or member is None or member.generation != command.generation:
             return []
-        self._passed(command.stamp_ms)
-        freed = [place for place in member.held if group.targets.get(place) != command.member]
-        for place in freed:
-            del member.held[place], group.holders[place]
+        self._advance_time(command.log_time_ms)
+        freed = [
+            topic_partition
+            for topic_partition in member.held
+            if group.targets.get(topic_partition) != command.member
+        ]
+        for topic_partition in freed:
+            del member.held[topic_partition], group.owners[topic_partition]
         return self._grant(command.group, group, set(), freed)
 
-    def resize(self, command: TopicGrew) -> Woken:
+    def resize(self, command: PartitionsAdded) -> ChangedMembers:
         """Assign a topic's new partitions in every group that subscribes to it."""
-        self._passed(command.stamp_ms)
-        woken: Woken = []
+        self._advance_time(command.log_time_ms)
+        affected: ChangedMembers = []
         for name, group in sorted(self._groups.items()):
             if group.partitions.get(command.topic_id, command.partitions) < command.partitions:
-                woken += self._rebalance(name, group, {command.topic_id: command.partitions})
-        return woken
+                affected += self._rebalance(name, group, {command.topic_id: command.partitions})
+        return affected
 
-    def forget_topic(self, topic_id: int) -> Woken:
+    def remove_topic(self, topic_id: int) -> ChangedMembers:
         """Remove a deleted topic from all groups."""
-        woken: Woken = []
+        affected: ChangedMembers = []
         for name, group in sorted(self._groups.items()):
-            gone = [place for place in group.holders if place[0] == topic_id]
+            gone = [topic_partition for topic_partition in group.owners if topic_partition[0] == topic_id]
             if topic_id not in group.partitions and not gone:
                 continue
             for member in group.members.values():
                 member.topics = tuple(topic for topic in member.topics if topic != topic_id)
-            told = {holder for place in gone if (holder := group.told(place)) is not None}
-            for place in gone:
-                del group.members[group.holders.pop(place)].held[place]
-            woken += self._rebalance(name, group, {}, told)
-        return woken
+            assigned = {
+                owner for topic_partition in gone if (owner := group.assignee(topic_partition)) is not None
+            }
+            for topic_partition in gone:
+                del group.members[group.owners.pop(topic_partition)].held[topic_partition]
+            affected += self._rebalance(name, group, {}, assigned)
+        return affected
 
     # Queries
 
@@ -181,7 +187,7 @@ class GroupMembership:
         group = self._groups.get(command.group)
         member = group.members.get(command.member) if group is not None else None
         if member is None:
-            raise no_member(command.group, command.member)
+            raise unknown_member_error(command.group, command.member)
         lost = [
             partition
             for partition in partitions
@@ -195,7 +201,7 @@ class GroupMembership:
                 partitions=lost[:100],
             )
 
-    def check_single(self, subscription: str, topic_id: int) -> None:
+    def check_standalone_commit(self, subscription: str, topic_id: int) -> None:
         """Raise StaleGeneration if a group reads the topic, because only members may then commit offsets."""
         group = self._groups.get(subscription)
         if group is not None and topic_id in group.partitions:
@@ -204,11 +210,11 @@ class GroupMembership:
                 "committed: only its members can commit, so join the group or stop its members first"
             )
 
-    def assigned(self, group: str, member: str) -> Assigned:
+    def assigned(self, group: str, member: str) -> MemberAssignment:
         """Return a member's current assignment. Raises StaleGeneration for an unknown member."""
         found = self._groups.get(group)
         if found is None or member not in found.members:
-            raise no_member(group, member)
+            raise unknown_member_error(group, member)
         return self._assigned(found, member)
 
     def owes_acknowledgement(self, group: str, member: str) -> bool:
@@ -216,7 +222,7 @@ class GroupMembership:
         found = self._groups.get(group)
         if found is None or member not in found.members:
             return False
-        return any(found.targets.get(place) != member for place in found.members[member].held)
+        return any(found.targets.get(topic_partition) != member for topic_partition in found.members[member].held)
 
     @property
     def untouched(self) -> bool:
@@ -253,57 +259,74 @@ class GroupMembership:
         group = self._groups.get(command.group, Group())
         new = command.member not in group.members
         known = sum(group.partitions.values())
-        more = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
-        for so_far, most, what in (
+        added = sum(max(0, count - group.partitions.get(topic, 0)) for topic, count in command.topics)
+        for total, limit, what in (
             (len(self._groups) + (command.group not in self._groups), GROUPS_MAX, "groups"),
             (len(group.members) + new, GROUP_MEMBERS_MAX, "members per group"),
             (self._members + new, COORDINATED_MEMBERS_MAX, "members per coordinator"),
             (len(command.topics), MEMBER_TOPICS_MAX, "topics per member"),
-            (known + more, GROUP_PARTITIONS_MAX, "partitions per group"),
-            (self._partitions + more, COORDINATED_PARTITIONS_MAX, "partitions per coordinator"),
+            (known + added, GROUP_PARTITIONS_MAX, "partitions per group"),
+            (self._partitions + added, COORDINATED_PARTITIONS_MAX, "partitions per coordinator"),
         ):
-            if so_far > most:
+            if total > limit:
                 raise LimitReached(
-                    f"{command.member} did not join {command.group}: there are at most {most:,} {what}", limit=most
+                    f"{command.member} did not join {command.group}: there are at most {limit:,} {what}",
+                    limit=limit,
                 )
 
-    def _passed(self, stamp_ms: int) -> None:
-        self.last_stamp_ms = max(self.last_stamp_ms, stamp_ms)
+    def _advance_time(self, log_time_ms: int) -> None:
+        self.log_time_ms = max(self.log_time_ms, log_time_ms)
 
-    def _assigned(self, group: Group, member: str) -> Assigned:
+    def _assigned(self, group: Group, member: str) -> MemberAssignment:
         found = group.members[member]
-        told = sorted(place for place in found.held if group.targets.get(place) == member)
-        return Assigned(found.generation, tuple(told))
+        assigned = sorted(
+            topic_partition for topic_partition in found.held if group.targets.get(topic_partition) == member
+        )
+        return MemberAssignment(found.generation, tuple(assigned))
 
-    def _rebalance(self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()) -> Woken:
+    def _rebalance(
+        self, name: str, group: Group, sizes: dict[int, int], also: Iterable[str] = ()
+    ) -> ChangedMembers:
         """Recompute the targets and grant unowned partitions. Members in `also` always get a new generation."""
-        wanted = sorted({topic for member in group.members.values() for topic in member.topics})
+        subscribed = sorted({topic for member in group.members.values() for topic in member.topics})
         self._partitions -= sum(group.partitions.values())
         known = group.partitions | sizes
-        group.partitions = {topic: known[topic] for topic in wanted}
+        group.partitions = {topic: known[topic] for topic in subscribed}
         self._partitions += sum(group.partitions.values())
-        told = {place: holder for place in group.holders if (holder := group.told(place)) is not None}
+        assigned = {
+            topic_partition: owner
+            for topic_partition in group.owners
+            if (owner := group.assignee(topic_partition)) is not None
+        }
         members = {member: found.topics for member, found in group.members.items()}
-        group.targets = assign(members, group.partitions, group.targets, group.holders)
-        changed = {holder for place, holder in told.items() if group.told(place) != holder}
+        group.targets = assign(members, group.partitions, group.targets, group.owners)
+        changed = {
+            owner for topic_partition, owner in assigned.items() if group.assignee(topic_partition) != owner
+        }
         changed |= {
-            holder
-            for place in group.holders
-            if (holder := group.told(place)) is not None and told.get(place) != holder
+            owner
+            for topic_partition in group.owners
+            if (owner := group.assignee(topic_partition)) is not None and assigned.get(topic_partition) != owner
         }
         changed.update(also)
         return self._grant(name, group, changed & group.members.keys(), group.targets)
 
-    def _grant(self, name: str, group: Group, changed: set[str], places: Iterable[Place]) -> Woken:
+    def _grant(
+        self, name: str, group: Group, changed: set[str], candidates: Iterable[TopicPartition]
+    ) -> ChangedMembers:
         """Grant unowned partitions to their targets, and advance the generation of each affected member."""
-        free = [place for place in places if place not in group.holders and place in group.targets]
+        free = [
+            topic_partition
+            for topic_partition in candidates
+            if topic_partition not in group.owners and topic_partition in group.targets
+        ]
         if not changed and not free:
             return []
         self._generation += 1
-        for place in free:
-            taker = group.holders[place] = group.targets[place]
-            group.members[taker].held[place] = self._generation
-            changed.add(taker)
+        for topic_partition in free:
+            recipient = group.owners[topic_partition] = group.targets[topic_partition]
+            group.members[recipient].held[topic_partition] = self._generation
+            changed.add(recipient)
         for member in changed:
             group.members[member].generation = self._generation
         return [(name, member) for member in sorted(changed)]
@@ -324,36 +347,44 @@ class GroupMembership:
                     found.session_ms,
                     found.joined_ms,
                     found.generation,
-                    [number for place in sorted(found.held) for number in (*place, found.held[place])],
+                    [
+                        number
+                        for topic_partition in sorted(found.held)
+                        for number in (*topic_partition, found.held[topic_partition])
+                    ],
                 ]
                 for member, found in sorted(group.members.items())
             ]
             targets = [
-                number for place in sorted(group.targets) for number in (*place, numbers[group.targets[place]])
+                number
+                for topic_partition in sorted(group.targets)
+                for number in (*topic_partition, numbers[group.targets[topic_partition]])
             ]
             groups.append([name, sorted(group.partitions.items()), members, targets])
-        return cbor2.dumps([SNAPSHOT_FORMAT, self._generation, self.last_stamp_ms, groups])
+        return cbor2.dumps([SNAPSHOT_FORMAT, self._generation, self.log_time_ms, groups])
 
     def restore(self, state: bytes) -> None:
         """Replace the state with a snapshot. Raises NewerVersion for an unknown format."""
-        form, *rest = cbor2.loads(state)
-        if form != SNAPSHOT_FORMAT:
-            raise NewerVersion(f"consumer groups of format {form}; this version reads {SNAPSHOT_FORMAT}")
-        self._generation, self.last_stamp_ms, groups = rest
+        format_version, *rest = cbor2.loads(state)
+        if format_version != SNAPSHOT_FORMAT:
+            raise NewerVersion(f"consumer groups of format {format_version}; this version reads {SNAPSHOT_FORMAT}")
+        self._generation, self.log_time_ms, groups = rest
         self._groups = {}
         for name, partitions, members, targets in groups:
             group = self._groups[name] = Group(partitions=dict(partitions))
             for member, client, topics, session_ms, joined_ms, generation, held in members:
-                found = Member(client, tuple(topics), session_ms, joined_ms, generation, _places(held))
+                found = Member(client, tuple(topics), session_ms, joined_ms, generation, _decode_triples(held))
                 group.members[member] = found
-                group.holders |= dict.fromkeys(found.held, member)
+                group.owners |= dict.fromkeys(found.held, member)
             names = [row[0] for row in members]
-            group.targets = {place: names[number] for place, number in _places(targets).items()}
+            group.targets = {
+                topic_partition: names[number] for topic_partition, number in _decode_triples(targets).items()
+            }
         self._members = sum(len(group.members) for group in self._groups.values())
         self._partitions = sum(sum(group.partitions.values()) for group in self._groups.values())
 
 
-def no_member(group: str, member: str) -> StaleGeneration:
+def unknown_member_error(group: str, member: str) -> StaleGeneration:
     """Build the error for a request from a client that is not in the group."""
     return StaleGeneration(
         f"{member} is not a member of group {group}, so its partitions may have been reassigned; nothing "
@@ -361,7 +392,7 @@ def no_member(group: str, member: str) -> StaleGeneration:
     )
 
 
-def _places(flat: list[int]) -> dict[Place, int]:
+def _decode_triples(flat: list[int]) -> dict[TopicPartition, int]:
     """Decode a flat list of (topic, partition, number) triples."""
     return {
         (topic, partition): number

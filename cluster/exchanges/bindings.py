@@ -36,7 +36,7 @@ class Binding:
         return cbor2.dumps(row, canonical=True)
 
     @property
-    def end(self) -> tuple[str, ...]:
+    def destination_key(self) -> tuple[str, ...]:
         """The destination's index key. Queue names are cluster-wide, and exchange names are per virtual host."""
         return (self.destination,) if self.to == "queue" else (self.host, self.destination)
 
@@ -47,7 +47,7 @@ class Bindings:
     def __init__(self) -> None:
         self._by_key: dict[bytes, Binding] = {}
         self._by_source: dict[tuple[str, str], dict[bytes, Binding]] = {}
-        self._by_end: dict[tuple[str, ...], dict[bytes, Binding]] = {}
+        self._by_destination: dict[tuple[str, ...], dict[bytes, Binding]] = {}
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -56,17 +56,17 @@ class Bindings:
         """Return the bindings of a virtual host."""
         return [each for each in self._by_key.values() if each.host == host]
 
-    def of_source(self, host: str, exchange: str) -> list[Binding]:
+    def from_exchange(self, host: str, exchange: str) -> list[Binding]:
         """Return the bindings whose source is `exchange`."""
         return list(self._by_source.get((host, exchange), {}).values())
 
     def to_exchange(self, host: str, exchange: str) -> list[Binding]:
         """Return the bindings whose destination is `exchange`."""
-        return list(self._by_end.get((host, exchange), {}).values())
+        return list(self._by_destination.get((host, exchange), {}).values())
 
     def to_queue(self, name: str) -> list[Binding]:
         """Return the bindings to a queue or topic from all virtual hosts."""
-        return list(self._by_end.get((name,), {}).values())
+        return list(self._by_destination.get((name,), {}).values())
 
     def has(self, binding: Binding) -> bool:
         return binding.key() in self._by_key
@@ -81,25 +81,25 @@ class Bindings:
                 f"{binding.to} {binding.destination!r} was not bound: a cluster has at most {BINDINGS_MAX:,} "
                 "bindings; delete some first"
             )
-        self._keep(key, binding)
+        self._store(key, binding)
         return True
 
-    def _keep(self, key: bytes, binding: Binding) -> None:
+    def _store(self, key: bytes, binding: Binding) -> None:
         self._by_key[key] = binding
         self._by_source.setdefault((binding.host, binding.source), {})[key] = binding
-        self._by_end.setdefault(binding.end, {})[key] = binding
+        self._by_destination.setdefault(binding.destination_key, {})[key] = binding
 
     def remove(self, binding: Binding) -> bool:
         """Remove a binding and return whether it existed."""
         key = binding.key()
         if self._by_key.pop(key, None) is None:
             return False
-        source, end = (binding.host, binding.source), binding.end
-        del self._by_source[source][key], self._by_end[end][key]
+        source, destination = (binding.host, binding.source), binding.destination_key
+        del self._by_source[source][key], self._by_destination[destination][key]
         if not self._by_source[source]:
             del self._by_source[source]
-        if not self._by_end[end]:
-            del self._by_end[end]
+        if not self._by_destination[destination]:
+            del self._by_destination[destination]
         return True
 
     def drop_host(self, host: str) -> None:
@@ -111,8 +111,8 @@ class Bindings:
         """Return one snapshot row per binding."""
         return list(self._by_key)
 
-    def become(self, encoded: Sequence[bytes]) -> None:
-        for former in (self._by_key, self._by_source, self._by_end):
-            former.clear()
+    def restore(self, encoded: Sequence[bytes]) -> None:
+        for index in (self._by_key, self._by_source, self._by_destination):
+            index.clear()
         for each in encoded:
-            self._keep(each, Binding(*cbor2.loads(each)))
+            self._store(each, Binding(*cbor2.loads(each)))

@@ -96,24 +96,24 @@ class Exchanges:
 
     def declare(self, command: DeclareExchange) -> bool:
         """Create an exchange if needed. Raises NameInvalid, AlreadyExists, BadRequest or LimitReached."""
-        wanted = _wanted(command)
-        if wanted.name == DEFAULT_EXCHANGE:
+        requested = _exchange_from(command)
+        if requested.name == DEFAULT_EXCHANGE:
             raise NameInvalid("the default exchange cannot be declared")
-        found = self.get(wanted.host, wanted.name)
+        found = self.get(requested.host, requested.name)
         if found is not None:
-            _check_same(found, wanted)
+            _check_same(found, requested)
             return False
-        if wanted.name.startswith(RESERVED_PREFIX):
+        if requested.name.startswith(RESERVED_PREFIX):
             raise NameInvalid(
-                f"exchange {wanted.name!r}: names that begin with {RESERVED_PREFIX!r} are reserved; "
+                f"exchange {requested.name!r}: names that begin with {RESERVED_PREFIX!r} are reserved; "
                 "choose another name"
             )
         if len(self._declared) >= EXCHANGES_MAX:
             raise LimitReached(
-                f"exchange {wanted.name!r} was not declared: a cluster has at most {EXCHANGES_MAX:,}; delete some "
+                f"exchange {requested.name!r} was not declared: a cluster has at most {EXCHANGES_MAX:,}; delete some "
                 "first"
             )
-        self._keep(wanted)
+        self._store(requested)
         return True
 
     def delete(self, command: DeleteExchange) -> bool:
@@ -121,9 +121,9 @@ class Exchanges:
         found = self.find(command.host, command.name)
         if found.name in PREDECLARED:
             raise NameInvalid(f"exchange {found.name!r} is built in and cannot be deleted")
-        if command.if_unused and self.bindings.of_source(found.host, found.name):
+        if command.if_unused and self.bindings.from_exchange(found.host, found.name):
             raise InUse(f"exchange {found.name!r} has bindings; it was not deleted")
-        self._drop(self._forget(found))
+        self._remove_bindings(self._remove_exchange(found))
         return True
 
     def bind(self, command: Bind) -> bool:
@@ -131,7 +131,7 @@ class Exchanges:
 
         Raises NotFound, NameInvalid, BadRequest or LimitReached.
         """
-        source = self._ends(command)
+        source = self._check_endpoints(command)
         check_short_text("routing key", command.routing_key)
         if source.type == "headers" and command.arguments.get(MATCH, "all") not in MATCHES:
             raise BadRequest(
@@ -142,27 +142,27 @@ class Exchanges:
 
     def unbind(self, command: Unbind) -> bool:
         """Remove a binding. Raises NotFound, NameInvalid or BadRequest."""
-        self._ends(command)
+        self._check_endpoints(command)
         binding = _binding(command)
         if not self.bindings.has(binding):
             raise NotFound(
                 f"{command.to} {command.destination!r} is not bound to exchange {command.source!r} with that key "
                 "and those arguments; nothing was done"
             )
-        self._drop([binding])
+        self._remove_bindings([binding])
         return True
 
     def drop_queue(self, name: str) -> None:
         """Remove the bindings to a deleted queue or topic."""
-        self._drop(self.bindings.to_queue(name))
+        self._remove_bindings(self.bindings.to_queue(name))
 
     def drop_host(self, host: str) -> None:
         """Remove the exchanges and bindings of a deleted virtual host."""
         for each in [each for each in self._declared.values() if each.host == host]:
-            self._forget(each)
+            self._remove_exchange(each)
         self.bindings.drop_host(host)
 
-    def _ends(self, command: Bind | Unbind) -> Exchange:
+    def _check_endpoints(self, command: Bind | Unbind) -> Exchange:
         """Check that a binding's exchanges exist and may be bound, and return the source."""
         if command.to not in ("queue", "exchange"):
             raise BadRequest(f"a binding's destination must be a queue or an exchange, not {command.to!r:.40}")
@@ -172,42 +172,46 @@ class Exchanges:
         source, *_ = [self.find(command.host, name) for name in ends]
         return source
 
-    def _keep(self, exchange: Exchange) -> None:
+    def _store(self, exchange: Exchange) -> None:
         key = exchange.host, exchange.name
         self._declared[key] = exchange
         row = [*key, exchange.type, exchange.durable, exchange.auto_delete, exchange.internal, exchange.arguments]
         self._encoded[key] = cbor2.dumps(row, canonical=True)
 
-    def _forget(self, exchange: Exchange) -> list[Binding]:
+    def _remove_exchange(self, exchange: Exchange) -> list[Binding]:
         """Remove an exchange and return its bindings, which the caller must remove."""
         key = exchange.host, exchange.name
         del self._declared[key], self._encoded[key]
-        return [*self.bindings.of_source(*key), *self.bindings.to_exchange(*key)]
+        return [*self.bindings.from_exchange(*key), *self.bindings.to_exchange(*key)]
 
-    def _drop(self, doomed: Iterable[Binding]) -> None:
+    def _remove_bindings(self, bindings: Iterable[Binding]) -> None:
         """Remove bindings, and any auto-delete exchange that loses its last binding."""
-        waiting = list(doomed)
+        waiting = list(bindings)
         while waiting:
             binding = waiting.pop()
             if not self.bindings.remove(binding):
                 continue
             source = self._declared.get((binding.host, binding.source))
-            if source is not None and source.auto_delete and not self.bindings.of_source(source.host, source.name):
-                waiting += self._forget(source)
+            if (
+                source is not None
+                and source.auto_delete
+                and not self.bindings.from_exchange(source.host, source.name)
+            ):
+                waiting += self._remove_exchange(source)
 
-    def plain(self) -> list[list[bytes]]:
+    def to_snapshot(self) -> list[list[bytes]]:
         """Return the canonical snapshot rows of exchanges and bindings."""
         return [list(self._encoded.values()), self.bindings.encoded()]
 
-    def become(self, exchanges: Sequence[bytes], bindings: Sequence[bytes]) -> None:
+    def restore(self, exchanges: Sequence[bytes], bindings: Sequence[bytes]) -> None:
         self._declared.clear()
         self._encoded.clear()
         for each in exchanges:
-            self._keep(Exchange(*cbor2.loads(each)))
-        self.bindings.become(bindings)
+            self._store(Exchange(*cbor2.loads(each)))
+        self.bindings.restore(bindings)
 
 
-def _wanted(command: DeclareExchange) -> Exchange:
+def _exchange_from(command: DeclareExchange) -> Exchange:
     check_short_text("exchange name", command.name)
     if command.type not in TYPES:
         raise BadRequest(
@@ -229,10 +233,12 @@ def _wanted(command: DeclareExchange) -> Exchange:
     )
 
 
-def _check_same(found: Exchange, wanted: Exchange) -> None:
+def _check_same(found: Exchange, requested: Exchange) -> None:
     fields = ("type", "durable", "auto_delete", "internal", "alternate")
-    pairs = [(name, getattr(found, name), getattr(wanted, name)) for name in fields]
-    differing = [f"{name} is {ours!r}, not {theirs!r}" for name, ours, theirs in pairs if ours != theirs]
+    pairs = [(name, getattr(found, name), getattr(requested, name)) for name in fields]
+    differing = [
+        f"{name} is {current!r}, not {declared!r}" for name, current, declared in pairs if current != declared
+    ]
     if differing:
         raise AlreadyExists(
             f"exchange {found.name!r} in virtual host {found.host!r} exists with other settings: "

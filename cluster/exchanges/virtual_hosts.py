@@ -51,12 +51,12 @@ class VirtualHosts:
     def create(self, command: CreateVirtualHost) -> bool:
         """Add a virtual host and return whether it is new. Raises NameInvalid, AlreadyExists or LimitReached."""
         check_short_text("virtual host name", command.name, 1)
-        found = self._hosts.get(command.name)
-        if found is not None:
-            if found.namespace == command.namespace:
+        existing = self._hosts.get(command.name)
+        if existing is not None:
+            if existing.namespace == command.namespace:
                 return False
             raise AlreadyExists(
-                f"virtual host {found.name} has the namespace {found.namespace!r}, not {command.namespace!r:.60}; "
+                f"virtual host {existing.name} has the namespace {existing.namespace!r}, not {command.namespace!r:.60}; "
                 "nothing was changed"
             )
         if not check_namespace(command.namespace):
@@ -75,7 +75,7 @@ class VirtualHosts:
         self._hosts[command.name] = VirtualHost(command.name, command.namespace)
         return True
 
-    def removable(self, name: str) -> VirtualHost:
+    def check_delete(self, name: str) -> VirtualHost:
         """Return a virtual host if it may be deleted. Raises NotFound or NameInvalid."""
         host = self.find(name)
         if name == ROOT:
@@ -85,11 +85,11 @@ class VirtualHosts:
     def remove(self, name: str) -> None:
         del self._hosts[name]
 
-    def plain(self) -> list[list[Any]]:
+    def to_snapshot(self) -> list[list[Any]]:
         """Return all virtual hosts except the default one as plain values."""
         return [[host.name, host.namespace] for host in self._hosts.values() if host.name != ROOT]
 
-    def become(self, hosts: Sequence[Sequence[Any]]) -> None:
+    def restore(self, hosts: Sequence[Sequence[Any]]) -> None:
         self._hosts = {ROOT: VirtualHost(ROOT, "")}
         for name, namespace in hosts:
             self._hosts[name] = VirtualHost(name, namespace)

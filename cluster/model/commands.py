@@ -13,7 +13,7 @@ from typing import Any
 import cbor2
 
 from cluster.model.definition_commands import FIELD_TYPES, NUMBERS, ChangeClusterSettings, Definition
-from cluster.model.features import DEFINITIONS_FEATURE, DEPTH_FEATURE, FIRST_FEATURE
+from cluster.model.features import DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FIRST_FEATURE
 from cluster.model.subscription_commands import SUBSCRIPTION_FIELD_TYPES, SUBSCRIPTION_NUMBERS, SubscriptionCommand
 from cluster.model.topic_settings import feature_of_settings
 from replication.machine.interface import NewerVersion
@@ -32,8 +32,8 @@ class Bootstrap:
     """Initialize the cluster with its id and internal topics."""
 
     cluster_id: str
-    stamp_ms: int
-    founders: Mapping[int, int] = field(default_factory=lambda: {1: 0}, hash=False)
+    log_time_ms: int
+    initial_nodes: Mapping[int, int] = field(default_factory=lambda: {1: 0}, hash=False)
     """The disk id of each bootstrap node, by node id."""
     coordinators: int = 1
     """Number of coordinator partitions. Cannot change, because subscriptions map to them by name."""
@@ -50,7 +50,7 @@ class AddNode:
     native: str
     rack: str
     features: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class RegisterNode:
 
     node_id: int
     name: str
-    stamp_ms: int
+    log_time_ms: int
     start: int = 0
     """The incarnation from the node's durable start counter, or 0 to increment the previous one."""
     native: str = ""
@@ -81,17 +81,17 @@ class ChangeNode:
 
     node_id: int
     state: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class Declare:
+class SetLiveness:
     """Mark a node's incarnation as dead after a timeout, or as alive again."""
 
     node_id: int
     incarnation: int
     dead: bool
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +99,7 @@ class RemoveNode:
     """Remove a leaving node that has no replicas left. Its id is never reused."""
 
     node_id: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ class CreateTopic:
     kind: str
     name: str
     settings: Mapping[str, Any] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
     avoid: list[int] = field(default_factory=list, hash=False)
     """Nodes that are down. They get replicas only as a last resort."""
 
@@ -121,7 +121,7 @@ class DeleteTopic:
     name: str
     topic_id: int
     """The expected id, which protects a topic recreated under the same name. Use 0 to skip the check."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class ResizeTopic:
     """The new partition count, or 0 to leave it unchanged."""
     replicas: int
     """The new replication factor, or 0 to leave it unchanged."""
-    stamp_ms: int
+    log_time_ms: int
     avoid: list[int] = field(default_factory=list, hash=False)
     """Nodes that are down. They get replicas only as a last resort."""
 
@@ -145,7 +145,7 @@ class ChangeTopic:
     name: str
     settings: Mapping[str, Any] = field(hash=False)
     """Only the settings to change."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,16 +159,16 @@ class Reassign:
     """One [node, is_voter] pair per replica, with 1 for a voter and 0 for a learner."""
     renew: list[int] = field(hash=False)
     """Nodes whose replica was lost and must be replaced by a new one."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class WentOver:
+class CompleteReassignment:
     """Record that a Raft group has reached its target members, so that removed replicas may be deleted."""
 
     group: int
     epoch: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,15 +177,15 @@ class AllocateProducers:
 
     node_id: int
     incarnation: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class UseFeatures:
+class ActivateFeatures:
     """Activate a feature level that all nodes support. Older nodes can no longer join."""
 
     features: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 Command = (
@@ -199,13 +199,13 @@ Command = (
     | RemoveNode
     | ResizeTopic
     | Reassign
-    | WentOver
-    | Declare
+    | CompleteReassignment
+    | SetLiveness
     | Definition
     | ChangeClusterSettings
     | ChangeTopic
     | SubscriptionCommand
-    | UseFeatures
+    | ActivateFeatures
 )
 
 _NUMBERS: dict[type[Command], int] = {
@@ -219,14 +219,14 @@ _NUMBERS: dict[type[Command], int] = {
     RemoveNode: 8,
     ResizeTopic: 9,
     Reassign: 10,
-    WentOver: 11,
-    Declare: 12,
+    CompleteReassignment: 11,
+    SetLiveness: 12,
     ChangeTopic: 30,
-    UseFeatures: 75,
+    ActivateFeatures: 75,
     **NUMBERS,
     **SUBSCRIPTION_NUMBERS,
 }
-_FIRST_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
+_REQUIRED_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
 """The original field count of commands that later gained optional fields."""
 _KINDS: dict[int, type[Command]] = {number: kind for kind, number in _NUMBERS.items()}
 _FIELD_TYPES: dict[type[Command], tuple[type, ...]] = {
@@ -240,10 +240,10 @@ _FIELD_TYPES: dict[type[Command], tuple[type, ...]] = {
     RemoveNode: (int, int),
     ResizeTopic: (str, int, int, int, list),
     Reassign: (int, int, list, list, int),
-    WentOver: (int, int, int),
-    Declare: (int, int, bool, int),
+    CompleteReassignment: (int, int, int),
+    SetLiveness: (int, int, bool, int),
     ChangeTopic: (str, dict, int),
-    UseFeatures: (int, int),
+    ActivateFeatures: (int, int),
     **FIELD_TYPES,
     **SUBSCRIPTION_FIELD_TYPES,
 }
@@ -253,8 +253,8 @@ def feature_of(command: Command) -> int:
     """Return the feature level required to propose a command."""
     if isinstance(command, CreateTopic):
         return feature_of_settings(command.kind, command.settings)
-    if isinstance(command, ChangeTopic | UseFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
-        return DEPTH_FEATURE
+    if isinstance(command, ChangeTopic | ActivateFeatures) or type(command) in SUBSCRIPTION_NUMBERS:
+        return EXTENDED_OPERATIONS_FEATURE
     return DEFINITIONS_FEATURE if type(command) in NUMBERS else FIRST_FEATURE
 
 
@@ -275,8 +275,8 @@ def decode_command(payload: Buffer) -> Command:
     if kind is None:
         raise CommandUnknown(f"there is no command {parts[1]!r:.100} in format {FORMAT}")
     values, types = parts[2:], _FIELD_TYPES[kind]
-    least = _FIRST_FIELDS.get(kind, len(types))
-    if not least <= len(values) <= len(types) or not all(
+    required = _REQUIRED_FIELDS.get(kind, len(types))
+    if not required <= len(values) <= len(types) or not all(
         type(v) is t for v, t in zip(values, types, strict=False)
     ):
         raise CommandUnknown(

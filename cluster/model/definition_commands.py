@@ -16,7 +16,7 @@ class CreateVirtualHost:
 
     name: str
     namespace: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class DeleteVirtualHost:
     """Delete a virtual host with its exchanges, bindings and permissions. The host must have no queues."""
 
     name: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class DeclareExchange:
     internal: bool
     """Whether clients are barred from publishing to the exchange."""
     arguments: Mapping[str, Any] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class DeleteExchange:
     name: str
     if_unused: bool
     """Whether to fail if the exchange has outgoing bindings."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Bind:
     """The qualified name of a queue or topic, or an exchange in the same virtual host."""
     routing_key: str
     arguments: Mapping[str, Any] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Unbind:
     destination: str
     routing_key: str
     arguments: Mapping[str, Any] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class PutUser:
     keep_password: bool
     """Whether to keep the existing password and ignore `password`."""
     tags: list[str] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,7 @@ class DeleteUser:
     """Delete a user and the user's permissions."""
 
     name: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class SetPermissions:
     configure: str
     write: str
     read: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +121,7 @@ class ClearPermissions:
 
     host: str
     user: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,7 @@ class ChangeClusterSettings:
 
     values: Mapping[str, Any] = field(hash=False)
     reset: list[str] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
 
 
 Definition = (

@@ -24,28 +24,28 @@ GROUPS_FEATURE = 2
 """The first level with consumer groups."""
 DEFINITIONS_FEATURE = 3
 """The first level with virtual hosts, exchanges, users and cluster settings."""
-SPECIALS_FEATURE = 4
+ATTRIBUTES_FEATURE = 4
 """The first level with record attributes and subscription delivery rules."""
-DEPTH_FEATURE = 5
+EXTENDED_OPERATIONS_FEATURE = 5
 """The first level with queue administration, shared subscriptions, transactions and compaction."""
 ACCOUNTING_FEATURE = 6
 """The first level with uncounted requeues and discard counters."""
-AGREED_FEATURE = 5
+ACTIVATION_FEATURE = 5
 """The first level that is activated explicitly. Earlier levels are recorded only when the catalogue uses them."""
 
 
-_WORDS = {
+_DESCRIPTIONS = {
     GROUPS_FEATURE: "consumer groups",
     DEFINITIONS_FEATURE: "virtual hosts, exchanges, users and cluster settings",
-    SPECIALS_FEATURE: "messages with a delay, TTL, priority, group or deduplication id",
-    DEPTH_FEATURE: "this queue or topic operation",
+    ATTRIBUTES_FEATURE: "messages with a delay, TTL, priority, group or deduplication id",
+    EXTENDED_OPERATIONS_FEATURE: "this queue or topic operation",
     ACCOUNTING_FEATURE: "feature level 6",
 }
 
 
-def check_features(needed: int, known: int) -> None:
+def check_features(needed: int, supported: int) -> None:
     """Raise Unavailable if the cluster's feature level is below `needed`."""
-    if known < needed:
+    if supported < needed:
         raise Unavailable(
-            f"not every node of the cluster supports {_WORDS[needed]}; nothing was done: upgrade the others"
+            f"not every node of the cluster supports {_DESCRIPTIONS[needed]}; nothing was done: upgrade the others"
         )

@@ -18,7 +18,7 @@ ARGUMENTS_BYTES_MAX = 2_048
 """Maximum encoded size of the arguments of one exchange or binding."""
 ARGUMENTS_LEVELS_MAX = 8
 """Maximum nesting depth of tables and lists."""
-WHOLE_MIN, WHOLE_MAX = -(2**63), 2**64 - 1
+INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
 """The range of AMQP's integer types."""
 
 Arguments = Mapping[str, Any]
@@ -35,12 +35,12 @@ def encode_arguments(arguments: Arguments) -> bytes:
     return encoded
 
 
-def check_short_text(what: str, text: str, least: int = 0) -> str:
+def check_short_text(label: str, text: str, min_bytes: int = 0) -> str:
     """Validate and return a name or routing key. Raises NameInvalid."""
     size = _size(text)
-    if size is None or not least <= size <= SHORT_TEXT_BYTES_MAX:
+    if size is None or not min_bytes <= size <= SHORT_TEXT_BYTES_MAX:
         raise NameInvalid(
-            f"{what} {text[:20]!r} must be {least} to {SHORT_TEXT_BYTES_MAX} bytes in UTF-8, without "
+            f"{label} {text[:20]!r} must be {min_bytes} to {SHORT_TEXT_BYTES_MAX} bytes in UTF-8, without "
             "control characters; nothing was done"
         )
     return text
@@ -70,7 +70,7 @@ def _check(value: Any, level: int) -> None:
         for each in value:
             _check(each, level + 1)
     elif kind is int:
-        if not WHOLE_MIN <= value <= WHOLE_MAX:
+        if not INTEGER_MIN <= value <= INTEGER_MAX:
             raise BadRequest(f"argument {value!r:.40} does not fit in 64 bits; nothing was done")
     elif kind is str:
         _check_text(value)

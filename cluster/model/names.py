@@ -26,22 +26,22 @@ _NAMESPACE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 
 def check_topic_name(name: str) -> str:
     """Validate and return a topic name. Raises NameInvalid."""
-    return _check_users_name("topic", name)
+    return _check_resource_name("topic", name)
 
 
 def check_queue_name(name: str) -> str:
     """Validate and return a queue name. Raises NameInvalid."""
-    return _check_users_name("queue", name)
+    return _check_resource_name("queue", name)
 
 
 def check_subscription_name(name: str) -> str:
     """Validate and return a subscription name. Raises NameInvalid."""
-    return _check_users_name("subscription", name)
+    return _check_resource_name("subscription", name)
 
 
 def check_transaction_name(name: str) -> str:
     """Validate and return a transactional id. Raises NameInvalid."""
-    return _check_users_name("transaction", name)
+    return _check_resource_name("transaction", name)
 
 
 def check_node_name(name: str) -> str:
@@ -77,22 +77,22 @@ def unqualified(namespace: str, name: str) -> str | None:
     return name[len(prefix) :] if name.startswith(prefix) else None
 
 
-def _check_users_name(what: str, name: str) -> str:
-    _check(what, name, _NAME, "letters, digits, '.', '_' and '-'", NAME_CHARACTERS_MAX)
+def _check_resource_name(kind: str, name: str) -> str:
+    _check(kind, name, _NAME, "letters, digits, '.', '_' and '-'", NAME_CHARACTERS_MAX)
     if name in (".", ".."):
-        raise NameInvalid(f"{what} name {name!r} is a special directory name; choose another one")
+        raise NameInvalid(f"{kind} name {name!r} is a special directory name; choose another one")
     if is_internal(name):
-        raise NameInvalid(f"{what} name {name!r}: names that begin with {INTERNAL_PREFIX!r} are reserved")
+        raise NameInvalid(f"{kind} name {name!r}: names that begin with {INTERNAL_PREFIX!r} are reserved")
     return name
 
 
-def _check(what: str, name: str, allowed: re.Pattern[str], words: str, characters_max: int) -> str:
+def _check(kind: str, name: str, allowed: re.Pattern[str], allowed_text: str, characters_max: int) -> str:
     if not isinstance(name, str) or not name:
-        raise NameInvalid(f"a {what} needs a name that is a string of 1 to {characters_max} characters")
+        raise NameInvalid(f"a {kind} needs a name that is a string of 1 to {characters_max} characters")
     if len(name) > characters_max:
         raise NameInvalid(
-            f"{what} name of {len(name)} characters ({name[:20]!r}...): at most {characters_max} are allowed"
+            f"{kind} name of {len(name)} characters ({name[:20]!r}...): at most {characters_max} are allowed"
         )
     if allowed.fullmatch(name) is None:
-        raise NameInvalid(f"{what} name {name!r}: only {words} are allowed")
+        raise NameInvalid(f"{kind} name {name!r}: only {allowed_text} are allowed")
     return name

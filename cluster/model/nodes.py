@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any, Literal
 
-from cluster.model.commands import AddNode, ChangeNode, Declare, RegisterNode
+from cluster.model.commands import AddNode, ChangeNode, RegisterNode, SetLiveness
 from cluster.model.names import check_node_name
 from plait.wire.errors import AlreadyExists, BadRequest, LimitReached, NotFound
 
@@ -82,30 +82,30 @@ class Nodes:
 
     # Commands. Each validates before modifying the state.
 
-    def found(self, founders: Mapping[int, int], stamp_ms: int) -> None:
+    def bootstrap(self, initial_members: Mapping[int, int], log_time_ms: int) -> None:
         """Add the cluster's initial nodes."""
-        for node_id in founders:
+        for node_id in initial_members:
             _check_id(node_id)
-        for node_id, disk in sorted(founders.items()):
-            self._keep(Node(node_id, f"node-{node_id}", 0, stamp_ms, disk=disk))
+        for node_id, disk in sorted(initial_members.items()):
+            self._store(Node(node_id, f"node-{node_id}", 0, log_time_ms, disk=disk))
 
-    def joined(self, disk: int) -> Node | None:
+    def by_disk(self, disk: int) -> Node | None:
         """Return the node that owns a disk id, if any."""
         return next((node for node in self._nodes.values() if disk and node.disk == disk), None)
 
-    def add(self, command: AddNode, stamp_ms: int) -> Node:
+    def add(self, command: AddNode, log_time_ms: int) -> Node:
         """Add a node with a new disk id and allocate its node id."""
         _check(command.name, command.peer, command.native, command.rack)
         if command.disk < 1:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
         if len(self._nodes) >= NODES_MAX:
             raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
-        return self._keep(
+        return self._store(
             Node(
                 self._next,
                 command.name,
                 0,
-                stamp_ms,
+                log_time_ms,
                 command.native,
                 command.peer,
                 command.rack,
@@ -114,7 +114,7 @@ class Nodes:
             )
         )
 
-    def registered(self, command: RegisterNode) -> Node | None:
+    def check_registration(self, command: RegisterNode) -> Node | None:
         """Validate a registration. Return the node if it already has this incarnation. Raises PlaitError."""
         _check_id(command.node_id)
         _check(command.name, command.peer, command.native, command.rack)
@@ -123,12 +123,12 @@ class Nodes:
                 f"node {command.node_id} was removed from this cluster and cannot rejoin: start it with "
                 "an empty data directory and --join, as a new node"
             )
-        known = self._nodes.get(command.node_id)
-        if known is None and len(self._nodes) >= NODES_MAX:
+        existing = self._nodes.get(command.node_id)
+        if existing is None and len(self._nodes) >= NODES_MAX:
             raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
-        incarnation = known.incarnation if known else 0
-        if known is not None and 0 < command.start == incarnation:
-            return known
+        incarnation = existing.incarnation if existing else 0
+        if existing is not None and 0 < command.start == incarnation:
+            return existing
         if 0 < command.start < incarnation:
             raise AlreadyExists(
                 f"node {command.node_id} has been started {incarnation} times, and this is start {command.start}: "
@@ -136,24 +136,24 @@ class Nodes:
             )
         return None
 
-    def register(self, command: RegisterNode, stamp_ms: int) -> Node:
+    def register(self, command: RegisterNode, log_time_ms: int) -> Node:
         """Record a node's new incarnation. Call `check_registration` first."""
-        known = self._nodes.get(command.node_id) or Node(command.node_id, command.name, 0, stamp_ms)
-        return self._keep(
+        existing = self._nodes.get(command.node_id) or Node(command.node_id, command.name, 0, log_time_ms)
+        return self._store(
             replace(
-                known,
+                existing,
                 name=command.name,
-                incarnation=command.start or known.incarnation + 1,
-                registered_ms=stamp_ms,
+                incarnation=command.start or existing.incarnation + 1,
+                registered_ms=log_time_ms,
                 native=command.native,
-                peer=command.peer or known.peer,
+                peer=command.peer or existing.peer,
                 rack=command.rack,
                 features=command.features,
                 dead=False,
             )
         )
 
-    def declared(self, command: Declare) -> Node:
+    def with_liveness(self, command: SetLiveness) -> Node:
         """Return the node with its liveness updated, without storing it. Raises NotFound."""
         node = self.find(command.node_id)
         return replace(node, dead=command.dead) if node.incarnation == command.incarnation else node
@@ -165,7 +165,7 @@ class Nodes:
             raise NotFound(f"the cluster has no node {node_id}; nothing was done: see plait cluster status")
         return node
 
-    def changed(self, command: ChangeNode) -> Node:
+    def with_state(self, command: ChangeNode) -> Node:
         """Return the node with its state updated, without storing it. Raises NotFound or BadRequest."""
         node = self.find(command.node_id)
         for state in STATES:
@@ -173,9 +173,9 @@ class Nodes:
                 return replace(node, state=state)
         raise BadRequest(f"node state must be one of {', '.join(STATES)}, not {command.state!r}")
 
-    def change(self, node: Node) -> Node:
+    def update(self, node: Node) -> Node:
         """Store an updated node."""
-        return self._keep(node)
+        return self._store(node)
 
     def remove(self, node_id: int) -> None:
         """Remove a node permanently."""
@@ -184,18 +184,18 @@ class Nodes:
         while len(self._removed) > REMOVED_MAX:
             del self._removed[min(self._removed)]
 
-    def _keep(self, node: Node) -> Node:
+    def _store(self, node: Node) -> Node:
         self._nodes[node.node_id] = node
         self._next = max(self._next, node.node_id + 1)
         return node
 
-    def plain(self) -> tuple[int, list[list[Any]], list[int]]:
+    def to_snapshot(self) -> tuple[int, list[list[Any]], list[int]]:
         """Return the node table as canonical plain values."""
         nodes = [[getattr(node, each.name) for each in fields(Node)] for node in self.all()]
         return self._next, nodes, sorted(self._removed)
 
-    def become(self, following: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:
-        self._next = following
+    def restore(self, next_id: int, nodes: Sequence[Sequence[Any]], removed: Sequence[int]) -> None:
+        self._next = next_id
         self._nodes = {node[0]: Node(*node) for node in nodes}
         self._removed = dict.fromkeys(removed)
 

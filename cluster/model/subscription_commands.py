@@ -14,7 +14,7 @@ class Subscribe:
     topic: str
     name: str
     settings: Mapping[str, Any] = field(hash=False)
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,21 +23,21 @@ class Unsubscribe:
 
     topic: str
     name: str
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class Attend:
+class RegisterConsumer:
     """Add a consumer to an ephemeral subscription."""
 
     subscription_id: int
     consumer: str
     """The consumer id, `node.incarnation.number`, which is never reused."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class Depart:
+class UnregisterConsumer:
     """Remove a consumer from an ephemeral subscription."""
 
     subscription_id: int
@@ -46,26 +46,32 @@ class Depart:
     """True if the consumer cancelled, which deletes the subscription if no live consumer remains. False if the
     consumer lost its connection and may reconnect.
     """
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class Vanish:
+class ExpireSubscription:
     """Delete an unused ephemeral subscription, unless a consumer has registered in the meantime."""
 
     subscription_id: int
-    attended: int
+    registrations: int
     """The subscription's registration count when it was found to be unused."""
-    stamp_ms: int
+    log_time_ms: int
 
 
-SubscriptionCommand = Subscribe | Unsubscribe | Attend | Depart | Vanish
+SubscriptionCommand = Subscribe | Unsubscribe | RegisterConsumer | UnregisterConsumer | ExpireSubscription
 """The commands applied by `cluster.catalogue.subscriptions`."""
-SUBSCRIPTION_NUMBERS: dict[type[Any], int] = {Subscribe: 35, Unsubscribe: 36, Attend: 37, Depart: 38, Vanish: 39}
+SUBSCRIPTION_NUMBERS: dict[type[Any], int] = {
+    Subscribe: 35,
+    Unsubscribe: 36,
+    RegisterConsumer: 37,
+    UnregisterConsumer: 38,
+    ExpireSubscription: 39,
+}
 SUBSCRIPTION_FIELD_TYPES: dict[type[Any], tuple[type, ...]] = {
     Subscribe: (str, str, dict, int),
     Unsubscribe: (str, str, int),
-    Attend: (int, str, int),
-    Depart: (int, str, bool, int),
-    Vanish: (int, int, int),
+    RegisterConsumer: (int, str, int),
+    UnregisterConsumer: (int, str, bool, int),
+    ExpireSubscription: (int, int, int),
 }

@@ -11,13 +11,13 @@ from dataclasses import dataclass, fields
 from typing import Any
 
 from cluster.model.names import check_queue_name
-from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX, whole
+from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX, integer_check
 from plait.wire.errors import AlreadyExists, NameInvalid, SettingInvalid
 from plait.wire.filters import Filter, filter_from
 
 Start = str | int
 """Where a subscription starts: "beginning", "end", or an offset."""
-_BEGINNING_ONLY = ("start", "start_ms")
+_CREATION_ONLY = ("start", "start_ms")
 """Settings that apply only when the subscription is created."""
 
 
@@ -50,23 +50,23 @@ def subscription_settings_from(given: Mapping[str, Any]) -> SubscriptionSettings
     return SubscriptionSettings(**values)
 
 
-def settings_as_given(settings: SubscriptionSettings) -> dict[str, Any]:
+def non_default_settings(settings: SubscriptionSettings) -> dict[str, Any]:
     """Return the non-default settings in the form that `subscription_settings_from` accepts."""
-    found = {each.name: getattr(settings, each.name) for each in fields(settings)}
-    given = {each.name: found[each.name] for each in fields(settings) if found[each.name] != each.default}
+    values = {each.name: getattr(settings, each.name) for each in fields(settings)}
+    given = {each.name: values[each.name] for each in fields(settings) if values[each.name] != each.default}
     if settings.filter is not None:
         given["filter"] = settings.filter.plain()
     return given
 
 
-def check_same(name: str, there: SubscriptionSettings, given: Mapping[str, Any]) -> None:
+def check_same(name: str, existing: SubscriptionSettings, given: Mapping[str, Any]) -> None:
     """Raise AlreadyExists if a given setting, other than the start position, differs from the existing one."""
-    asked = subscription_settings_from(given)
+    requested = subscription_settings_from(given)
     for key in given:
-        ours, other = getattr(there, key), getattr(asked, key)
-        if key not in _BEGINNING_ONLY and ours != other:
+        current, other = getattr(existing, key), getattr(requested, key)
+        if key not in _CREATION_ONLY and current != other:
             raise AlreadyExists(
-                f"subscription {name} exists with other settings: {key} is {ours!r}, not {other!r}; nothing was "
+                f"subscription {name} exists with other settings: {key} is {current!r}, not {other!r}; nothing was "
                 "changed: leave it out, or choose another name"
             )
 
@@ -96,9 +96,9 @@ def _filter(name: str, value: Any) -> Any:
 
 _CHECKS = {
     "start": _start,
-    "start_ms": whole(0, QUANTITY_MAX, "milliseconds", optional=True),
+    "start_ms": integer_check(0, QUANTITY_MAX, "milliseconds", optional=True),
     "durable": _boolean,
-    "max_deliveries": whole(1, DELIVERIES_MAX, "deliveries", optional=True),
+    "max_deliveries": integer_check(1, DELIVERIES_MAX, "deliveries", optional=True),
     "dead_letter": _queue,
     "filter": _filter,
 }

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 from difflib import get_close_matches
 from typing import Any, Literal
 
-from cluster.model.features import DEPTH_FEATURE, FIRST_FEATURE, SPECIALS_FEATURE
+from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE, FIRST_FEATURE
 from cluster.model.names import check_queue_name
 from plait.wire.errors import NameInvalid, SettingInvalid
 
@@ -54,19 +54,19 @@ DEDUP_WINDOW_MS_DEFAULT = 300_000
 """Default deduplication window, as in Amazon SQS."""
 DEDUP_WINDOW_MS_MAX = 24 * 3_600_000
 """Longest `dedup_window_ms`."""
-SPAN_MS_MAX = 2**53
+DURATION_MS_MAX = 2**53
 """Longest `delay_ms` and `message_ttl_ms` (285,000 years)."""
 QUANTITY_MAX = 2**60
 """Upper bound for numeric settings that have no specific maximum."""
 
-CHANGED_OTHERWISE = {
+UNCHANGEABLE = {
     "partitions": "use `resize` to add partitions",
     "replicas": "use `resize`",
     "exclusive": "create another queue",
 }
 """Settings that `settings_changed` rejects, with the advice for the error message."""
 
-OF_SUBSCRIPTIONS = ("max_deliveries", "dead_letter")
+SUBSCRIPTION_ONLY = ("max_deliveries", "dead_letter")
 """Subscription settings that earlier versions may have stored on a topic, where they have no effect."""
 
 CONNECTION = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}\.[!-~]{1,100}")
@@ -75,7 +75,7 @@ CONNECTION = re.compile(r"[0-9]{1,19}\.[0-9]{1,19}\.[!-~]{1,100}")
 Check = Callable[[str, Any], Any]
 
 
-def whole(low: int, high: int, unit: str, *, optional: bool = False) -> Check:
+def integer_check(low: int, high: int, unit: str, *, optional: bool = False) -> Check:
     """Build a validator for an integer setting. If `optional`, None is also valid."""
 
     def check(name: str, value: Any) -> Any:
@@ -100,7 +100,7 @@ def _one_of(choices: tuple[str, ...]) -> Check:
     return check
 
 
-def yes_or_no(name: str, value: Any) -> Any:
+def check_boolean(name: str, value: Any) -> Any:
     """Validate a boolean setting."""
     if type(value) is not bool:
         raise SettingInvalid(f"setting {name} must be true or false, not {value!r}")
@@ -132,33 +132,37 @@ def _setting(default: Any, check: Check, since: int = FIRST_FEATURE) -> Any:
 class TopicSettings:
     """Settings of a topic, which keeps records until retention or compaction removes them."""
 
-    partitions: int = _setting(1, whole(1, PARTITIONS_MAX, "partitions"))
-    replicas: int | None = _setting(None, whole(1, REPLICAS_MAX, "replicas", optional=True))
+    partitions: int = _setting(1, integer_check(1, PARTITIONS_MAX, "partitions"))
+    replicas: int | None = _setting(None, integer_check(1, REPLICAS_MAX, "replicas", optional=True))
     """The replication factor. None uses the cluster default, capped at the number of nodes."""
     retention_ms: int | None = _setting(
-        RETENTION_MS_DEFAULT, whole(1, QUANTITY_MAX, "milliseconds", optional=True)
+        RETENTION_MS_DEFAULT, integer_check(1, QUANTITY_MAX, "milliseconds", optional=True)
     )
     """Age at which records are deleted. None keeps them forever."""
-    retention_bytes: int | None = _setting(None, whole(1, QUANTITY_MAX, "bytes", optional=True))
+    retention_bytes: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "bytes", optional=True))
     """Partition size above which the oldest records are deleted."""
-    cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), DEPTH_FEATURE)  # noqa: RUF009 - returns a field()
+    cleanup: Cleanup = _setting("delete", _one_of(CLEANUPS), EXTENDED_OPERATIONS_FEATURE)  # noqa: RUF009 - returns a field()
     """The cleanup policy: retention by age and size, compaction by key, or both."""
-    tombstone_ms: int = _setting(TOMBSTONE_MS_DEFAULT, whole(0, QUANTITY_MAX, "milliseconds"), DEPTH_FEATURE)
+    tombstone_ms: int = _setting(
+        TOMBSTONE_MS_DEFAULT, integer_check(0, QUANTITY_MAX, "milliseconds"), EXTENDED_OPERATIONS_FEATURE
+    )
     """How long a tombstone is kept after compaction has removed the records it replaces."""
-    compact_lag_ms: int = _setting(0, whole(0, QUANTITY_MAX, "milliseconds"), DEPTH_FEATURE)
+    compact_lag_ms: int = _setting(0, integer_check(0, QUANTITY_MAX, "milliseconds"), EXTENDED_OPERATIONS_FEATURE)
     """Age below which records are not compacted."""
-    max_record_bytes: int | None = _setting(None, whole(1, RECORD_BYTES_MAX, "bytes", optional=True))
+    max_record_bytes: int | None = _setting(None, integer_check(1, RECORD_BYTES_MAX, "bytes", optional=True))
     """The record size limit. None uses the broker's limit."""
-    lease_ms: int = _setting(LEASE_MS_DEFAULT, whole(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
+    lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
     """Default lease duration for consumers of shared subscriptions."""
-    max_deliveries: int | None = _setting(None, whole(1, DELIVERIES_MAX, "deliveries", optional=True))
+    max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
     """Has no effect; see SUBSCRIPTION_ONLY."""
     dead_letter: str | None = _setting(None, _queue_name)
     """Has no effect; see SUBSCRIPTION_ONLY."""
-    max_publish_bytes_per_s: int | None = _setting(None, whole(1, QUANTITY_MAX, "bytes per second", optional=True))
+    max_publish_bytes_per_s: int | None = _setting(
+        None, integer_check(1, QUANTITY_MAX, "bytes per second", optional=True)
+    )
     """Publish rate limit per partition."""
     max_publish_records_per_s: int | None = _setting(
-        None, whole(1, QUANTITY_MAX, "records per second", optional=True)
+        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
 
@@ -167,54 +171,58 @@ class TopicSettings:
 class QueueSettings:
     """Settings of a queue, which keeps records until they are acknowledged."""
 
-    partitions: int = _setting(1, whole(1, PARTITIONS_MAX, "partitions"))
-    replicas: int | None = _setting(None, whole(1, REPLICAS_MAX, "replicas", optional=True))
+    partitions: int = _setting(1, integer_check(1, PARTITIONS_MAX, "partitions"))
+    replicas: int | None = _setting(None, integer_check(1, REPLICAS_MAX, "replicas", optional=True))
     """The replication factor. None uses the cluster default, capped at the number of nodes."""
-    max_record_bytes: int | None = _setting(None, whole(1, RECORD_BYTES_MAX, "bytes", optional=True))
+    max_record_bytes: int | None = _setting(None, integer_check(1, RECORD_BYTES_MAX, "bytes", optional=True))
     """The record size limit. None uses the broker's limit."""
-    lease_ms: int = _setting(LEASE_MS_DEFAULT, whole(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
-    leases: Leases = _setting("durable", _one_of(LEASES), DEPTH_FEATURE)  # noqa: RUF009 - returns a field()
+    lease_ms: int = _setting(LEASE_MS_DEFAULT, integer_check(LEASE_MS_MIN, LEASE_MS_MAX, "milliseconds"))
+    leases: Leases = _setting("durable", _one_of(LEASES), EXTENDED_OPERATIONS_FEATURE)  # noqa: RUF009 - returns a field()
     """Durable leases are logged before delivery. Soft leases initially exist only on the leader."""
-    max_deliveries: int | None = _setting(None, whole(1, DELIVERIES_MAX, "deliveries", optional=True))
-    max_backlog_records: int | None = _setting(None, whole(1, QUANTITY_MAX, "records", optional=True))
+    max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
+    max_backlog_records: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "records", optional=True))
     """Backlog limit per partition."""
-    max_backlog_bytes: int | None = _setting(None, whole(1, QUANTITY_MAX, "bytes", optional=True))
+    max_backlog_bytes: int | None = _setting(None, integer_check(1, QUANTITY_MAX, "bytes", optional=True))
     """Backlog limit per partition."""
     overflow: Overflow = _setting("refuse", _one_of(OVERFLOWS))  # noqa: RUF009 - returns a field()
     """Overflow policy when the backlog is full."""
     dead_letter: str | None = _setting(None, _queue_name)
     """The queue or topic that receives this queue's dead letters."""
-    delay_ms: int = _setting(0, whole(0, SPAN_MS_MAX, "milliseconds"), SPECIALS_FEATURE)
+    delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE)
     """Default delivery delay, which a message can override."""
     message_ttl_ms: int | None = _setting(
-        None, whole(0, SPAN_MS_MAX, "milliseconds", optional=True), SPECIALS_FEATURE
+        None, integer_check(0, DURATION_MS_MAX, "milliseconds", optional=True), ATTRIBUTES_FEATURE
     )
     """Message TTL, which a message can shorten. None means no expiry."""
-    expired: Expired = _setting("drop", _one_of(EXPIRED), SPECIALS_FEATURE)  # noqa: RUF009 - returns a field()
+    expired: Expired = _setting("drop", _one_of(EXPIRED), ATTRIBUTES_FEATURE)  # noqa: RUF009 - returns a field()
     """Whether expired messages are dropped or dead-lettered."""
     dedup_window_ms: int = _setting(
-        DEDUP_WINDOW_MS_DEFAULT, whole(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), SPECIALS_FEATURE
+        DEDUP_WINDOW_MS_DEFAULT, integer_check(1, DEDUP_WINDOW_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE
     )
     """How long a deduplication id is remembered."""
-    max_publish_bytes_per_s: int | None = _setting(None, whole(1, QUANTITY_MAX, "bytes per second", optional=True))
+    max_publish_bytes_per_s: int | None = _setting(
+        None, integer_check(1, QUANTITY_MAX, "bytes per second", optional=True)
+    )
     """Publish rate limit per partition."""
     max_publish_records_per_s: int | None = _setting(
-        None, whole(1, QUANTITY_MAX, "records per second", optional=True)
+        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True)
     )
     """Publish rate limit per partition."""
     max_deliver_records_per_s: int | None = _setting(
-        None, whole(1, QUANTITY_MAX, "records per second", optional=True), DEPTH_FEATURE
+        None, integer_check(1, QUANTITY_MAX, "records per second", optional=True), EXTENDED_OPERATIONS_FEATURE
     )
     """Delivery rate limit per partition, shared by all consumers."""
-    paused: bool = _setting(False, yes_or_no, DEPTH_FEATURE)
+    paused: bool = _setting(False, check_boolean, EXTENDED_OPERATIONS_FEATURE)
     """A paused queue accepts publishes but delivers nothing."""
-    single_active_consumer: bool = _setting(False, yes_or_no, DEPTH_FEATURE)
+    single_active_consumer: bool = _setting(False, check_boolean, EXTENDED_OPERATIONS_FEATURE)
     """Deliver to one consumer while the others stand by."""
-    auto_delete: bool = _setting(False, yes_or_no, DEPTH_FEATURE)
+    auto_delete: bool = _setting(False, check_boolean, EXTENDED_OPERATIONS_FEATURE)
     """Delete the queue when its last consumer leaves."""
-    expires_ms: int | None = _setting(None, whole(1, SPAN_MS_MAX, "milliseconds", optional=True), DEPTH_FEATURE)
+    expires_ms: int | None = _setting(
+        None, integer_check(1, DURATION_MS_MAX, "milliseconds", optional=True), EXTENDED_OPERATIONS_FEATURE
+    )
     """Delete the queue after it has been unused for this long."""
-    exclusive: str | None = _setting(None, _connection, DEPTH_FEATURE)
+    exclusive: str | None = _setting(None, _connection, EXTENDED_OPERATIONS_FEATURE)
     """The owning connection, whose end deletes the queue. Clients pass True to mean their own connection."""
 
 
@@ -251,16 +259,16 @@ def settings_from(kind: str, mapping: Mapping[str, Any], record_limit_bytes: int
             raise SettingInvalid(_unknown(checked_kind, name))
         values[name] = checks[name](name, value)
     settings = cls(**values)
-    _check_together(settings, record_limit_bytes)
+    _check_consistency(settings, record_limit_bytes)
     return settings
 
 
-def check_effect(kind: str, values: Mapping[str, Any]) -> None:
+def check_applicable(kind: str, values: Mapping[str, Any]) -> None:
     """Raise SettingInvalid for settings that would have no effect.
 
     This is separate from `settings_from`, which must accept what earlier versions stored.
     """
-    for name in OF_SUBSCRIPTIONS:
+    for name in SUBSCRIPTION_ONLY:
         if kind == "topic" and values.get(name) is not None:
             raise SettingInvalid(
                 f"setting {name} applies to shared subscriptions, not to the topic; set it on each "
@@ -273,9 +281,9 @@ def settings_changed(
 ) -> Settings:
     """Return a copy of the settings with `values` applied. Raises SettingInvalid."""
     for name in values:
-        if name in CHANGED_OTHERWISE:
+        if name in UNCHANGEABLE:
             raise SettingInvalid(
-                f"setting {name} cannot be changed this way; nothing was changed: {CHANGED_OTHERWISE[name]}"
+                f"setting {name} cannot be changed this way; nothing was changed: {UNCHANGEABLE[name]}"
             )
     return settings_from(kind, settings_to_mapping(settings) | dict(values), record_limit_bytes)
 
@@ -302,15 +310,15 @@ def feature_of_settings(kind: str, mapping: Mapping[str, Any]) -> int:
 
 def record_limit_bytes(settings: Settings, broker_limit_bytes: int) -> int:
     """Return the effective record size limit of a topic or queue."""
-    own = settings.max_record_bytes
-    return broker_limit_bytes if own is None else min(own, broker_limit_bytes)
+    topic_limit = settings.max_record_bytes
+    return broker_limit_bytes if topic_limit is None else min(topic_limit, broker_limit_bytes)
 
 
-def _check_together(settings: Settings, broker_limit_bytes: int) -> None:
-    own = settings.max_record_bytes
-    if own is not None and own > broker_limit_bytes:
+def _check_consistency(settings: Settings, broker_limit_bytes: int) -> None:
+    topic_limit = settings.max_record_bytes
+    if topic_limit is not None and topic_limit > broker_limit_bytes:
         raise SettingInvalid(
-            f"setting max_record_bytes is {own:,}, but this broker takes records of at most {broker_limit_bytes:,}"
+            f"setting max_record_bytes is {topic_limit:,}, but this broker takes records of at most {broker_limit_bytes:,}"
         )
     if isinstance(settings, QueueSettings) and settings.overflow == "dead-letter" and settings.dead_letter is None:
         raise SettingInvalid(
@@ -326,6 +334,10 @@ def _unknown(kind: Kind, name: object) -> str:
     other: Kind = "queue" if kind == "topic" else "topic"
     if name in known_settings(other):
         return f"setting {name} applies to a {other}, not to a {kind}"
-    near = get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
-    hint = f"did you mean {near[0]}?" if near else f"valid settings are {', '.join(known_settings(kind))}"
+    suggestions = get_close_matches(name, known_settings(kind), n=1, cutoff=0.5)
+    hint = (
+        f"did you mean {suggestions[0]}?"
+        if suggestions
+        else f"valid settings are {', '.join(known_settings(kind))}"
+    )
     return f"a {kind} has no setting {name!r}: {hint}"

@@ -13,11 +13,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-FOUNDERS_MAX = 7
+INITIAL_REPLICAS_MAX = 7
 """Maximum initial replicas of a Raft group. Replicas added later have higher ids."""
 
 
-class Place(NamedTuple):
+class Placement(NamedTuple):
     """A node chosen to host a voter or learner."""
 
     node: int
@@ -37,9 +37,9 @@ class Replica(NamedTuple):
 class Assignment:
     """The initial, target and leaving replicas of a Raft group."""
 
-    founders: tuple[Replica, ...]
+    initial: tuple[Replica, ...]
     """The members that the group began with."""
-    wanted: tuple[Replica, ...]
+    target: tuple[Replica, ...]
     """The target replicas, in order of leader preference."""
     leaving: tuple[Replica, ...]
     """Replicas being removed. Their data stays until the reassignment completes."""
@@ -53,80 +53,80 @@ class Assignment:
     @property
     def voters(self) -> dict[int, int]:
         """The node of each target voter, by replica id."""
-        return {each.replica: each.node for each in self.wanted if each.votes}
+        return {each.replica: each.node for each in self.target if each.votes}
 
     @property
     def learners(self) -> dict[int, int]:
         """The node of each target learner, by replica id."""
-        return {each.replica: each.node for each in self.wanted if not each.votes}
+        return {each.replica: each.node for each in self.target if not each.votes}
 
     @property
     def preferred(self) -> int:
         """The node id of the preferred leader."""
-        return next((each.node for each in self.wanted if each.votes), 0)
+        return next((each.node for each in self.target if each.votes), 0)
 
     @property
-    def places(self) -> tuple[Place, ...]:
+    def placements(self) -> tuple[Placement, ...]:
         """The target nodes and their roles."""
-        return tuple(Place(each.node, each.votes) for each in self.wanted)
+        return tuple(Placement(each.node, each.votes) for each in self.target)
 
     @property
     def nodes(self) -> list[int]:
         """The target node ids."""
-        return [each.node for each in self.wanted]
+        return [each.node for each in self.target]
 
     def replica_on(self, node: int) -> Replica | None:
         """Return the newest target or leaving replica on a node."""
-        found = [each for each in (*self.leaving, *self.wanted) if each.node == node]
+        found = [each for each in (*self.leaving, *self.target) if each.node == node]
         return found[-1] if found else None
 
-    def is_founder(self, replica: int) -> bool:
+    def is_initial(self, replica: int) -> bool:
         """Return whether a replica is an initial member. Only those may start as members with an empty log."""
-        return any(each.replica == replica for each in self.founders)
+        return any(each.replica == replica for each in self.initial)
 
-    def founder_on(self, node: int) -> int:
+    def initial_replica_on(self, node: int) -> int:
         """Return the id of the initial replica on a node, or 0 if there was none."""
-        return next((each.replica for each in self.founders if each.node == node), 0)
+        return next((each.replica for each in self.initial if each.node == node), 0)
 
     def reassigned(
-        self, places: Sequence[Place], renew: Sequence[int] = (), *, numbered: bool = False
+        self, placements: Sequence[Placement], renew: Sequence[int] = (), *, numbered: bool = False
     ) -> Assignment:
         """Return an assignment with new targets, in the given order.
 
         Nodes keep their replicas, including leaving ones, unless listed in `renew`. With `numbered`, a new
         replica's id is its node id, as in the metadata group.
         """
-        had = {each.node: each for each in (*self.leaving, *self.wanted) if each.node not in renew}
+        current = {each.node: each for each in (*self.leaving, *self.target) if each.node not in renew}
         number = self.next_replica
-        wanted: list[Replica] = []
-        for node, votes in places:
-            known = had.get(node)
-            given = node if numbered else number
-            wanted.append(Replica(known.replica if known is not None else given, node, votes))
-            number += known is None
-        kept = {each.replica for each in wanted}
-        leaving = [each for each in (*self.leaving, *self.wanted) if each.replica not in kept]
+        target: list[Replica] = []
+        for node, votes in placements:
+            existing = current.get(node)
+            new_id = node if numbered else number
+            target.append(Replica(existing.replica if existing is not None else new_id, node, votes))
+            number += existing is None
+        kept = {each.replica for each in target}
+        leaving = [each for each in (*self.leaving, *self.target) if each.replica not in kept]
         return replace(
             self,
-            wanted=tuple(wanted),
+            target=tuple(target),
             leaving=tuple(leaving),
             next_replica=number,
             epoch=self.epoch + 1,
             settled=False,
         )
 
-    def went_over(self) -> Assignment:
+    def completed(self) -> Assignment:
         """Return the assignment with its reassignment marked complete."""
         return replace(self, leaving=(), settled=True)
 
 
-def founded(places: Sequence[Place]) -> Assignment:
+def initial_assignment(placements: Sequence[Placement]) -> Assignment:
     """Build the assignment of a new Raft group."""
-    replicas = tuple(Replica(number, node, votes) for number, (node, votes) in enumerate(places, start=1))
-    return Assignment(replicas, replicas, (), FOUNDERS_MAX + 1)
+    replicas = tuple(Replica(number, node, votes) for number, (node, votes) in enumerate(placements, start=1))
+    return Assignment(replicas, replicas, (), INITIAL_REPLICAS_MAX + 1)
 
 
-def metadata_founded(nodes: Mapping[int, bool]) -> Assignment:
+def initial_metadata_assignment(nodes: Mapping[int, bool]) -> Assignment:
     """Build the metadata group's first assignment, in which replica ids equal node ids."""
     replicas = tuple(Replica(node, node, votes) for node, votes in sorted(nodes.items()))
     return Assignment(replicas, replicas, (), max(nodes, default=0) + 1)

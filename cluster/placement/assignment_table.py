@@ -9,7 +9,7 @@ import cbor2
 
 from cluster.model.nodes import Node
 from cluster.placement.assignment import Assignment, Replica
-from cluster.placement.placer import Site
+from cluster.placement.placer import NodeLoad
 
 
 class Assignments:
@@ -40,15 +40,15 @@ class Assignments:
         """Count a node's target and leaving replicas."""
         return self._held.get(node, 0)
 
-    def sites(self, nodes: Sequence[Node]) -> list[Site]:
+    def node_loads(self, nodes: Sequence[Node]) -> list[NodeLoad]:
         """Return the rack and current load of each node."""
         replicas, preferred, held = self._replicas, self._preferred, self._held
         return [
-            Site(node, rack, replicas.get(node, 0), preferred.get(node, 0), held.get(node, 0))
+            NodeLoad(node, rack, replicas.get(node, 0), preferred.get(node, 0), held.get(node, 0))
             for node, rack in ((each.node_id, each.rack) for each in nodes)
         ]
 
-    def keep(self, group: int, assignment: Assignment) -> None:
+    def put(self, group: int, assignment: Assignment) -> None:
         """Set a Raft group's assignment."""
         self._count(group, -1)
         self._by_group[group] = assignment
@@ -65,17 +65,17 @@ class Assignments:
         del self._by_group[group], self._encoded[group]
         self._unsettled.pop(group, None)
 
-    def _count(self, group: int, one: int) -> None:
+    def _count(self, group: int, delta: int) -> None:
         assignment = self._by_group.get(group)
         if assignment is None:
             return
-        wanted = assignment.nodes
-        for node in wanted:
-            self._replicas[node] = self._replicas.get(node, 0) + one
-        for node in {*wanted, *(each.node for each in assignment.leaving)}:
-            self._held[node] = self._held.get(node, 0) + one
+        target = assignment.nodes
+        for node in target:
+            self._replicas[node] = self._replicas.get(node, 0) + delta
+        for node in {*target, *(each.node for each in assignment.leaving)}:
+            self._held[node] = self._held.get(node, 0) + delta
         if group:  # the metadata group has no preferred leader
-            self._preferred[assignment.preferred] = self._preferred.get(assignment.preferred, 0) + one
+            self._preferred[assignment.preferred] = self._preferred.get(assignment.preferred, 0) + delta
 
     def encoded(self) -> list[bytes]:
         """Return one snapshot row per assignment."""
@@ -83,19 +83,21 @@ class Assignments:
 
     def become(self, encoded: Sequence[bytes]) -> None:
         counts = (self._replicas, self._held, self._preferred)
-        for former in (self._by_group, self._encoded, *counts, self._unsettled):
-            former.clear()
+        for index in (self._by_group, self._encoded, *counts, self._unsettled):
+            index.clear()
         for each in encoded:
-            self.keep(*_decode(each))
+            self.put(*_decode(each))
 
 
 def _encode(group: int, assignment: Assignment) -> bytes:
-    lists = (assignment.founders, assignment.wanted, assignment.leaving)
-    plain: list[Any] = [group, *([list(replica) for replica in each] for each in lists)]
-    return cbor2.dumps([*plain, assignment.next_replica, assignment.epoch, assignment.settled], canonical=True)
+    lists = (assignment.initial, assignment.target, assignment.leaving)
+    row: list[Any] = [group, *([list(replica) for replica in each] for each in lists)]
+    return cbor2.dumps([*row, assignment.next_replica, assignment.epoch, assignment.settled], canonical=True)
 
 
 def _decode(encoded: bytes) -> tuple[int, Assignment]:
-    group, founders, wanted, leaving, following, epoch, settled = cbor2.loads(encoded)
-    first, now, former = (tuple(Replica(*replica) for replica in each) for each in (founders, wanted, leaving))
-    return group, Assignment(first, now, former, following, epoch, settled)
+    group, initial_members, target, leaving, next_replica, epoch, settled = cbor2.loads(encoded)
+    first, now, former = (
+        tuple(Replica(*replica) for replica in each) for each in (initial_members, target, leaving)
+    )
+    return group, Assignment(first, now, former, next_replica, epoch, settled)

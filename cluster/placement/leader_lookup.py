@@ -33,15 +33,15 @@ class PartitionChooser:
         if key is not None:
             return partition_for_key(key, self.partitions)
         if self._sent_bytes >= STICKY_BYTES:
-            self._move_on()
+            self._advance()
         for _ in range(self.partitions):
             if self._current not in without_leader:
                 break
-            self._move_on()
+            self._advance()
         self._sent_bytes += size_bytes
         return self._current
 
-    def _move_on(self) -> None:
+    def _advance(self) -> None:
         self._current = (self._current + 1) % self.partitions
         self._sent_bytes = 0
 
@@ -68,7 +68,7 @@ class LeaderTable:
         """Return the group's leader, or None if unknown."""
         return self._leaders.get(group)
 
-    def heard(self, group: int, leader: Leader) -> bool:
+    def record_hint(self, group: int, leader: Leader) -> bool:
         """Record a leader hint. Return False if its term is not newer than the known term."""
         if leader.term <= self._terms.get(group, -1):
             return False
@@ -76,13 +76,13 @@ class LeaderTable:
         self._terms[group] = leader.term
         return True
 
-    def proved(self, group: int, node_id: int, term: int) -> None:
+    def confirm(self, group: int, node_id: int, term: int) -> None:
         """Record that a node responded as leader, which overrides hints for the same term."""
         if term >= self._terms.get(group, -1):
             self._leaders[group] = Leader(node_id, term)
             self._terms[group] = term
 
-    def lost(self, group: int, term: int) -> None:
+    def invalidate(self, group: int, term: int) -> None:
         """Invalidate the cached leader, unless it belongs to a later term."""
         if term >= self._terms.get(group, -1):
             self._terms[group] = term
@@ -94,51 +94,51 @@ class LeaderTable:
         self._terms.pop(group, None)
 
 
-REST_MS_MIN = 10
+BACKOFF_MS_MIN = 10
 """Initial backoff after a round finds no leader. Doubles each round."""
-REST_MS_MAX = 200
+BACKOFF_MS_MAX = 200
 """Maximum backoff between rounds of a leader search."""
 SEARCH_MS = 5_000
 """How long to search for a leader before failing the client's request."""
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class TryNode:
     """The search should try this node next."""
 
     node: int
 
 
 @dataclass(frozen=True, slots=True)
-class Rest:
+class Backoff:
     """The search has tried all nodes and should wait before the next round."""
 
-    rest_ms: int
+    backoff_ms: int
 
 
-class Search:
+class LeaderSearch:
     """Chooses which node to try next when looking for a Raft group's leader.
 
     Each round tries the hinted leader and then the replicas, each at most once, so circular hints terminate.
     Rounds are separated by exponential backoff.
     """
 
-    __slots__ = ("_asked", "_rest_ms")
+    __slots__ = ("_backoff_ms", "_tried")
 
     def __init__(self) -> None:
-        self._asked: dict[int, None] = {}
-        self._rest_ms = REST_MS_MIN
+        self._tried: dict[int, None] = {}
+        self._backoff_ms = BACKOFF_MS_MIN
 
-    def next(self, leader: int, replicas: Sequence[int]) -> Ask | Rest:
+    def next(self, leader: int, replicas: Sequence[int]) -> TryNode | Backoff:
         """Return the next step, given the hinted leader (0 if unknown) and the nodes that have replicas."""
         for node in (leader, *replicas):
-            if node and node not in self._asked:
-                self._asked[node] = None
-                return Ask(node)
-        self._asked.clear()
-        rest_ms, self._rest_ms = self._rest_ms, min(2 * self._rest_ms, REST_MS_MAX)
-        return Rest(rest_ms)
+            if node and node not in self._tried:
+                self._tried[node] = None
+                return TryNode(node)
+        self._tried.clear()
+        backoff_ms, self._backoff_ms = self._backoff_ms, min(2 * self._backoff_ms, BACKOFF_MS_MAX)
+        return Backoff(backoff_ms)
 
-    def retract(self, node: int) -> None:
+    def allow_retry(self, node: int) -> None:
         """Allow a node to be tried again in this round, because newer information about it has arrived."""
-        self._asked.pop(node, None)
+        self._tried.pop(node, None)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from cluster.placement.assignment import Place
+from cluster.placement.assignment import Placement
 
 REPLICAS_DEFAULT = 3
 """Replication factor when neither the topic nor the cluster sets one."""
@@ -18,7 +18,7 @@ METADATA_VOTERS_MAX = 5
 
 
 @dataclass(slots=True)
-class Site:
+class NodeLoad:
     """A candidate node for replicas, with its rack and load."""
 
     node: int
@@ -33,51 +33,51 @@ class Site:
     """Whether the node is down or has never started. Such nodes are chosen last."""
 
 
-def shape(wanted: int | None, nodes: int, default: int = REPLICAS_DEFAULT) -> tuple[int, int]:
+def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEFAULT) -> tuple[int, int]:
     """Return (voters, learners) for a replication factor (None for the default) and a node count.
 
     The voter count is odd unless an even factor is requested and can be met. With two voters, losing either node
     would stop the group.
     """
-    target = wanted or default
-    there = max(1, min(target, nodes))
-    if there == target and wanted is not None:
-        return there, 0
-    return (there, 0) if there % 2 else (there - 1, 1)
+    target = replicas or default
+    count = max(1, min(target, nodes))
+    if count == target and replicas is not None:
+        return count, 0
+    return (count, 0) if count % 2 else (count - 1, 1)
 
 
 def metadata_voters(nodes: int) -> int:
     """Return the number of metadata voters for a cluster of this size."""
-    return shape(METADATA_VOTERS_MAX, nodes)[0]
+    return replica_counts(METADATA_VOTERS_MAX, nodes)[0]
 
 
-def place(wanted: int | None, sites: Sequence[Site], default: int = REPLICAS_DEFAULT) -> list[Place]:
+def place(replicas: int | None, loads: Sequence[NodeLoad], default: int = REPLICAS_DEFAULT) -> list[Placement]:
     """Place a new group's replicas, preferred leader first, and add them to the nodes' loads."""
-    voters, learners = shape(wanted, len(sites), default)
-    chosen = pick(voters + learners, sites, ())
-    leader = min(chosen[:voters], key=lambda site: (site.down, site.preferred, site.replicas, site.node))
+    voters, learners = replica_counts(replicas, len(loads), default)
+    chosen = pick(voters + learners, loads, ())
+    leader = min(chosen[:voters], key=lambda load: (load.down, load.preferred, load.replicas, load.node))
     chosen.remove(leader)
     chosen.insert(0, leader)
     leader.preferred += 1
-    for site in chosen:
-        site.replicas += 1
-    return [Place(site.node, number < voters) for number, site in enumerate(chosen)]
+    for load in chosen:
+        load.replicas += 1
+    return [Placement(load.node, number < voters) for number, load in enumerate(chosen)]
 
 
-def pick(count: int, sites: Iterable[Site], beside: Iterable[Site]) -> list[Site]:
+def pick(count: int, loads: Iterable[NodeLoad], existing: Iterable[NodeLoad]) -> list[NodeLoad]:
     """Pick up to `count` nodes, spread across racks together with the `existing` replicas."""
-    left = list(sites)
-    crowd: dict[str, int] = {}
-    for site in beside:
-        crowd[site.rack] = crowd.get(site.rack, 0) + bool(site.rack)
-    chosen: list[Site] = []
-    while left and len(chosen) < count:
-        best = min(left, key=partial(_rank, crowd))
-        crowd[best.rack] = crowd.get(best.rack, 0) + bool(best.rack)
-        left.remove(best)
+    remaining = list(loads)
+    rack_counts: dict[str, int] = {}
+    for load in existing:
+        rack_counts[load.rack] = rack_counts.get(load.rack, 0) + bool(load.rack)
+    chosen: list[NodeLoad] = []
+    while remaining and len(chosen) < count:
+        best = min(remaining, key=partial(_rank, rack_counts))
+        rack_counts[best.rack] = rack_counts.get(best.rack, 0) + bool(best.rack)
+        remaining.remove(best)
         chosen.append(best)
     return chosen
 
 
-def _rank(crowd: Mapping[str, int], site: Site) -> tuple[bool, int, int, int, int]:
-    return site.down, crowd.get(site.rack, 0), site.replicas, site.preferred, site.node
+def _rank(rack_counts: Mapping[str, int], load: NodeLoad) -> tuple[bool, int, int, int, int]:
+    return load.down, rack_counts.get(load.rack, 0), load.replicas, load.preferred, load.node

@@ -24,7 +24,7 @@ class BeginTransaction:
     producer_id: int
     """An unused producer id, taken if the transactional id is new or has exhausted its epochs."""
     timeout_ms: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class JoinTransaction:
     producer_id: int
     epoch: int
     groups: tuple[int, ...]
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class EndTransaction:
     producer_id: int
     epoch: int
     committed: bool
-    why: str
+    reason: str
     """The human-readable reason for an abort."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +58,11 @@ class FinishTransaction:
     name: str
     producer_id: int
     epoch: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class StagePositions:
+class StageOffsets:
     """Stage a stream subscription's offsets, which take effect if the transaction commits."""
 
     producer_id: int
@@ -75,31 +75,31 @@ class StagePositions:
     """The consumer group member, or empty for a standalone reader."""
     generation: int
     """The member's generation when it sent the commit."""
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
-class SettlePositions:
+class SettleOffsets:
     """Apply or discard the staged offsets of a transaction that has ended."""
 
     producer_id: int
     epoch: int
     committed: bool
     until_ms: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 TableCommand = BeginTransaction | JoinTransaction | EndTransaction | FinishTransaction
 """Commands for the coordinator that owns the transactional id."""
-TransactionCommand = TableCommand | StagePositions | SettlePositions
+TransactionCommand = TableCommand | StageOffsets | SettleOffsets
 
 _KINDS: dict[int, tuple[type[TransactionCommand], tuple[type, ...]]] = {
     1: (BeginTransaction, (str, int, int, int)),
     2: (JoinTransaction, (str, int, int, list, int)),
     3: (EndTransaction, (str, int, int, bool, str, int)),
     4: (FinishTransaction, (str, int, int, int)),
-    5: (StagePositions, (int, int, int, bytes, str, int, int)),
-    6: (SettlePositions, (int, int, bool, int, int)),
+    5: (StageOffsets, (int, int, int, bytes, str, int, int)),
+    6: (SettleOffsets, (int, int, bool, int, int)),
 }
 _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 

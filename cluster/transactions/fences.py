@@ -20,7 +20,7 @@ from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 LATE_MS = 60_000
 """Grace period after a transaction's timeout in which it may still open on a partition, in log time."""
-LOOKED_AT = 10
+CLEANUP_BATCH = 10
 """Fences checked for expiry each time one is added. Live fences rotate to the back, so they never block cleanup.
 """
 
@@ -34,35 +34,37 @@ class Fences:
     def __len__(self) -> int:
         return len(self._ended)
 
-    def end(self, stamp_ms: int, producer_id: int, epoch: int, until_ms: int) -> None:
+    def end(self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int) -> None:
         """Fence this and all earlier epochs until `until_ms`, or for LATE_MS if that time has passed."""
-        if until_ms < stamp_ms:
-            until_ms = stamp_ms + LATE_MS
-        known = self._ended.pop(producer_id, (-1, 0))
-        self._ended[producer_id] = max(known[0], epoch), max(known[1], until_ms)
-        for producer_id in list(islice(self._ended, LOOKED_AT)):
-            if self._ended[producer_id][1] < stamp_ms:
+        if until_ms < log_time_ms:
+            until_ms = log_time_ms + LATE_MS
+        fence = self._ended.pop(producer_id, (-1, 0))
+        self._ended[producer_id] = max(fence[0], epoch), max(fence[1], until_ms)
+        for producer_id in list(islice(self._ended, CLEANUP_BATCH)):
+            if self._ended[producer_id][1] < log_time_ms:
                 del self._ended[producer_id]
             else:
                 self._ended.move_to_end(producer_id)
 
-    def refuse(self, stamp_ms: int, producer_id: int, epoch: int, until_ms: int) -> TransactionAborted | None:
+    def check_open(
+        self, log_time_ms: int, producer_id: int, epoch: int, until_ms: int
+    ) -> TransactionAborted | None:
         """Return an error if the transaction is fenced or past `until_ms`. Only the latter has `clock_ms`."""
-        whose = f"the transaction of producer {producer_id}, epoch {epoch}"
+        label = f"the transaction of producer {producer_id}, epoch {epoch}"
         if epoch <= self._ended.get(producer_id, (-1, 0))[0]:
-            return TransactionAborted(f"{whose} has ended; nothing was done: begin a new one", epoch=epoch)
-        if stamp_ms > until_ms:
+            return TransactionAborted(f"{label} has ended; nothing was done: begin a new one", epoch=epoch)
+        if log_time_ms > until_ms:
             return TransactionAborted(
-                f"{whose} arrived {(stamp_ms - until_ms) / 1_000:,.0f} s too late by the partition's "
+                f"{label} arrived {(log_time_ms - until_ms) / 1_000:,.0f} s too late by the partition's "
                 "clock; nothing was done: begin a new one",
                 epoch=epoch,
-                clock_ms=stamp_ms,
+                clock_ms=log_time_ms,
             )
         return None
 
     def snapshot(self) -> Steps[list[bytes]]:
         """Encode the fences canonically. Their cleanup order is part of the state."""
-        return pack_rows((producer_id, *known) for producer_id, known in list(self._ended.items()))
+        return pack_rows((producer_id, *fence) for producer_id, fence in list(self._ended.items()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[Fences]:

@@ -29,7 +29,7 @@ from cluster.transactions.commands import (
 from cluster.transactions.fences import LATE_MS
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, ProducerFenced, TransactionAborted
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
-from replication.machine.snapshot_rows import Moment, Moments, pack_rows, unpack_rows
+from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, unpack_rows
 
 TRANSACTION_MS_MIN = 1_000
 """Minimum transaction timeout."""
@@ -39,13 +39,13 @@ TRANSACTION_GROUPS_MAX = 1_000
 """Maximum partitions in which one transaction may publish, acknowledge or commit offsets."""
 TRANSACTION_IDS_MAX = 100_000
 """Maximum transactional ids per coordinator partition."""
-TRANSACTION_QUIET_MS = 7 * 24 * 3600 * 1000
+TRANSACTION_IDLE_MS = 7 * 24 * 3600 * 1000
 """How long an idle transactional id is kept (Kafka's transactional.id.expiration.ms)."""
-TRANSACTION_QUIET_MS_LEAST = 10_000
+TRANSACTION_IDLE_MS_MIN = 10_000
 """How long an idle id is kept when the table is full. Long enough to retry a commit whose response was lost, and
 short enough that ended transactions can hardly fill the table.
 """
-FORGOTTEN_TOGETHER = 100
+EXPIRY_BATCH = 100
 """Maximum ids expired by one command."""
 OUTCOMES_KEPT = 5
 """Number of earlier outcomes kept per transactional id."""
@@ -60,7 +60,7 @@ STATES = ("ongoing", "committing", "aborting", "committed", "aborted")
 """Display names of the transaction states."""
 
 
-class Begun(NamedTuple):
+class ProducerEpoch(NamedTuple):
     """The producer id and epoch that identify a new transaction."""
 
     producer_id: int
@@ -87,7 +87,7 @@ class Outcome(NamedTuple):
     producer_id: int
     epoch: int
     committed: bool
-    why: str
+    reason: str
 
 
 @dataclass(slots=True)
@@ -101,7 +101,7 @@ class Transaction:
     last_ms: int
     """Log time of the last activity."""
     state: int = ONGOING
-    why: str = ""
+    reason: str = ""
     groups: set[int] = field(default_factory=set)
     """The participating Raft groups. Cleared once all have applied the decision."""
     outcomes: list[Outcome] = field(default_factory=list)
@@ -125,7 +125,7 @@ class Transaction:
     @property
     def decision(self) -> Decision:
         """The transaction's outcome. Not valid while the transaction is ongoing."""
-        return Decision(self.state in (COMMITTING, COMMITTED), self.why, self.has_ended)
+        return Decision(self.state in (COMMITTING, COMMITTED), self.reason, self.has_ended)
 
 
 class TransactionTable:
@@ -135,9 +135,9 @@ class TransactionTable:
         self._by_name: OrderedDict[str, Transaction] = OrderedDict()  # longest idle first
         self._ended: OrderedDict[str, None] = OrderedDict()  # ids of ended transactions, in the same order
         self.log_time_ms = 0
-        self.unended: dict[str, None] = {}
+        self.active: dict[str, None] = {}
         """Ids whose transaction the leader must still time out or complete."""
-        self._moments: Moments[str] = Moments()
+        self._moments: TableViews[str] = TableViews()
 
     def __len__(self) -> int:
         return len(self._by_name)
@@ -150,16 +150,16 @@ class TransactionTable:
         """Return all transactional ids, longest idle first."""
         return list(self._by_name)
 
-    def apply(self, command: TableCommand) -> Begun | Decision | None:
+    def apply(self, command: TableCommand) -> ProducerEpoch | Decision | None:
         """Apply a command and return its result. Raises PlaitError if the command is rejected."""
-        self.log_time_ms = max(self.log_time_ms, command.stamp_ms)
-        self._moments.before(command.name)
+        self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
+        self._moments.before_change(command.name)
         try:
             return self._apply(command)
         finally:
-            self._look(command.name)
+            self._reindex(command.name)
 
-    def _apply(self, command: TableCommand) -> Begun | Decision | None:
+    def _apply(self, command: TableCommand) -> ProducerEpoch | Decision | None:
         match command:
             case BeginTransaction():
                 return self._begin(command)
@@ -171,38 +171,40 @@ class TransactionTable:
                 self._finish(command)
         return None
 
-    def _begin(self, command: BeginTransaction) -> Begun | None:
+    def _begin(self, command: BeginTransaction) -> ProducerEpoch | None:
         """Begin a transaction, aborting any ongoing one. Return None until the previous transaction has ended."""
         now_ms, name = self.log_time_ms, command.name
-        former = self._by_name.get(name)
-        if former is None:
-            self._make_room()
-            made = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
-        elif former.state == ONGOING:
-            self._decide(former, ABORTING, FENCED)
-            if not former.has_ended:
+        previous = self._by_name.get(name)
+        if previous is None:
+            self._expire_idle()
+            created = Transaction(command.producer_id, 0, command.timeout_ms, now_ms, now_ms)
+        elif previous.state == ONGOING:
+            self._decide(previous, ABORTING, FENCED)
+            if not previous.has_ended:
                 return None
             return self._begin(command)
-        elif former.is_decided:
+        elif previous.is_decided:
             return None
         else:
-            known = Outcome(former.producer_id, former.epoch, former.state == COMMITTED, former.why)
-            producer_id, epoch = former.producer_id, former.epoch + 1
+            outcome = Outcome(previous.producer_id, previous.epoch, previous.state == COMMITTED, previous.reason)
+            producer_id, epoch = previous.producer_id, previous.epoch + 1
             if epoch > EPOCH_MAX:
                 producer_id, epoch = command.producer_id, 0
-            made = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
-            made.outcomes = [*former.outcomes, known][-OUTCOMES_KEPT:]
-        self._by_name[name] = made
+            created = Transaction(producer_id, epoch, command.timeout_ms, now_ms, now_ms)
+            created.outcomes = [*previous.outcomes, outcome][-OUTCOMES_KEPT:]
+        self._by_name[name] = created
         self._by_name.move_to_end(name)
-        return Begun(made.producer_id, made.epoch)
+        return ProducerEpoch(created.producer_id, created.epoch)
 
     def _join(self, command: JoinTransaction) -> None:
         transaction = self._by_name.get(command.name)
-        if transaction is None or not _is(transaction, command) or transaction.state != ONGOING:
-            why = FENCED if transaction is not None and not _is(transaction, command) else ""
-            why = why or (transaction.why if transaction is not None else "") or "it has ended"
-            kind = ProducerFenced if why == FENCED else TransactionAborted
-            raise kind(f"transaction {command.name} is over ({why}); nothing was done: begin a new one", why=why)
+        if transaction is None or not _same_epoch(transaction, command) or transaction.state != ONGOING:
+            reason = FENCED if transaction is not None and not _same_epoch(transaction, command) else ""
+            reason = reason or (transaction.reason if transaction is not None else "") or "it has ended"
+            kind = ProducerFenced if reason == FENCED else TransactionAborted
+            raise kind(
+                f"transaction {command.name} is over ({reason}); nothing was done: begin a new one", why=reason
+            )
         groups = transaction.groups.union(command.groups)
         if len(groups) > TRANSACTION_GROUPS_MAX:
             raise BadRequest(
@@ -213,13 +215,13 @@ class TransactionTable:
 
     def _end(self, command: EndTransaction) -> Decision:
         transaction = self._by_name.get(command.name)
-        if transaction is not None and _is(transaction, command):
+        if transaction is not None and _same_epoch(transaction, command):
             if transaction.state == ONGOING:
-                self._decide(transaction, COMMITTING if command.committed else ABORTING, command.why)
+                self._decide(transaction, COMMITTING if command.committed else ABORTING, command.reason)
             return transaction.decision
         for outcome in transaction.outcomes if transaction is not None else ():
             if (outcome.producer_id, outcome.epoch) == (command.producer_id, command.epoch):
-                return Decision(outcome.committed, outcome.why, True)
+                return Decision(outcome.committed, outcome.reason, True)
         raise OutcomeUnknown(
             f"the outcome of transaction {command.name} is no longer known: it expired, or too many "
             "later transactions used the same id; nothing was changed",
@@ -228,39 +230,39 @@ class TransactionTable:
 
     def _finish(self, command: FinishTransaction) -> None:
         transaction = self._by_name.get(command.name)
-        if transaction is not None and _is(transaction, command) and transaction.is_decided:
+        if transaction is not None and _same_epoch(transaction, command) and transaction.is_decided:
             transaction.state = COMMITTED if transaction.state == COMMITTING else ABORTED
             transaction.groups = set()
 
-    def _decide(self, transaction: Transaction, state: int, why: str) -> None:
+    def _decide(self, transaction: Transaction, state: int, reason: str) -> None:
         transaction.state, transaction.last_ms = state, self.log_time_ms
-        transaction.why = "" if state == COMMITTING else why
+        transaction.reason = "" if state == COMMITTING else reason
         if not transaction.groups:  # no participants to notify
             transaction.state = COMMITTED if state == COMMITTING else ABORTED
 
-    def _look(self, name: str) -> None:
+    def _reindex(self, name: str) -> None:
         transaction = self._by_name.get(name)
         if transaction is None:
             return
         if not transaction.has_ended:
-            self.unended[name] = None
+            self.active[name] = None
             self._ended.pop(name, None)
         elif name not in self._ended:
-            self.unended.pop(name, None)
+            self.active.pop(name, None)
             self._ended[name] = None
             self._by_name.move_to_end(name)
 
-    def _make_room(self) -> None:
+    def _expire_idle(self) -> None:
         """Expire idle ids to make space for a new one. Raises LimitReached.
 
         An expired id can begin again with a new producer id, and delayed requests of the old producer are still
         rejected. Only the recorded outcomes are lost.
         """
-        for name in list(islice(self._ended, FORGOTTEN_TOGETHER)):
-            quiet_ms = TRANSACTION_QUIET_MS if len(self) < TRANSACTION_IDS_MAX else TRANSACTION_QUIET_MS_LEAST
-            if self._by_name[name].last_ms > self.log_time_ms - quiet_ms:
+        for name in list(islice(self._ended, EXPIRY_BATCH)):
+            idle_ms = TRANSACTION_IDLE_MS if len(self) < TRANSACTION_IDS_MAX else TRANSACTION_IDLE_MS_MIN
+            if self._by_name[name].last_ms > self.log_time_ms - idle_ms:
                 break
-            self._moments.before(name)
+            self._moments.before_change(name)
             del self._by_name[name], self._ended[name]
         if len(self) >= TRANSACTION_IDS_MAX:
             raise LimitReached(
@@ -273,56 +275,56 @@ class TransactionTable:
         """Encode the table as of this call, in steps. Equal states give equal bytes."""
         return _snapshot(self.log_time_ms, list(self._by_name), self._moments.begin(partial(_row, self._by_name)))
 
-    def become(self, other: TransactionTable) -> None:
+    def restore(self, other: TransactionTable) -> None:
         """Take over the state of `other`, which must not be used afterwards."""
         vars(self).update(vars(other))
 
     @classmethod
     def restored(cls, state: bytes) -> Steps[TransactionTable]:
         """Rebuild a table from a snapshot, in steps. Raises NewerVersion for an unknown format."""
-        form, *rest = cbor2.loads(state)
-        if form != SNAPSHOT_FORMAT:
-            raise NewerVersion(f"transactions of format {form}; this version reads {SNAPSHOT_FORMAT}")
-        found = cls()
-        found.log_time_ms, rows = rest
+        format_version, *rest = cbor2.loads(state)
+        if format_version != SNAPSHOT_FORMAT:
+            raise NewerVersion(f"transactions of format {format_version}; this version reads {SNAPSHOT_FORMAT}")
+        table = cls()
+        table.log_time_ms, rows = rest
         for number, (name, *fields) in enumerate(unpack_rows(rows)):
-            found._by_name[name] = each = _restored(*fields)
-            (found._ended if each.has_ended else found.unended)[name] = None
+            table._by_name[name] = transaction = _from_row(*fields)
+            (table._ended if transaction.has_ended else table.active)[name] = None
             if number % STEP_ITEMS == 0:
                 yield
-        return found
+        return table
 
 
-def _snapshot(log_time_ms: int, names: list[str], moment: Moment[str]) -> Steps[bytes]:
+def _snapshot(log_time_ms: int, names: list[str], moment: TableView[str]) -> Steps[bytes]:
     return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, (yield from pack_rows(moment.rows(names)))])
 
 
 def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None:
-    each = transactions.get(name)
-    if each is None:
+    transaction = transactions.get(name)
+    if transaction is None:
         return None
     return [
         name,
-        each.producer_id,
-        each.epoch,
-        each.timeout_ms,
-        each.began_ms,
-        each.last_ms,
-        each.state,
-        each.why,
-        sorted(each.groups),
-        [list(outcome) for outcome in each.outcomes],
+        transaction.producer_id,
+        transaction.epoch,
+        transaction.timeout_ms,
+        transaction.began_ms,
+        transaction.last_ms,
+        transaction.state,
+        transaction.reason,
+        sorted(transaction.groups),
+        [list(outcome) for outcome in transaction.outcomes],
     ]
 
 
-def _restored(*fields: Any) -> Transaction:
+def _from_row(*fields: Any) -> Transaction:
     *plain, groups, outcomes = fields
     transaction = Transaction(*plain[:5])
-    transaction.state, transaction.why = plain[5:]
+    transaction.state, transaction.reason = plain[5:]
     transaction.groups = set(groups)
     transaction.outcomes = [Outcome(*outcome) for outcome in outcomes]
     return transaction
 
 
-def _is(transaction: Transaction, command: JoinTransaction | EndTransaction | FinishTransaction) -> bool:
+def _same_epoch(transaction: Transaction, command: JoinTransaction | EndTransaction | FinishTransaction) -> bool:
     return (transaction.producer_id, transaction.epoch) == (command.producer_id, command.epoch)

@@ -11,13 +11,13 @@ from gateways.http.limits import HttpLimits
 VERSIONS = ("1.0", "1.1")
 
 
-class Refusal(Exception):
+class HttpError(Exception):
     """A malformed or unsupported request. The server responds with `status` and closes the connection."""
 
-    def __init__(self, status: int, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, status: int, reason: str) -> None:
+        super().__init__(reason)
         self.status = status
-        self.why = why
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,57 +36,57 @@ class RequestReader:
     def __init__(self, limits: HttpLimits) -> None:
         self._limits = limits
         self._parser = httptools.HttpRequestParser(self)
-        self._found: list[Request] = []
-        self._refusal: Refusal | None = None
+        self._completed: list[Request] = []
+        self._error: HttpError | None = None
         self._upgraded = False
         self.begun = False
         """Whether a request has been partly received."""
         self._head_bytes = 0
-        self._begin()
+        self._reset()
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[Request]:
         """Parse `data` and return the completed requests. Once HttpError is raised, every later call raises it
         too.
         """
-        if self._refusal is not None:
-            raise self._refusal
+        if self._error is not None:
+            raise self._error
         if self._upgraded:
             return []  # protocol upgrades are not supported
-        self._found = []
+        self._completed = []
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
             self._upgrade()
         except httptools.HttpParserError as error:
-            self._refuse(400, f"malformed HTTP request: {error}")
+            self._reject(400, f"malformed HTTP request: {error}")
         if self.begun:
             self._head_bytes += len(data)
             if self._head_bytes > self._limits.head_bytes_max:
-                self._refuse(431, f"a request may have at most {self._limits.head_bytes_max} bytes of headers")
-        if len(self._found) > self._limits.pipelined_max:
-            self._refuse(400, f"at most {self._limits.pipelined_max} requests may be pipelined")
-        refusal = self.refusal
-        if refusal is not None and not self._found:
+                self._reject(431, f"a request may have at most {self._limits.head_bytes_max} bytes of headers")
+        if len(self._completed) > self._limits.pipelined_max:
+            self._reject(400, f"at most {self._limits.pipelined_max} requests may be pipelined")
+        refusal = self.error
+        if refusal is not None and not self._completed:
             raise refusal
-        return self._found
+        return self._completed
 
     @property
-    def refusal(self) -> Refusal | None:
+    def error(self) -> HttpError | None:
         """The error to send after responding to the requests that `feed` last returned."""
-        return self._refusal
+        return self._error
 
     # httptools callbacks
 
     def on_message_begin(self) -> None:
         """Reset the per-request state."""
-        self._begin()
+        self._reset()
         self.begun = True
 
     def on_url(self, url: bytes) -> None:
         """Append a fragment of the request target."""
         self._target += url
         if len(self._target) > self._limits.target_bytes_max:
-            self._refuse(414, f"a target may have at most {self._limits.target_bytes_max} bytes")
+            self._reject(414, f"a target may have at most {self._limits.target_bytes_max} bytes")
 
     def on_header(self, name: bytes, value: bytes) -> None:
         """Count Host headers and reject a request body."""
@@ -94,38 +94,38 @@ class RequestReader:
         if name == b"host":
             self._hosts += 1
         elif name == b"transfer-encoding" or (name == b"content-length" and value.strip() != b"0"):
-            self._refuse(413, "requests with a body are not supported")
+            self._reject(413, "requests with a body are not supported")
 
     def on_headers_complete(self) -> None:
         """Validate the HTTP version and the Host header."""
         version = self._parser.get_http_version()
         if version not in VERSIONS:
-            self._refuse(505, f"HTTP/{version} is not supported: use HTTP/1.1")
+            self._reject(505, f"HTTP/{version} is not supported: use HTTP/1.1")
         elif version == "1.1" and self._hosts != 1:
-            self._refuse(400, "an HTTP/1.1 request must have exactly one Host header")
+            self._reject(400, "an HTTP/1.1 request must have exactly one Host header")
 
     def on_message_complete(self) -> None:
         """Record the request unless it was rejected."""
         self.begun = False
         self._head_bytes = 0
-        if self._refusal is None:
+        if self._error is None:
             method = self._parser.get_method().decode("latin-1")
-            self._found.append(Request(method, _path(self._target), self._parser.should_keep_alive()))
+            self._completed.append(Request(method, _path(self._target), self._parser.should_keep_alive()))
 
-    def _begin(self) -> None:
+    def _reset(self) -> None:
         self._target = b""
         self._hosts = 0
 
-    def _refuse(self, status: int, why: str) -> None:
-        if self._refusal is None:
-            self._refusal = Refusal(status, why)
+    def _reject(self, status: int, reason: str) -> None:
+        if self._error is None:
+            self._error = HttpError(status, reason)
 
     def _upgrade(self) -> None:
         """Ignore an Upgrade header: respond in HTTP, then close the connection."""
         self._upgraded = True
-        if self._found:
-            last = self._found[-1]
-            self._found[-1] = Request(last.method, last.path, keep_alive=False)
+        if self._completed:
+            last = self._completed[-1]
+            self._completed[-1] = Request(last.method, last.path, keep_alive=False)
 
 
 def _path(target: bytes) -> str:

@@ -27,7 +27,7 @@ MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", 
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """An HTTP response."""
 
     status: int
@@ -36,25 +36,25 @@ class Answer:
     headers: dict[str, str] = field(default_factory=dict)
 
 
-def json_answer(status: int, value: Any, headers: dict[str, str] | None = None) -> Answer:
+def json_response(status: int, value: Any, headers: dict[str, str] | None = None) -> Response:
     """Build a response with a JSON body."""
-    return Answer(status, JSON, msgspec.json.encode(value) + b"\n", headers or {})
+    return Response(status, JSON, msgspec.json.encode(value) + b"\n", headers or {})
 
 
-def encode(answer: Answer, now_ms: int, *, keep_alive: bool, with_body: bool = True) -> bytes:
+def encode(response: Response, now_ms: int, *, keep_alive: bool, with_body: bool = True) -> bytes:
     """Serialize a response. `now_ms` is wall time. Content-Length is set even if the body is omitted."""
     lines = [
-        f"HTTP/1.1 {answer.status} {REASONS[answer.status]}",
+        f"HTTP/1.1 {response.status} {REASONS[response.status]}",
         f"Date: {http_date(now_ms)}",
-        f"Content-Type: {answer.content_type}",
-        f"Content-Length: {len(answer.body)}",
+        f"Content-Type: {response.content_type}",
+        f"Content-Length: {len(response.body)}",
         "Cache-Control: no-store",
         "X-Content-Type-Options: nosniff",
         f"Connection: {'keep-alive' if keep_alive else 'close'}",
-        *(f"{name}: {value}" for name, value in answer.headers.items()),
+        *(f"{name}: {value}" for name, value in response.headers.items()),
     ]
     head = "\r\n".join(lines).encode("ascii") + b"\r\n\r\n"
-    return head + answer.body if with_body else head
+    return head + response.body if with_body else head
 
 
 def http_date(now_ms: int) -> str:

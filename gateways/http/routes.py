@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from gateways.http.responses import Answer, json_answer
+from gateways.http.responses import Response, json_response
 from node.monitoring.health import Health
 from plait.version import __version__
 
@@ -19,44 +19,44 @@ METHODS = ("GET", "HEAD")
 Scrape = Callable[[], Awaitable[bytes]]
 
 
-class Pages:
+class HttpRoutes:
     """Dispatches requests by path. Also works while the node is starting or stopping."""
 
     def __init__(self, health: Health, scrape: Scrape) -> None:
         self._health = health
         self._scrape = scrape
-        self._pages: dict[str, Callable[[], Awaitable[Answer]]] = {
+        self._handlers: dict[str, Callable[[], Awaitable[Response]]] = {
             "/": self._index,
             "/healthz": self._healthz,
             "/readyz": self._readyz,
             "/metrics": self._metrics,
         }
 
-    async def answer(self, method: str, path: str) -> Answer:
+    async def respond(self, method: str, path: str) -> Response:
         """Return the route's response, or a 404 or 405 error."""
-        page = self._pages.get(path)
-        if page is None:
-            return json_answer(404, {"error": f"there is no page {path}", "pages": list(self._pages)})
+        handler = self._handlers.get(path)
+        if handler is None:
+            return json_response(404, {"error": f"there is no page {path}", "pages": list(self._handlers)})
         if method not in METHODS:
             allowed = ", ".join(METHODS)
-            return json_answer(405, {"error": f"{method} is not allowed: use {allowed}"}, {"Allow": allowed})
-        return await page()
+            return json_response(405, {"error": f"{method} is not allowed: use {allowed}"}, {"Allow": allowed})
+        return await handler()
 
-    async def _index(self) -> Answer:
-        pages = [path for path in self._pages if path != "/"]
-        return json_answer(
-            200, {"broker": "plait", "version": __version__, **self._health.facts(), "pages": pages}
+    async def _index(self) -> Response:
+        pages = [path for path in self._handlers if path != "/"]
+        return json_response(
+            200, {"broker": "plait", "version": __version__, **self._health.details(), "pages": pages}
         )
 
-    async def _healthz(self) -> Answer:
-        return self._verdict("healthy", self._health.ailments())
+    async def _healthz(self) -> Response:
+        return self._health_response("healthy", self._health.liveness_failures())
 
-    async def _readyz(self) -> Answer:
-        return self._verdict("ready", self._health.hindrances())
+    async def _readyz(self) -> Response:
+        return self._health_response("ready", self._health.readiness_failures())
 
-    async def _metrics(self) -> Answer:
-        return Answer(200, METRICS_TYPE, await self._scrape())
+    async def _metrics(self) -> Response:
+        return Response(200, METRICS_TYPE, await self._scrape())
 
-    def _verdict(self, what: str, reasons: list[str]) -> Answer:
-        facts: dict[str, Any] = {what: not reasons, "reasons": reasons, **self._health.facts()}
-        return json_answer(503 if reasons else 200, facts)
+    def _health_response(self, check: str, reasons: list[str]) -> Response:
+        body: dict[str, Any] = {check: not reasons, "reasons": reasons, **self._health.details()}
+        return json_response(503 if reasons else 200, body)

@@ -11,9 +11,9 @@ import structlog
 import trio
 
 from gateways.http.limits import HttpLimits
-from gateways.http.requests import Refusal, Request, RequestReader
-from gateways.http.responses import Answer, encode, json_answer
-from gateways.http.routes import Pages
+from gateways.http.requests import HttpError, Request, RequestReader
+from gateways.http.responses import Response, encode, json_response
+from gateways.http.routes import HttpRoutes
 from replication.runtime.environment import Environment
 
 READ_BYTES = 4 * 1024
@@ -34,16 +34,16 @@ class HttpGateway:
     """Serves HTTP on one address. Call `start`, then `run` in a task until cancelled."""
 
     def __init__(
-        self, env: Environment, pages: Pages, host: str, port: int, limits: HttpLimits | None = None
+        self, env: Environment, routes: HttpRoutes, host: str, port: int, limits: HttpLimits | None = None
     ) -> None:
         self.limits = limits or HttpLimits()
         self._clock = env.clock
         self._network = env.network
-        self._pages = pages
+        self._routes = routes
         self._address = (host, port)
         self._listeners: list[trio.abc.Listener[trio.abc.Stream]] = []
         self._connections: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
-        self._numbers = 0
+        self._last_number = 0
         self._accept_failing = False
 
     @property
@@ -80,16 +80,16 @@ class HttpGateway:
                 await self._clock.sleep_until(self._clock.monotonic_ns() + ACCEPT_BACKOFF_MS * 1_000_000)
                 continue
             self._accept_failing = False
-            self._numbers += 1
-            scope = self._connections[self._numbers] = trio.CancelScope()
+            self._last_number += 1
+            scope = self._connections[self._last_number] = trio.CancelScope()
             if len(self._connections) > self.limits.connections_max:
                 self._connections.popitem(last=False)[1].cancel()
-            nursery.start_soon(self._serve, stream, self._numbers, scope, name="http connection")
+            nursery.start_soon(self._serve, stream, self._last_number, scope, name="http connection")
 
     async def _serve(self, stream: trio.abc.Stream, number: int, scope: trio.CancelScope) -> None:
         try:
             with scope:
-                await self._converse(stream)
+                await self._serve_requests(stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client disconnected
         except Exception as error:  # a bug in one connection must not stop the gateway
@@ -98,36 +98,36 @@ class HttpGateway:
             self._connections.pop(number, None)
             await trio.aclose_forcefully(stream)
 
-    async def _converse(self, stream: trio.abc.Stream) -> None:
+    async def _serve_requests(self, stream: trio.abc.Stream) -> None:
         """Serve requests until the client disconnects, sends a bad request or times out."""
         reader = RequestReader(self.limits)
         while True:
             try:
-                requests = await self._requests(stream, reader)
-            except Refusal as refusal:
-                await self._refuse(stream, refusal)
+                requests = await self._read_requests(stream, reader)
+            except HttpError as refusal:
+                await self._send_error(stream, refusal)
                 return
             for request in requests:
-                await self._answer(stream, request)
+                await self._respond(stream, request)
                 if not request.keep_alive:
                     await _linger(stream)
                     return
-            if reader.refusal is not None:
-                await self._refuse(stream, reader.refusal)
+            if reader.error is not None:
+                await self._send_error(stream, reader.error)
                 return
             if not requests:
                 return
 
-    async def _requests(self, stream: trio.abc.Stream, reader: RequestReader) -> list[Request]:
+    async def _read_requests(self, stream: trio.abc.Stream, reader: RequestReader) -> list[Request]:
         """Read the next requests. Returns an empty list on EOF or idle timeout. Raises HttpError."""
         limits = self.limits
         if not reader.begun:
-            requests, over = await self._read(stream, reader, limits.idle_s, until_begun=True)
-            if requests or over or not reader.begun:
+            requests, eof = await self._read(stream, reader, limits.idle_s, until_begun=True)
+            if requests or eof or not reader.begun:
                 return requests
-        requests, over = await self._read(stream, reader, limits.request_s, until_begun=False)
-        if not requests and not over:
-            raise Refusal(408, f"the request was not complete within {limits.request_s:g} s")
+        requests, eof = await self._read(stream, reader, limits.request_s, until_begun=False)
+        if not requests and not eof:
+            raise HttpError(408, f"the request was not complete within {limits.request_s:g} s")
         return requests
 
     async def _read(
@@ -143,24 +143,24 @@ class HttpGateway:
             return [], True
         return [], False
 
-    async def _answer(self, stream: trio.abc.Stream, request: Request) -> None:
-        answer: Answer | None = None
+    async def _respond(self, stream: trio.abc.Stream, request: Request) -> None:
+        response: Response | None = None
         try:
             with trio.move_on_after(self.limits.answer_s):
-                answer = await self._pages.answer(request.method, request.path)
+                response = await self._routes.respond(request.method, request.path)
         except Exception as error:  # a bug in a handler fails only this request
             _logger.error("page failed", path=request.path, exc_info=error)
-            answer = json_answer(500, {"error": "internal error; see the broker's log"})
-        if answer is None:
-            answer = json_answer(503, {"error": f"the request timed out after {self.limits.answer_s:g} s"})
+            response = json_response(500, {"error": "internal error; see the broker's log"})
+        if response is None:
+            response = json_response(503, {"error": f"the request timed out after {self.limits.answer_s:g} s"})
         data = encode(
-            answer, self._clock.wall_ms(), keep_alive=request.keep_alive, with_body=request.method != "HEAD"
+            response, self._clock.wall_ms(), keep_alive=request.keep_alive, with_body=request.method != "HEAD"
         )
         await self._send(stream, data)
 
-    async def _refuse(self, stream: trio.abc.Stream, refusal: Refusal) -> None:
-        answer = json_answer(refusal.status, {"error": f"{refusal.why}; closing the connection"})
-        await self._send(stream, encode(answer, self._clock.wall_ms(), keep_alive=False))
+    async def _send_error(self, stream: trio.abc.Stream, refusal: HttpError) -> None:
+        response = json_response(refusal.status, {"error": f"{refusal.reason}; closing the connection"})
+        await self._send(stream, encode(response, self._clock.wall_ms(), keep_alive=False))
         await _linger(stream)
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from gateways.native.session import Handler, Session
-from node.broker import Held, Sought, Traced
+from node.broker import PeekQuery, PendingQuery, TraceQuery
 from plait.wire import browse
 
 
 def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
     """Reply with a page of messages."""
-    sought = Sought(
+    query = PeekQuery(
         _subscription(session, request),
         request.order,
         request.priority,
@@ -21,29 +21,31 @@ def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
         request.since_ms,
         request.until_ms,
     )
-    name = session.namespace.full(request.name)
-    session.reply(request.correlation, session.broker.reader.peek(name, request.partition, sought))
+    name = session.namespace.qualify(request.name)
+    session.reply(request.correlation, session.broker.reader.peek(name, request.partition, query))
 
 
 def pending(session: Session, request: browse.Pending, _: memoryview) -> None:
     """Reply with a page of leased ranges."""
-    held = Held(_subscription(session, request), request.offset, request.limit, request.consumer, request.idle_ms)
-    name = session.namespace.full(request.name)
-    session.reply(request.correlation, session.broker.reader.pending(name, request.partition, held))
+    query = PendingQuery(
+        _subscription(session, request), request.offset, request.limit, request.consumer, request.idle_ms
+    )
+    name = session.namespace.qualify(request.name)
+    session.reply(request.correlation, session.broker.reader.pending(name, request.partition, query))
 
 
 def trace(session: Session, request: browse.Trace, _: memoryview) -> None:
     """Reply with the delivery history of a message."""
     names = session.namespace
 
-    query = Traced(_subscription(session, request), request.offset)
-    promise = session.broker.reader.trace(names.full(request.name), request.partition, query)
+    query = TraceQuery(_subscription(session, request), request.offset)
+    promise = session.broker.reader.trace(names.qualify(request.name), request.partition, query)
     session.reply(request.correlation, promise)
 
 
 def _subscription(session: Session, request: browse.Peek | browse.Pending | browse.Trace) -> str:
     """Return the qualified subscription name, or "" for a queue."""
-    return session.namespace.full(request.subscription) if request.subscription else ""
+    return session.namespace.qualify(request.subscription) if request.subscription else ""
 
 
 HANDLERS: dict[int, Handler] = {

@@ -28,7 +28,7 @@ THROTTLE_MS_MAX = 60_000
 """Longest pause in reading that one throttled response can cause."""
 MUTED_HEARTBEAT_S = 0.5
 """Interval of heartbeats to a client whose requests, including PINGs, are not being read."""
-LAST_WORD_S = 1.0
+FINAL_ERROR_S = 1.0
 """Timeout for sending a final ERROR when there is no writer task."""
 LINGER_S = 1.0
 """How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
@@ -38,7 +38,7 @@ LINGER_BYTES_MAX = 64 * 1024 * 1024
 """Maximum input discarded while lingering."""
 
 
-class Household(Protocol):
+class ConnectionOwner(Protocol):
     """The gateway's interface to its connections."""
 
     clock: Clock
@@ -48,16 +48,16 @@ class Household(Protocol):
     def new_session(self, connection: Connection) -> Session:
         """Create the session for a connection."""
 
-    def said_hello(self, connection: Connection) -> None:
+    def on_established(self, connection: Connection) -> None:
         """Cancel the connection's handshake timeout."""
 
-    def timed_out(self, connection: Connection, timeout_s: float) -> None:
+    def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
         """Record a heartbeat timeout."""
 
-    def ended(self, connection: Connection) -> None:
+    def on_closed(self, connection: Connection) -> None:
         """Unregister a closed connection."""
 
-    def defect(self, connection: Connection, error: Exception) -> None:
+    def on_internal_error(self, connection: Connection, error: Exception) -> None:
         """Record an unexpected exception."""
 
 
@@ -66,27 +66,27 @@ class Connection:
 
     __slots__ = (
         "_buffered_bytes",
-        "_household",
         "_last_error",
-        "_quiet_until_ns",
+        "_owner",
         "_reader_wake",
         "_reading",
         "_session",
         "_silent_checks",
         "_stream",
+        "_throttled_until_ns",
         "_writer_wake",
         "number",
     )
 
-    def __init__(self, number: int, stream: trio.abc.Stream, household: Household) -> None:
+    def __init__(self, number: int, stream: trio.abc.Stream, owner: ConnectionOwner) -> None:
         self.number = number
         self._stream = stream
-        self._household = household
+        self._owner = owner
         self._session: Session | None = None
         self._reading = trio.CancelScope()
         self._reader_wake: trio.Event | None = None
         self._writer_wake: trio.Event | None = None
-        self._quiet_until_ns = 0
+        self._throttled_until_ns = 0
         self._buffered_bytes = 0
         self._silent_checks: int | None = None
         """Heartbeat checks since the current read began; None while the socket is not being read."""
@@ -97,18 +97,18 @@ class Connection:
     async def run(self) -> None:
         """Serve the client until it disconnects, violates the protocol, stalls or is shut down."""
         try:
-            if await self._shake_hands():
-                await self._converse()
+            if await self._handshake():
+                await self._serve()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client disconnected
         except Exception as error:  # a bug in one connection must not stop the gateway
-            self._household.defect(self, error)
+            self._owner.on_internal_error(self, error)
         finally:
             self._close_session()
-            self._household.ended(self)
+            self._owner.on_closed(self)
             await trio.aclose_forcefully(self._stream)
 
-    def dismiss(self, error: PlaitError) -> None:
+    def shut_down(self, error: PlaitError) -> None:
         """Finish in-flight requests, send `error`, flush and close."""
         if self._session is not None and self._session.established:
             self._session.finish(error)
@@ -127,13 +127,13 @@ class Connection:
             return
         timeout_s = session.heartbeat_timeout_s
         if self._silent_checks * interval_s >= timeout_s:
-            self._household.timed_out(self, timeout_s)
+            self._owner.on_heartbeat_timeout(self, timeout_s)
             session.end(TimedOut(f"no heartbeat came for {timeout_s:g} s; keep the client's event loop running"))
         self._silent_checks += 1
 
     # session.Driver callbacks
 
-    def output_waits(self) -> None:
+    def output_ready(self) -> None:
         """Wake the writer task."""
         if self._writer_wake is not None:
             self._writer_wake.set()
@@ -146,41 +146,41 @@ class Connection:
     def session_closing(self) -> None:
         """Stop reading and let the writer flush."""
         self._reading.cancel()
-        self.output_waits()
+        self.output_ready()
 
-    def defect(self, error: Exception) -> None:
+    def on_internal_error(self, error: Exception) -> None:
         """Report an unexpected exception to the gateway."""
-        self._household.defect(self, error)
+        self._owner.on_internal_error(self, error)
 
     # before HELLO
 
-    async def _shake_hands(self) -> bool:
+    async def _handshake(self) -> bool:
         with self._reading:
             while data := await self._stream.receive_some(HANDSHAKE_READ_BYTES):
                 if self._session is None:
-                    self._session = self._household.new_session(self)
-                self._take(self._session, data)
+                    self._session = self._owner.new_session(self)
+                self._feed(self._session, data)
                 if self._session.established:
-                    self._household.said_hello(self)
+                    self._owner.on_established(self)
                     return True
         session = self._session
         if self._last_error is not None:
-            session = session or self._household.new_session(self)
+            session = session or self._owner.new_session(self)
             session.end(self._last_error)
         if session is not None and session.closing:
-            await self._last_word(session)
+            await self._send_final_error(session)
         return False
 
-    async def _last_word(self, session: Session) -> None:
-        with trio.move_on_after(LAST_WORD_S):
-            while data := session.outbox.take():
+    async def _send_final_error(self, session: Session) -> None:
+        with trio.move_on_after(FINAL_ERROR_S):
+            while data := session.write_buffer.take():
                 await self._stream.send_all(data)
         if session.bytes_received:
             await self._linger()
 
     # after HELLO
 
-    async def _converse(self) -> None:
+    async def _serve(self) -> None:
         session = self._session
         assert session is not None, "the handshake creates the session"
         self._reading = trio.CancelScope()  # the handshake's scope may have been cancelled just after HELLO
@@ -190,7 +190,7 @@ class Connection:
             with self._reading:
                 await self._read(session)
             if session.closing:
-                with trio.move_on_after(self._household.limits.shutdown_flush_s):
+                with trio.move_on_after(self._owner.limits.shutdown_flush_s):
                     await flushed.wait()
             nursery.cancel_scope.cancel()
         if session.closing:
@@ -199,7 +199,7 @@ class Connection:
     async def _read(self, session: Session) -> None:
         """Read until the client disconnects or the session closes."""
         size_bytes = READ_BYTES_MIN
-        await self._work_off(session)
+        await self._process_buffered(session)
         while not session.closing:
             self._silent_checks = 0
             try:
@@ -209,42 +209,42 @@ class Connection:
             if not data:
                 return
             size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)
-            if session.throttle_ms or self._quiet_until_ns:
+            if session.throttle_ms or self._throttled_until_ns:
                 await self._until_reading(session)
-            self._take(session, data)
+            self._feed(session, data)
             if session.reading_paused or session.throttle_ms:
-                await self._work_off(session)
+                await self._process_buffered(session)
 
     async def _receive(self, session: Session, size_bytes: int) -> bytes | bytearray:
         """Read from the socket. Returns b"" if the client disconnected or stalled mid-frame."""
         try:
             if not session.mid_frame:
                 return await self._stream.receive_some(size_bytes)
-            with trio.move_on_after(self._household.limits.frame_stall_s):
+            with trio.move_on_after(self._owner.limits.frame_stall_s):
                 return await self._stream.receive_some(size_bytes)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             return b""
-        self._household.counters.connections_stalled += 1
-        limit_s = self._household.limits.frame_stall_s
+        self._owner.counters.connections_stalled += 1
+        limit_s = self._owner.limits.frame_stall_s
         session.end(TimedOut(f"the rest of a frame did not arrive within {limit_s:g} s"))
         return b""
 
-    def _take(self, session: Session, data: bytes | bytearray) -> None:
+    def _feed(self, session: Session, data: bytes | bytearray) -> None:
         """Feed input to the session and enforce the gateway-wide limit on buffered input."""
-        counters = self._household.counters
+        counters = self._owner.counters
         counters.bytes_received += len(data)
         session.receive(data)
         self._account(session.buffered_bytes)
-        limit = self._household.limits.input_bytes_max
+        limit = self._owner.limits.input_bytes_max
         if counters.input_bytes_now > limit and session.mid_frame:
             session.end(LimitReached(f"more than {limit} bytes of unfinished frames are waiting in this broker"))
             self._account(session.buffered_bytes)
 
     def _account(self, buffered_bytes: int) -> None:
-        self._household.counters.input_bytes_now += buffered_bytes - self._buffered_bytes
+        self._owner.counters.input_bytes_now += buffered_bytes - self._buffered_bytes
         self._buffered_bytes = buffered_bytes
 
-    async def _work_off(self, session: Session) -> None:
+    async def _process_buffered(self, session: Session) -> None:
         """Process buffered requests, waiting whenever backpressure applies."""
         while not session.closing:
             await self._until_reading(session)
@@ -259,19 +259,21 @@ class Connection:
             with trio.move_on_after(MUTED_HEARTBEAT_S if session.heartbeat_timeout_s else math.inf):
                 await self._until_unmuted(session)
                 return
-            if not (session.closing or session.outbox.size_bytes):
-                session.outbox.append(messages.ok(0))
+            if not (session.closing or session.write_buffer.size_bytes):
+                session.write_buffer.append(messages.ok(0))
 
     async def _until_unmuted(self, session: Session) -> None:
-        clock = self._household.clock
+        clock = self._owner.clock
         while not session.closing:
             if session.throttle_ms:
                 throttle_ms = min(session.take_throttle_ms(), THROTTLE_MS_MAX)
-                self._quiet_until_ns = max(self._quiet_until_ns, clock.monotonic_ns() + throttle_ms * 1_000_000)
-            if self._quiet_until_ns:
-                await clock.sleep_until(self._quiet_until_ns)
+                self._throttled_until_ns = max(
+                    self._throttled_until_ns, clock.monotonic_ns() + throttle_ms * 1_000_000
+                )
+            if self._throttled_until_ns:
+                await clock.sleep_until(self._throttled_until_ns)
                 if not session.throttle_ms:
-                    self._quiet_until_ns = 0
+                    self._throttled_until_ns = 0
             elif session.reading_paused:
                 self._reader_wake = trio.Event()
                 await self._reader_wake.wait()
@@ -281,8 +283,8 @@ class Connection:
 
     async def _write(self, session: Session, flushed: trio.Event, connection_scope: trio.CancelScope) -> None:
         """Send buffered output until the session is closing and the buffer is empty."""
-        counters = self._household.counters
-        outbox = session.outbox
+        counters = self._owner.counters
+        outbox = session.write_buffer
         try:
             while True:
                 data = outbox.take()
@@ -303,7 +305,7 @@ class Connection:
             connection_scope.cancel()
 
     async def _send(self, data: bytes | bytearray | memoryview) -> None:
-        with trio.fail_after(self._household.limits.send_stall_s):
+        with trio.fail_after(self._owner.limits.send_stall_s):
             await self._stream.send_all(data)
 
     async def _linger(self) -> None:

@@ -31,14 +31,14 @@ CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive"
 class _Consumer:
     """One consumer tag. The consumer is still attaching while it has no `attachment` and is not `closed`."""
 
-    __slots__ = ("_consumers", "attachment", "over", "probe", "promise", "tag")
+    __slots__ = ("_consumers", "attachment", "closed", "probe", "promise", "tag")
 
-    def __init__(self, consumers: Consumers, tag: int) -> None:
+    def __init__(self, consumers: SessionConsumers, tag: int) -> None:
         self._consumers = consumers
         self.tag = tag
         self.promise: Promise[Attachment] | None = None
         self.attachment: Attachment | None = None
-        self.over = False
+        self.closed = False
         self.probe = False
         """The client answers an empty DELIVER when its program is ready for more."""
 
@@ -46,9 +46,9 @@ class _Consumer:
         """Handle the result of the attach request."""
         attachment = promise.value
         if attachment is None:
-            self.over = True
+            self.closed = True
             self._consumers.forget(self)
-        elif self.over:
+        elif self.closed:
             attachment.detach()
         else:
             self.attachment = attachment
@@ -58,19 +58,19 @@ class _Consumer:
 
     def deliver(self, partition: int, runs: Sequence[Leased]) -> None:
         """Forward leased records to the client. Never raises."""
-        if not self.over:
+        if not self.closed:
             self._consumers.deliver(self.tag, partition, runs)
 
-    def gone(self, error: PlaitError) -> None:
+    def on_closed(self, error: PlaitError) -> None:
         """Notify the client that the broker ended this consumer. Never raises."""
-        if not self.over:
-            self._consumers.gone(self, error)
+        if not self.closed:
+            self._consumers.on_closed(self, error)
 
     def detach(
         self, *, cancelled: bool = False, seen: dict[int, tuple[int, int]] | None = None, excused: bool = False
     ) -> Promise[None] | None:
         """End the consumer; see `Attachment.detach`. If it is still attaching, return None and detach later."""
-        self.over = True
+        self.closed = True
         if self.attachment is not None:
             return self.attachment.detach(cancelled=cancelled, seen=seen, excused=excused)
         if self.promise is not None:
@@ -78,7 +78,7 @@ class _Consumer:
         return None
 
 
-class Consumers:
+class SessionConsumers:
     """All consumers of one connection."""
 
     __slots__ = ("_by_tag", "_client", "_deliver_bytes_max", "_session", "_stalled", "paused")
@@ -108,11 +108,11 @@ class Consumers:
         options = dict(_options(request.options))
         consumer.probe = options.pop("probe", False)
         promise = session.broker.consumers.attach(
-            session.namespace.full(request.name),
-            session.namespace.full(request.subscription) if request.subscription else "",
+            session.namespace.qualify(request.name),
+            session.namespace.qualify(request.subscription) if request.subscription else "",
             ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options),
             consumer.deliver,
-            consumer.gone,
+            consumer.on_closed,
         )
         self._by_tag[request.tag] = consumer
         consumer.promise = promise
@@ -132,7 +132,7 @@ class Consumers:
         self._session.counters.settles += 1
         items = list(request.ranges)
         promise = attachment.settle(request.partition, request.action, request.span_ms, items)
-        self._session.answer_later(correlation, promise, settled)
+        self._session.reply_with(correlation, promise, settled)
 
     def flow(self, request: messages.Flow) -> None:
         """Stop or resume new leases. Raises NotFound for a tag without a consumer."""
@@ -140,7 +140,7 @@ class Consumers:
         if attachment is None:
             raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
         attachment.throttle(request.throttled)
-        self._session.outbox.append(messages.ok(request.correlation))
+        self._session.write_buffer.append(messages.ok(request.correlation))
 
     def claim(self, request: Claim) -> None:
         """Transfer other consumers' leases to a consumer, once it is attached. Raises Unavailable."""
@@ -157,9 +157,9 @@ class Consumers:
             elif not claimed.abandoned:
                 attachment.claim(
                     request.partition, request.ranges, request.idle_ms, request.limit, request.counts
-                ).then(claimed.take)
+                ).then(claimed.complete_from)
 
-        self._session.answer_later(request.correlation, claimed, _claimed(request.correlation))
+        self._session.reply_with(request.correlation, claimed, _claimed(request.correlation))
         consumer.promise.then(attached)
 
     def cancel(self, request: messages.Cancel) -> None:
@@ -169,7 +169,7 @@ class Consumers:
         seen = None if request.seen is None else {each[0]: (each[1], each[2]) for each in request.seen}
         promise = consumer.detach(cancelled=True, seen=seen)
         if promise is None:
-            self._session.outbox.append(messages.ok(request.correlation))
+            self._session.write_buffer.append(messages.ok(request.correlation))
         else:
             self._session.reply_empty(request.correlation, promise)
 
@@ -177,21 +177,23 @@ class Consumers:
         """Queue DELIVER frames without copying the records. Never raises."""
         session = self._session
         try:
-            for some in self._parcels(runs):
+            for chunk in self._chunks(runs):
                 session.counters.deliveries += 1
-                session.outbox.append(messages.deliver(tag, partition, some))
+                session.write_buffer.append(messages.deliver(tag, partition, chunk))
             session.counters.records_delivered += sum(leased.run.count for leased in runs)
         except Exception as error:  # this runs in the partition actor, which a gateway bug must not stop
             session.fail(error)
 
-    def gone(self, consumer: _Consumer, error: PlaitError) -> None:
+    def on_closed(self, consumer: _Consumer, error: PlaitError) -> None:
         """Free a consumer's tag and tell the client why the consumer ended. Never raises."""
-        consumer.over = True
+        consumer.closed = True
         self.forget(consumer)
         try:
-            self._session.outbox.append(messages.consumer_gone(consumer.tag, self._session.namespace.error(error)))
-        except Exception as defect:  # as in `deliver`
-            self._session.fail(defect)
+            self._session.write_buffer.append(
+                messages.consumer_gone(consumer.tag, self._session.namespace.error(error))
+            )
+        except Exception as unexpected:  # as in `deliver`
+            self._session.fail(unexpected)
 
     def stall(self, consumer: _Consumer, attachment: Attachment) -> bool:
         """Handle a lease timeout. Returns whether deliveries stop until `on_request` sees client activity.
@@ -200,13 +202,13 @@ class Consumers:
         puts messages at risk.
         """
         if consumer.probe:
-            self._session.outbox.append(messages.deliver(consumer.tag, 0, []))
+            self._session.write_buffer.append(messages.deliver(consumer.tag, 0, []))
         elif not attachment.limits_deliveries:
             return False
         self._stalled[consumer] = attachment
         return True
 
-    def heard(self, request: messages.Request) -> None:
+    def on_request(self, request: messages.Request) -> None:
         """Resume stalled consumers: after their own SETTLE or CLAIM, or any request if they cannot be probed."""
         for consumer in list(self._stalled) if self._stalled else ():
             if not consumer.probe or (
@@ -246,22 +248,22 @@ class Consumers:
             raise NotFound(f"there is no consumer with tag {tag} on this connection; nothing was done")
         return consumer
 
-    def _parcels(self, runs: Sequence[Leased]) -> Iterator[Sequence[Leased]]:
+    def _chunks(self, runs: Sequence[Leased]) -> Iterator[Sequence[Leased]]:
         """Group runs into chunks that each fit in one frame."""
-        most = min(DELIVER_BYTES, self._deliver_bytes_max)
-        portion: list[Leased] = []
+        max_bytes = min(DELIVER_BYTES, self._deliver_bytes_max)
+        chunk: list[Leased] = []
         size_bytes = 0
-        for leased in self._that_fit(runs):
+        for leased in self._split_oversized(runs):
             length = len(leased.run.body)
-            if portion and (size_bytes + length > most or len(portion) == DELIVER_RUNS_MAX):
-                yield portion
-                portion, size_bytes = [], 0
-            portion.append(leased)
+            if chunk and (size_bytes + length > max_bytes or len(chunk) == DELIVER_RUNS_MAX):
+                yield chunk
+                chunk, size_bytes = [], 0
+            chunk.append(leased)
             size_bytes += length
-        if portion:
-            yield portion
+        if chunk:
+            yield chunk
 
-    def _that_fit(self, runs: Sequence[Leased]) -> Iterator[Leased]:
+    def _split_oversized(self, runs: Sequence[Leased]) -> Iterator[Leased]:
         for leased in runs:
             if len(leased.run.body) <= self._deliver_bytes_max:
                 yield leased
@@ -269,9 +271,9 @@ class Consumers:
                 yield from split_run(leased, self._deliver_bytes_max)
 
 
-def _options(given: dict[str, Any]) -> dict[str, Any]:
+def _options(options: dict[str, Any]) -> dict[str, Any]:
     """Validate the options of CONSUME. Raises BadRequest."""
-    for name, value in given.items():
+    for name, value in options.items():
         check = CONSUME_OPTIONS.get(name)
         if check is None:
             raise BadRequest(f"CONSUME has no option {name!r:.60}; nothing was done")
@@ -279,14 +281,14 @@ def _options(given: dict[str, Any]) -> dict[str, Any]:
             check(value)
         except ValueError as error:
             raise BadRequest(f"CONSUME: option {name} {error}; nothing was done") from None
-    return given
+    return options
 
 
 def _claimed(correlation: int) -> Callable[[tuple[int, Sequence[Sequence[int]]]], list[Buffer]]:
-    def answer(value: tuple[int, Sequence[Sequence[int]]]) -> list[Buffer]:
+    def encode(value: tuple[int, Sequence[Sequence[int]]]) -> list[Buffer]:
         return messages.ok(correlation, {"ranges": [[first, last] for first, last, _ in value[1]]})
 
-    return answer
+    return encode
 
 
 def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
@@ -299,7 +301,7 @@ def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
         last = first
         while last + 1 < run.count and starts[last + 2] - starts[first] <= max_bytes:
             last += 1
-        piece = RecordRun(
+        chunk = RecordRun(
             run.base_offset,
             run.base_timestamp_ms,
             run.append_time,
@@ -307,5 +309,5 @@ def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
             last - first + 1,
             body[starts[first] : starts[last + 1]],
         )
-        yield Delivered(leased.lease_id, leased.deliveries, piece)
+        yield Delivered(leased.lease_id, leased.deliveries, chunk)
         first = last + 1

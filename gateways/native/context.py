@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeVar
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.namespace import Namespace
-from gateways.native.write_buffer import Outbox
+from gateways.native.write_buffer import WriteBuffer
 from node.broker import Broker
 from plait.wire import Buffer
 from replication.runtime.actor import Promise
@@ -23,25 +23,25 @@ class SessionContext(Protocol):
     limits: GatewayLimits
     counters: Counters
     namespace: Namespace
-    outbox: Outbox
+    write_buffer: WriteBuffer
     closing: bool
 
     def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
         """Send an OK without fields when the promise resolves."""
 
-    def answer_later(
+    def reply_with(
         self,
         correlation: int,
         promise: Promise[T],
         encode: Callable[[T], Sequence[Buffer]],
-        waits: bool = False,
+        long_poll: bool = False,
     ) -> None:
         """Send the frame that `encode` builds from the promise's result."""
 
-    def answer_error(self, correlation: int, error: Exception) -> None:
+    def reply_error(self, correlation: int, error: Exception) -> None:
         """Send an ERROR response."""
 
-    def answered(self) -> None:
+    def on_replied(self) -> None:
         """Re-evaluate backpressure and shutdown after a response."""
 
     def throttle(self, throttle_ms: int) -> None:

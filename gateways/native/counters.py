@@ -33,10 +33,10 @@ class Counters:
     """ERROR frames."""
     errors_by_code: dict[str, int] = field(default_factory=dict)
     """ERROR frames by error code."""
-    defects: int = 0
+    internal_errors: int = 0
     """Unexpected exceptions in sessions; each one is in the log."""
 
-    def failed(self, code: str) -> None:
+    def count_error(self, code: str) -> None:
         """Count an ERROR frame."""
         self.errors += 1
         self.errors_by_code[code] = self.errors_by_code.get(code, 0) + 1

@@ -15,92 +15,96 @@ from gateways.native.context import SessionContext
 from node.broker import Fetched
 from replication.runtime.actor import Promise
 
-Ask = Callable[[int, int, int], Promise["Fetched"]]
+ReadBatches = Callable[[int, int, int], Promise["Fetched"]]
 """Fetches (offset, max_bytes, wait_ms). The first batch may exceed `max_bytes`; 0 only polls for records."""
 
 
-class Fetching:
+class FetchBudget:
     """The read budget and queue shared by a connection's fetches."""
 
-    __slots__ = ("_going_on", "_line", "_session", "asking", "reading", "reads_max")
+    __slots__ = ("_draining", "_queue", "_session", "direct_reads", "queued_reads", "reads_max")
 
     def __init__(self, session: SessionContext) -> None:
         self._session = session
-        self._line: deque[Callable[[], None]] = deque()
-        self._going_on = False
+        self._queue: deque[Callable[[], None]] = deque()
+        self._draining = False
         self.reads_max = max(1, session.limits.fetch_in_flight_bytes // session.broker.limits.max_batch_bytes // 2)
-        self.asking = 0
+        self.direct_reads = 0
         """Direct fetches in flight."""
-        self.reading = 0
+        self.queued_reads = 0
         """Reads in flight that went through the queue."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether another direct fetch may start."""
-        return self.asking < self.reads_max and not self._session.outbox.crowded
+        return self.direct_reads < self.reads_max and not self._session.write_buffer.full
 
-    def stand_in_line(self, read: Callable[[], None]) -> None:
+    def enqueue(self, read: Callable[[], None]) -> None:
         """Queue `read` until the budget allows it."""
-        self._line.append(read)
-        self.go_on()
+        self._queue.append(read)
+        self.drain()
 
-    def go_on(self) -> None:
+    def drain(self) -> None:
         """Start queued reads while the budget and the write buffer have capacity."""
-        if self._going_on:
+        if self._draining:
             return  # re-entered by a read that completed synchronously
         session = self._session
-        self._going_on = True
+        self._draining = True
         try:
-            while self._line and self.reading < self.reads_max and not (session.outbox.crowded or session.closing):
-                self._line.popleft()()
+            while (
+                self._queue
+                and self.queued_reads < self.reads_max
+                and not (session.write_buffer.full or session.closing)
+            ):
+                self._queue.popleft()()
         finally:
-            self._going_on = False
+            self._draining = False
 
 
 class Fetch:
     """One FETCH request. Each of its reads holds budget until the next call or `release`."""
 
-    __slots__ = ("_ask", "_asks", "_fetching", "_max_bytes", "_reads")
+    __slots__ = ("_budget", "_holds_direct", "_holds_queued", "_max_bytes", "_read_batches")
 
-    def __init__(self, fetching: Fetching, ask: Ask, max_bytes: int) -> None:
-        self._fetching = fetching
-        self._ask = ask
+    def __init__(self, budget: FetchBudget, read_batches: ReadBatches, max_bytes: int) -> None:
+        self._budget = budget
+        self._read_batches = read_batches
         self._max_bytes = max(1, max_bytes)
-        self._asks = self._reads = False
+        self._holds_direct = self._holds_queued = False
 
     def __call__(self, offset: int, wait_ms: int) -> Promise[Fetched]:
         """Read batches from `offset`, waiting up to `wait_ms` for the first."""
-        self.over()
-        if self._fetching.has_room:
-            self._asks = True
-            self._fetching.asking += 1
-            return self._ask(offset, self._max_bytes, wait_ms)
+        self.release()
+        if self._budget.has_capacity:
+            self._holds_direct = True
+            self._budget.direct_reads += 1
+            return self._read_batches(offset, self._max_bytes, wait_ms)
         promise: Promise[Fetched] = Promise()
-        looked = self._ask(offset, 0, wait_ms)
-        promise.when_abandoned(looked.abandon)
-        looked.then(partial(self._looked, offset, promise))
+        poll = self._read_batches(offset, 0, wait_ms)
+        promise.when_abandoned(poll.abandon)
+        poll.then(partial(self._on_polled, offset, promise))
         return promise
 
-    def over(self) -> None:
+    def release(self) -> None:
         """Release the budget once the batches are in the write buffer or dropped."""
-        if self._asks or self._reads:
-            self._fetching.asking -= self._asks
-            self._fetching.reading -= self._reads
-            self._asks = self._reads = False
-            self._fetching.go_on()
+        if self._holds_direct or self._holds_queued:
+            self._budget.direct_reads -= self._holds_direct
+            self._budget.queued_reads -= self._holds_queued
+            self._holds_direct = self._holds_queued = False
+            self._budget.drain()
 
-    def _looked(self, offset: int, promise: Promise[Fetched], looked: Promise[Fetched]) -> None:
-        found = looked.value
+    def _on_polled(self, offset: int, promise: Promise[Fetched], poll: Promise[Fetched]) -> None:
+        found = poll.value
         if found is None or found.batches or found.end_offset <= offset:  # older nodes always return a batch
-            promise.take(looked)
+            promise.complete_from(poll)
         else:
-            self._fetching.stand_in_line(partial(self._read, offset, promise))
+            self._budget.enqueue(partial(self._read, offset, promise))
 
     def _read(self, offset: int, promise: Promise[Fetched]) -> None:
         if promise.abandoned:
             return
-        self._reads = True
-        self._fetching.reading += 1
-        read = self._ask(offset, self._max_bytes, 0)
+        self._holds_queued = True
+        self._budget.queued_reads += 1
+        read = self._read_batches(offset, self._max_bytes, 0)
         promise.when_abandoned(read.abandon)
-        read.then(promise.take)
+        read.then(promise.complete_from)

@@ -34,9 +34,9 @@ PREFETCH_RECORDS_MAX = 100_000
 """Maximum prefetch of a consumer. A larger value gets `bad_request`."""
 TRANSACTIONS_MAX = 1_000
 """Maximum open transactions per connection. Further ones get `limit_reached`."""
-OUTBOX_BYTES_HIGH = 4 * 1024 * 1024
+WRITE_BUFFER_BYTES_HIGH = 4 * 1024 * 1024
 """High watermark of the write buffer, above which deliveries and reading pause."""
-OUTBOX_BYTES_LOW = 1 * 1024 * 1024
+WRITE_BUFFER_BYTES_LOW = 1 * 1024 * 1024
 """Low watermark of the write buffer, below which deliveries and reading resume."""
 INPUT_BYTES_MAX = 256 * 1024 * 1024
 """Maximum bytes of partial frames on all connections. The one that exceeds it is closed with `limit_reached`."""
@@ -64,8 +64,8 @@ class GatewayLimits:
     consumers_max: int = CONSUMERS_MAX
     prefetch_records_max: int = PREFETCH_RECORDS_MAX
     transactions_max: int = TRANSACTIONS_MAX
-    outbox_bytes_high: int = OUTBOX_BYTES_HIGH
-    outbox_bytes_low: int = OUTBOX_BYTES_LOW
+    outbox_bytes_high: int = WRITE_BUFFER_BYTES_HIGH
+    outbox_bytes_low: int = WRITE_BUFFER_BYTES_LOW
     input_bytes_max: int = INPUT_BYTES_MAX
     send_stall_s: float = SEND_STALL_S
     shutdown_flush_s: float = SHUTDOWN_FLUSH_S

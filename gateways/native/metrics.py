@@ -9,8 +9,12 @@ CONNECTIONS = Metric("native_connections", "gauge", "Open client connections.")
 ACCEPTED = Metric("native_connections_accepted_total", "counter", "Connections accepted.")
 REFUSED = Metric("native_connections_refused_total", "counter", "Connections refused at the connection limit.")
 STALLED = Metric("native_connections_stalled_total", "counter", "Connections closed for stalled I/O.")
-LATE = Metric("native_handshakes_late_total", "counter", "Connections that did not send HELLO in time.")
-SILENT = Metric("native_heartbeat_timeouts_total", "counter", "Connections closed for missing heartbeats.")
+HANDSHAKE_TIMEOUTS = Metric(
+    "native_handshakes_late_total", "counter", "Connections that did not send HELLO in time."
+)
+HEARTBEAT_TIMEOUTS = Metric(
+    "native_heartbeat_timeouts_total", "counter", "Connections closed for missing heartbeats."
+)
 RECEIVED = Metric("native_received_bytes_total", "counter", "Bytes received from clients.")
 SENT = Metric("native_sent_bytes_total", "counter", "Bytes sent to clients.")
 PUBLISHES = Metric("native_publishes_total", "counter", "PUBLISH requests.")
@@ -21,7 +25,7 @@ DELIVERIES = Metric("native_deliveries_total", "counter", "DELIVER frames.")
 DELIVERED = Metric("native_delivered_records_total", "counter", "Records delivered to consumers.")
 SETTLES = Metric("native_settles_total", "counter", "SETTLE requests.")
 ERRORS = Metric("native_errors_total", "counter", "ERROR answers.", ("code",))
-DEFECTS = Metric("native_defects_total", "counter", "Internal errors in client sessions; see the log.")
+INTERNAL_ERRORS = Metric("native_defects_total", "counter", "Internal errors in client sessions; see the log.")
 
 
 def put(page: Page, counters: Counters) -> None:
@@ -30,8 +34,8 @@ def put(page: Page, counters: Counters) -> None:
     page.put(ACCEPTED, counters.connections_accepted)
     page.put(REFUSED, counters.connections_refused)
     page.put(STALLED, counters.connections_stalled)
-    page.put(LATE, counters.handshakes_late)
-    page.put(SILENT, counters.heartbeat_timeouts)
+    page.put(HANDSHAKE_TIMEOUTS, counters.handshakes_late)
+    page.put(HEARTBEAT_TIMEOUTS, counters.heartbeat_timeouts)
     page.put(RECEIVED, counters.bytes_received)
     page.put(SENT, counters.bytes_sent)
     page.put(PUBLISHES, counters.publishes)
@@ -43,4 +47,4 @@ def put(page: Page, counters: Counters) -> None:
     page.put(SETTLES, counters.settles)
     for code, count in counters.errors_by_code.items():
         page.put(ERRORS, count, code)
-    page.put(DEFECTS, counters.defects)
+    page.put(INTERNAL_ERRORS, counters.internal_errors)

@@ -37,7 +37,7 @@ class Namespace:
         self._pattern = re.compile(rf"(?<![A-Za-z0-9._-]){re.escape(self.prefix)}(?=[A-Za-z0-9._-])")
         self._cache: dict[str, str] = {}
 
-    def full(self, name: str) -> str:
+    def qualify(self, name: str) -> str:
         """Add the prefix to a client's name, without validating it. An empty name stays empty."""
         if not self.prefix or not name:
             return name
@@ -48,7 +48,7 @@ class Namespace:
             found = self._cache[name] = self.prefix + name
         return found
 
-    def short(self, name: str) -> str:
+    def unqualify(self, name: str) -> str:
         """Remove the prefix from a broker's name."""
         return name.removeprefix(self.prefix)
 
@@ -56,13 +56,13 @@ class Namespace:
         """Return whether a broker's name is in this namespace."""
         return name.startswith(self.prefix)
 
-    def settings(self, settings: dict[str, Any]) -> dict[str, Any]:
+    def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Add the prefix to the names in a client's settings."""
-        return self._with_names(settings, self.full) if self.prefix else settings
+        return self._with_names(settings, self.qualify) if self.prefix else settings
 
-    def short_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
+    def unqualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
         """Remove the prefix from the names in the broker's settings."""
-        return self._with_names(settings, self.short)
+        return self._with_names(settings, self.unqualify)
 
     def text(self, text: str) -> str:
         """Remove the prefix from names in a human-readable message, and truncate the message."""
@@ -72,14 +72,14 @@ class Namespace:
 
     def error(self, error: PlaitError) -> PlaitError:
         """Copy an error with prefixes removed and details converted to encodable values."""
-        details = {key: self._plain(value) for key, value in error.details.items()}
+        details = {key: self._encodable(value) for key, value in error.details.items()}
         return type(error)(self.text(error.message), **details)
 
-    def _plain(self, value: Any) -> Any:
+    def _encodable(self, value: Any) -> Any:
         if value is None or isinstance(value, bool | int | float):
             return value
         if isinstance(value, list | tuple):
-            return [self._plain(item) for item in value]
+            return [self._encodable(item) for item in value]
         return self.text(str(value))
 
     @staticmethod

@@ -16,7 +16,7 @@ from plait.wire import Buffer, messages
 from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise, rejected
 
-LANES_KEPT = 1_024
+RESPONSE_QUEUES_KEPT = 1_024
 """Number of response queues per connection at which the idle ones are dropped."""
 PINNED_BYTES_FACTOR = 4
 """A batch is copied if its receive buffer is more than this many times larger. Otherwise a small cached batch
@@ -24,7 +24,7 @@ would keep the whole buffer in memory.
 """
 
 
-class _Waiting:
+class _PendingPublish:
     """A publish that awaits its response."""
 
     __slots__ = ("correlation", "promise", "size_bytes")
@@ -35,36 +35,36 @@ class _Waiting:
         self.size_bytes = size_bytes
 
 
-class _Lane:
+class _ResponseQueue:
     """The publishes to one partition, in the order of the requests."""
 
-    __slots__ = ("_name", "_publishing", "waiting")
+    __slots__ = ("_name", "_pipeline", "waiting")
 
-    def __init__(self, publishing: Publishing, name: str) -> None:
-        self._publishing = publishing
+    def __init__(self, pipeline: PublishPipeline, name: str) -> None:
+        self._pipeline = pipeline
         self._name = name
-        self.waiting: deque[_Waiting] = deque()
+        self.waiting: deque[_PendingPublish] = deque()
 
     def done(self, _: Promise[Published]) -> None:
         """Send the responses that are ready at the head of the queue."""
         waiting = self.waiting
         while waiting and waiting[0].promise.done:
-            self._publishing.answer(waiting.popleft(), self._name)
+            self._pipeline.respond(waiting.popleft(), self._name)
 
 
-class Publishing:
+class PublishPipeline:
     """The in-flight publishes of one connection."""
 
-    __slots__ = ("_client", "_lanes", "_publish", "_session", "in_flight_bytes", "pending", "tells_leaders")
+    __slots__ = ("_client", "_publish", "_queues", "_session", "in_flight_bytes", "leader_hints", "pending")
 
     def __init__(self, session: SessionContext, client: str) -> None:
         self._session = session
         self._client = client
         self._publish = session.broker.publisher.publish
-        self._lanes: dict[tuple[str, int], _Lane] = {}
+        self._queues: dict[tuple[str, int], _ResponseQueue] = {}
         self.in_flight_bytes = 0
         self.pending = 0
-        self.tells_leaders = False
+        self.leader_hints = False
         """Whether the client asked for leader hints in publish responses."""
 
     def publish(self, correlation: int, name: str, partition: int, batch: memoryview, wait_ms: int) -> None:
@@ -82,11 +82,11 @@ class Publishing:
         self.in_flight_bytes += size_bytes
         self.pending += 1
         key = (name, partition)
-        lane = self._lanes.get(key) or self._open_lane(key)
-        lane.waiting.append(_Waiting(correlation, promise, size_bytes))
-        promise.then(lane.done)
+        queue = self._queues.get(key) or self._open_queue(key)
+        queue.waiting.append(_PendingPublish(correlation, promise, size_bytes))
+        promise.then(queue.done)
 
-    def answer(self, waiting: _Waiting, name: str) -> None:
+    def respond(self, waiting: _PendingPublish, name: str) -> None:
         """Send the response to a publish. Never raises."""
         self.in_flight_bytes -= waiting.size_bytes
         self.pending -= 1
@@ -96,25 +96,25 @@ class Publishing:
         promise = waiting.promise
         try:
             if promise.error is not None:
-                session.answer_error(waiting.correlation, promise.error)
+                session.reply_error(waiting.correlation, promise.error)
             else:
-                session.outbox.append(self._ok(waiting.correlation, name, promise.result()))
-            session.answered()
+                session.write_buffer.append(self._ok(waiting.correlation, name, promise.result()))
+            session.on_replied()
         except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
             session.fail(error)
 
     def abandon(self) -> None:
         """Abandon all in-flight publishes after a disconnect."""
-        for lane in self._lanes.values():
-            for waiting in lane.waiting:
+        for queue in self._queues.values():
+            for waiting in queue.waiting:
                 waiting.promise.abandon()
-        self._lanes.clear()
+        self._queues.clear()
 
     def _ok(self, correlation: int, name: str, published: Published) -> list[Buffer]:
         if published.throttle_ms > 0:
             self._session.throttle(published.throttle_ms)
         leader: tuple[Any, ...] = ()
-        if self.tells_leaders:
+        if self.leader_hints:
             leader = self._session.broker.publisher.leader_elsewhere(name, published.partition)
         return messages.ok(
             correlation,
@@ -126,8 +126,8 @@ class Publishing:
             *leader,
         )
 
-    def _open_lane(self, key: tuple[str, int]) -> _Lane:
-        if len(self._lanes) >= LANES_KEPT:
-            self._lanes = {key: lane for key, lane in self._lanes.items() if lane.waiting}
-        lane = self._lanes[key] = _Lane(self, key[0])
-        return lane
+    def _open_queue(self, key: tuple[str, int]) -> _ResponseQueue:
+        if len(self._queues) >= RESPONSE_QUEUES_KEPT:
+            self._queues = {key: queue for key, queue in self._queues.items() if queue.waiting}
+        queue = self._queues[key] = _ResponseQueue(self, key[0])
+        return queue

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from gateways.native.session import Handler, Session
-from node.broker import ANY_NUMBER, Order
+from node.broker import NO_LIMIT, RedriveSpec
 from plait.wire import Buffer, messages
 from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
 
@@ -15,36 +15,36 @@ def claim(session: Session, request: Claim, _: memoryview) -> None:
 
 def purge(session: Session, request: Purge, _: memoryview) -> None:
     """Purge a queue and reply with the number of removed messages."""
-    name = session.namespace.full(request.name)
+    name = session.namespace.qualify(request.name)
 
     def purged(records: int) -> list[Buffer]:
         return messages.ok(request.correlation, {"records": records})
 
     promise = session.broker.queues.purge(name, request.leased, dict(request.before), request.topic_id)
-    session.answer_later(request.correlation, promise, purged)
+    session.reply_with(request.correlation, promise, purged)
 
 
 def redrive(session: Session, request: Redrive, _: memoryview) -> None:
     """Start a redrive. Messages never leave the client's namespace, whatever their headers say."""
     names = session.namespace
-    order = Order(
+    order = RedriveSpec(
         request.token,
-        names.full(request.target) if request.target else "",
-        names.full(request.origin) if request.origin else "",
+        names.qualify(request.target) if request.target else "",
+        names.qualify(request.origin) if request.origin else "",
         names.prefix,
-        request.limit or ANY_NUMBER,
+        request.limit or NO_LIMIT,
     )
-    promise = session.broker.queues.redrive(names.full(request.name), order)
+    promise = session.broker.queues.redrive(names.qualify(request.name), order)
     session.reply(request.correlation, promise)
 
 
 def redrives(session: Session, request: Redrives, _: memoryview) -> None:
     """Report the progress of a redrive, optionally stopping it first."""
-    promise = session.broker.queues.redrives(session.namespace.full(request.name), request.stop)
+    promise = session.broker.queues.redrives(session.namespace.qualify(request.name), request.stop)
     session.reply(request.correlation, promise)
 
 
-ACTING_HANDLERS: dict[int, Handler] = {
+QUEUE_ADMIN_HANDLERS: dict[int, Handler] = {
     Claim.KIND: claim,
     Purge.KIND: purge,
     Redrive.KIND: redrive,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from gateways.native import browse, transactions
 from gateways.native import subscriptions as topic_subscriptions
 from gateways.native.fetch import Fetch
-from gateways.native.queue_admin import ACTING_HANDLERS
+from gateways.native.queue_admin import QUEUE_ADMIN_HANDLERS
 from gateways.native.session import Handler, Session
 from node.broker import Fetched, GroupAssignment, Located
 from plait.wire import Buffer, messages
@@ -34,7 +34,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
             f"the client {request.min_version} to {request.max_version}; upgrade the older one"
         )
     session.establish(request.namespace)
-    session.publishing.tells_leaders = request.options.get(messages.OPTION_LEADERS) is True
+    session.publishing.leader_hints = request.options.get(messages.OPTION_LEADERS) is True
     broker = session.broker
     limits = {
         "max_frame_bytes": session.max_frame_bytes,
@@ -53,7 +53,7 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
     if request.options.get(messages.OPTION_HEARTBEAT) is True and session.limits.heartbeat_timeout_s:
         session.heartbeat_timeout_s = session.limits.heartbeat_timeout_s
         limits["heartbeat_timeout_ms"] = round(session.heartbeat_timeout_s * 1_000)
-    session.outbox.append(
+    session.write_buffer.append(
         messages.welcome(
             request.correlation, version, broker.cluster_id, broker.node_id, broker.incarnation, limits
         )
@@ -62,27 +62,29 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
 
 def ping(session: Session, request: messages.Ping, _: memoryview) -> None:
     """Reply with OK immediately."""
-    session.outbox.append(messages.ok(request.correlation))
+    session.write_buffer.append(messages.ok(request.correlation))
 
 
 def create(session: Session, request: messages.Create, _: memoryview) -> None:
     """Create a topic or queue."""
     names, settings = session.namespace, request.settings
     if settings.get("exclusive") is True:
-        settings = {**settings, "exclusive": session.belongs_to()}
-    promise = session.broker.admin.create(request.kind, names.full(request.name), names.settings(settings))
+        settings = {**settings, "exclusive": session.register_owner()}
+    promise = session.broker.admin.create(
+        request.kind, names.qualify(request.name), names.qualify_settings(settings)
+    )
     session.reply(request.correlation, promise)
 
 
 def describe(session: Session, request: messages.Describe, _: memoryview) -> None:
     """Describe a topic or queue."""
-    promise = session.broker.admin.describe(session.namespace.full(request.name), request.known)
+    promise = session.broker.admin.describe(session.namespace.qualify(request.name), request.known)
     session.reply(request.correlation, promise)
 
 
 def delete(session: Session, request: messages.Delete, _: memoryview) -> None:
     """Delete a topic or queue."""
-    promise = session.broker.admin.delete(session.namespace.full(request.name), request.topic_id)
+    promise = session.broker.admin.delete(session.namespace.qualify(request.name), request.topic_id)
     session.reply_empty(request.correlation, promise)
 
 
@@ -99,7 +101,7 @@ def cluster_status(session: Session, request: messages.ClusterStatus, _: memoryv
 
 def resize(session: Session, request: messages.Resize, _: memoryview) -> None:
     """Add partitions to a topic or queue, or change its replication factor."""
-    name = session.namespace.full(request.name)
+    name = session.namespace.qualify(request.name)
     promise = session.broker.admin.resize(name, request.partitions, request.replicas)
     session.reply(request.correlation, promise)
 
@@ -107,7 +109,7 @@ def resize(session: Session, request: messages.Resize, _: memoryview) -> None:
 def change(session: Session, request: messages.Change, _: memoryview) -> None:
     """Change the settings of a topic or queue."""
     names = session.namespace
-    promise = session.broker.admin.change(names.full(request.name), names.settings(request.settings))
+    promise = session.broker.admin.change(names.qualify(request.name), names.qualify_settings(request.settings))
     session.reply(request.correlation, promise)
 
 
@@ -132,61 +134,63 @@ def subscriptions(session: Session, request: messages.Subscriptions, _: memoryvi
     """Describe the subscriptions of a topic or queue."""
     names = session.namespace
 
-    session.reply(request.correlation, session.broker.admin.subscriptions(names.full(request.name)))
+    session.reply(request.correlation, session.broker.admin.subscriptions(names.qualify(request.name)))
 
 
 def new_producer(session: Session, request: messages.NewProducer, _: memoryview) -> None:
     """Allocate a producer id."""
 
-    def made(value: tuple[int, int]) -> list[Buffer]:
+    def encode(value: tuple[int, int]) -> list[Buffer]:
         return messages.ok(request.correlation, *value)
 
-    session.answer_later(request.correlation, session.broker.publisher.new_producer(), made)
+    session.reply_with(request.correlation, session.broker.publisher.new_producer(), encode)
 
 
 def publish(session: Session, request: messages.Publish, batch: memoryview) -> None:
     """Store a batch."""
-    name = session.namespace.full(request.name)
+    name = session.namespace.qualify(request.name)
     session.publishing.publish(request.correlation, name, request.partition, batch, request.wait_ms)
 
 
 def fetch(session: Session, request: messages.Fetch | FetchMatching, _: memoryview) -> None:
     """Read batches, long-polling if there are none. Raises LimitReached, or SettingInvalid for a bad filter."""
     limits = session.limits
-    session.check_waiting("fetch")
-    most = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
+    session.check_long_poll("fetch")
+    limit_bytes = min(request.max_bytes, limits.fetch_bytes_max, session.broker.limits.max_batch_bytes)
     wait_ms = min(request.wait_ms, limits.fetch_wait_ms_max)
-    name = session.namespace.full(request.name)
+    name = session.namespace.qualify(request.name)
 
-    def ask(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
+    def read_batches(offset: int, max_bytes: int, wait_ms: int) -> Promise[Fetched]:
         return session.broker.reader.fetch(name, request.partition, offset, max_bytes, wait_ms, request.nearest)
 
-    fetch_from = Fetch(session.fetching, ask, most)
+    fetch_from = Fetch(session.fetch_budget, read_batches, limit_bytes)
     if isinstance(request, FetchMatching):
-        wanted = filter_from(request.filter)
-        promise = session.broker.subscriptions.fetch(fetch_from, wanted, request.offset, most, wait_ms)
+        record_filter = filter_from(request.filter)
+        promise = session.broker.subscriptions.fetch(
+            fetch_from, record_filter, request.offset, limit_bytes, wait_ms
+        )
     else:
         promise = fetch_from(request.offset, wait_ms)
     session.counters.fetches += 1
-    room = session.broker.limits.max_batch_bytes
+    capacity_bytes = session.broker.limits.max_batch_bytes
 
     def fetched(value: Fetched) -> list[Buffer]:
-        batches, next_offset = within(value.batches, value.next_offset, room)
+        batches, next_offset = within(value.batches, value.next_offset, capacity_bytes)
         session.counters.records_fetched += max(0, next_offset - request.offset)
         fields = [value.start_offset, value.end_offset, next_offset]
         if (pinned := parse_pinned(name)) is not None:
             fields.append(session.broker.reader.partition_count(pinned.topic_id))
         return messages.ok(request.correlation, *fields, payload=batches)
 
-    session.answer_later(request.correlation, promise, fetched, waits=True)
-    promise.then(lambda _: fetch_from.over())  # after the response, which may fill the write buffer
+    session.reply_with(request.correlation, promise, fetched, long_poll=True)
+    promise.then(lambda _: fetch_from.release())  # after the response, which may fill the write buffer
 
 
-def within(batches: Sequence[Buffer], next_offset: int, room_bytes: int) -> tuple[Sequence[Buffer], int]:
+def within(batches: Sequence[Buffer], next_offset: int, remaining_bytes: int) -> tuple[Sequence[Buffer], int]:
     """Return the leading batches that fit (at least one) and the offset after them."""
     for number, batch in enumerate(batches):
-        room_bytes -= len(batch)
-        if room_bytes < 0 and number > 0:
+        remaining_bytes -= len(batch)
+        if remaining_bytes < 0 and number > 0:
             return batches[:number], read_header(batch).base_offset
     return batches, next_offset
 
@@ -197,16 +201,16 @@ def locate(session: Session, request: messages.Locate, _: memoryview) -> None:
     def located(value: Located) -> list[Buffer]:
         return messages.ok(request.correlation, value.offset, value.start, value.end)
 
-    name = session.namespace.full(request.name)
-    session.answer_later(
+    name = session.namespace.qualify(request.name)
+    session.reply_with(
         request.correlation, session.broker.reader.locate(name, request.partition, request.at), located
     )
 
 
 def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
     """Commit offsets of a stream subscription."""
-    name = session.namespace.full(request.name)
-    subscription = session.namespace.full(request.subscription)
+    name = session.namespace.qualify(request.name)
+    subscription = session.namespace.qualify(request.subscription)
     promise = session.broker.offsets.commit(subscription, name, list(request.positions), request.sought)
     session.reply_empty(request.correlation, promise)
 
@@ -217,10 +221,10 @@ def committed(session: Session, request: messages.Committed, _: memoryview) -> N
     def found(positions: list[tuple[int, int]]) -> list[Buffer]:
         return messages.ok(request.correlation, [list(position) for position in positions])
 
-    name = session.namespace.full(request.name)
-    session.answer_later(
+    name = session.namespace.qualify(request.name)
+    session.reply_with(
         request.correlation,
-        session.broker.offsets.committed(session.namespace.full(request.subscription), name),
+        session.broker.offsets.committed(session.namespace.qualify(request.subscription), name),
         found,
     )
 
@@ -252,41 +256,43 @@ def join(session: Session, request: messages.Join, _: memoryview) -> None:
     """Join a consumer group."""
     names = session.namespace
     promise = session.broker.groups.join(
-        names.full(request.subscription),
+        names.qualify(request.subscription),
         request.member,
         request.client,
-        [names.full(name) for name in request.topics],
+        [names.qualify(name) for name in request.topics],
         request.session_ms,
     )
-    session.answer_later(request.correlation, promise, _assigns(session, request.correlation))
+    session.reply_with(request.correlation, promise, _assignment_encoder(session, request.correlation))
 
 
 def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> None:
     """Renew a group member's session and reply with its assignment. Raises LimitReached."""
-    session.check_waiting("heartbeat")
+    session.check_long_poll("heartbeat")
     promise = session.broker.groups.heartbeat(
-        session.namespace.full(request.subscription),
+        session.namespace.qualify(request.subscription),
         request.member,
         request.acknowledged,
         request.known,
         request.wait_ms,
     )
-    session.answer_later(request.correlation, promise, _assigns(session, request.correlation), waits=True)
+    session.reply_with(
+        request.correlation, promise, _assignment_encoder(session, request.correlation), long_poll=True
+    )
 
 
 def leave(session: Session, request: messages.Leave, _: memoryview) -> None:
     """Leave a consumer group."""
-    promise = session.broker.groups.leave(session.namespace.full(request.subscription), request.member)
+    promise = session.broker.groups.leave(session.namespace.qualify(request.subscription), request.member)
     session.reply_empty(request.correlation, promise)
 
 
 def member_commit(session: Session, request: messages.MemberCommit, _: memoryview) -> None:
     """Commit offsets as a member of a consumer group."""
     promise = session.broker.groups.commit(
-        session.namespace.full(request.subscription),
+        session.namespace.qualify(request.subscription),
         request.member,
         request.generation,
-        session.namespace.full(request.name),
+        session.namespace.qualify(request.name),
         list(request.positions),
         request.sought,
     )
@@ -302,17 +308,17 @@ def describe_group(session: Session, request: messages.DescribeGroup, _: memoryv
     """Describe a consumer group."""
     names = session.namespace
 
-    promise = session.broker.groups.describe(names.full(request.subscription))
+    promise = session.broker.groups.describe(names.qualify(request.subscription))
     session.reply(request.correlation, promise)
 
 
-def _assigns(session: Session, correlation: int) -> Callable[[GroupAssignment], list[Buffer]]:
-    def answer(assigned: GroupAssignment) -> list[Buffer]:
-        short = session.namespace.short
+def _assignment_encoder(session: Session, correlation: int) -> Callable[[GroupAssignment], list[Buffer]]:
+    def encode(assigned: GroupAssignment) -> list[Buffer]:
+        short = session.namespace.unqualify
         shares = {short(name): numbers for name, numbers in assigned.partitions.items()}
         return messages.ok(correlation, assigned.generation, shares)
 
-    return answer
+    return encode
 
 
 HANDLERS: dict[int, Handler] = {
@@ -349,6 +355,6 @@ HANDLERS: dict[int, Handler] = {
     **transactions.HANDLERS,
     messages.CHANGE: change,
     **topic_subscriptions.HANDLERS,
-    **ACTING_HANDLERS,
+    **QUEUE_ADMIN_HANDLERS,
 }
 """Handlers by request kind. Only PUBLISH has a payload."""

@@ -34,7 +34,7 @@ def to_wire(result: object, namespace: Namespace) -> Any:
 
 
 def _localize(result: object, namespace: Namespace) -> Any:
-    short, text = namespace.short, namespace.text
+    short, text = namespace.unqualify, namespace.text
 
     def nested(items: list[Any]) -> list[Any]:
         return [_localize(each, namespace) for each in items]
@@ -44,13 +44,13 @@ def _localize(result: object, namespace: Namespace) -> Any:
             return replace(
                 result,
                 name=short(result.name),
-                settings=namespace.short_settings(result.settings),
+                settings=namespace.unqualify_settings(result.settings),
                 partitions_detail=nested(result.partitions_detail),
             )
         case PartitionInfo(dead_letters_problem=problem):
             return replace(result, failure=text(result.failure), dead_letters_problem=problem and text(problem))
         case SubscriptionInfo():
-            settings = result.settings and namespace.short_settings(result.settings)
+            settings = result.settings and namespace.unqualify_settings(result.settings)
             return replace(result, subscription=short(result.subscription), settings=settings)
         case GroupSummary():
             return replace(result, name=short(result.name), topics=[short(name) for name in result.topics])

@@ -7,7 +7,7 @@ from collections import OrderedDict
 import structlog
 import trio
 
-from gateways.native.connection import LAST_WORD_S, Connection
+from gateways.native.connection import FINAL_ERROR_S, Connection
 from gateways.native.counters import Counters
 from gateways.native.limits import GatewayLimits
 from gateways.native.requests import HANDLERS
@@ -43,7 +43,7 @@ class NativeGateway:
         self._handshakes: OrderedDict[int, tuple[int, Connection]] = OrderedDict()
         """Connections awaiting HELLO, in deadline order."""
         self._handshake_begun = trio.Event()
-        self._numbers = 0
+        self._last_number = 0
         self._refusing = 0
         self._accept_failing = False
         self._running = False
@@ -74,7 +74,7 @@ class NativeGateway:
                 await self._stopping.wait()
                 self._accepting.cancel()
                 await self._close_listeners()
-                await self._dismiss_all()
+                await self._shut_down_connections()
                 nursery.cancel_scope.cancel()
         finally:
             await self._close_listeners()
@@ -96,16 +96,16 @@ class NativeGateway:
             self._broker, self.limits, self.counters, f"native/{connection.number}", connection, HANDLERS
         )
 
-    def said_hello(self, connection: Connection) -> None:
+    def on_established(self, connection: Connection) -> None:
         """Cancel the connection's handshake timeout."""
         self._handshakes.pop(connection.number, None)
 
-    def timed_out(self, connection: Connection, timeout_s: float) -> None:
+    def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
         """Count and log a heartbeat timeout."""
         self.counters.heartbeat_timeouts += 1
         self._log.info("heartbeat timeout", connection=connection.number, timeout_s=timeout_s)
 
-    def ended(self, connection: Connection) -> None:
+    def on_closed(self, connection: Connection) -> None:
         """Unregister a closed connection."""
         self._handshakes.pop(connection.number, None)
         self._connections.pop(connection.number, None)
@@ -113,9 +113,9 @@ class NativeGateway:
         if self._empty is not None and not self._connections:
             self._empty.set()
 
-    def defect(self, connection: Connection, error: Exception) -> None:
+    def on_internal_error(self, connection: Connection, error: Exception) -> None:
         """Count and log an unexpected exception."""
-        self.counters.defects += 1
+        self.counters.internal_errors += 1
         self._log.error("session failed", connection=connection.number, exc_info=error)
 
     # accepting
@@ -131,15 +131,15 @@ class NativeGateway:
             try:
                 stream = await listener.accept()
             except OSError as error:
-                await self._survive(error)
+                await self._back_off(error)
                 continue
             self._accept_failing = False
             if len(self._connections) < self.limits.connections_max:
                 self._serve(stream, nursery)
             else:
-                await self._turn_away(stream, nursery)
+                await self._reject_connection(stream, nursery)
 
-    async def _survive(self, error: OSError) -> None:
+    async def _back_off(self, error: OSError) -> None:
         """Pause after accept() fails. Clients wait in the listen backlog."""
         self.counters.accept_errors += 1
         if not self._accept_failing:
@@ -148,8 +148,8 @@ class NativeGateway:
         await self.clock.sleep_until(self.clock.monotonic_ns() + ACCEPT_BACKOFF_MS * 1_000_000)
 
     def _serve(self, stream: trio.abc.Stream, nursery: trio.Nursery) -> None:
-        self._numbers += 1
-        connection = Connection(self._numbers, stream, self)
+        self._last_number += 1
+        connection = Connection(self._last_number, stream, self)
         self._connections[connection.number] = connection
         self.counters.connections_accepted += 1
         self.counters.connections_now = len(self._connections)
@@ -158,7 +158,7 @@ class NativeGateway:
         self._handshake_begun.set()
         nursery.start_soon(connection.run, name="native connection")
 
-    async def _turn_away(self, stream: trio.abc.Stream, nursery: trio.Nursery) -> None:
+    async def _reject_connection(self, stream: trio.abc.Stream, nursery: trio.Nursery) -> None:
         self.counters.connections_refused += 1
         if self._refusing < self.limits.refusals_max:
             self._refusing += 1
@@ -167,10 +167,10 @@ class NativeGateway:
             await trio.aclose_forcefully(stream)
 
     async def _refuse(self, stream: trio.abc.Stream) -> None:
-        most = self.limits.connections_max
-        error = LimitReached(f"this broker has {most} connections, which is its limit; try again later")
+        limit = self.limits.connections_max
+        error = LimitReached(f"this broker has {limit} connections, which is its limit; try again later")
         try:
-            with trio.move_on_after(LAST_WORD_S):
+            with trio.move_on_after(FINAL_ERROR_S):
                 await stream.send_all(b"".join(connection_error(error)))
                 if isinstance(stream, trio.abc.HalfCloseableStream):
                     await stream.send_eof()
@@ -193,7 +193,7 @@ class NativeGateway:
             elif self._handshakes.pop(connection.number, None):
                 self.counters.handshakes_late += 1
                 limit_s = self.limits.handshake_timeout_s
-                connection.dismiss(TimedOut(f"no HELLO came within {limit_s:g} s; the connection is closed"))
+                connection.shut_down(TimedOut(f"no HELLO came within {limit_s:g} s; the connection is closed"))
 
     async def _check_heartbeats(self) -> None:
         """Check all connections from one task, so that reads need no timers."""
@@ -205,13 +205,13 @@ class NativeGateway:
 
     # shutdown
 
-    async def _dismiss_all(self) -> None:
+    async def _shut_down_connections(self) -> None:
         if not self._connections:
             return
         self._empty = trio.Event()
         error = Unavailable("broker is shutting down; connect again later or to another node")
         for connection in list(self._connections.values()):
-            connection.dismiss(error)
+            connection.shut_down(error)
         with trio.move_on_after(self.limits.shutdown_flush_s):
             await self._empty.wait()
 

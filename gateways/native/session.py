@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-from gateways.native.consume import Consumers
+from gateways.native.consume import SessionConsumers
 from gateways.native.counters import Counters
-from gateways.native.fetch import Fetching
+from gateways.native.fetch import FetchBudget
 from gateways.native.limits import FRAME_BYTES_MARGIN, GatewayLimits
 from gateways.native.namespace import Namespace
-from gateways.native.publish import Publishing
+from gateways.native.publish import PublishPipeline
 from gateways.native.results import to_wire
-from gateways.native.write_buffer import Outbox
+from gateways.native.write_buffer import WriteBuffer
 from node.broker import LEASE_MS_MAX, Broker, GroupSummary, TopicInfo, TransactionInfo
 from plait.wire import Buffer, messages
 from plait.wire.errors import BadRequest, InternalError, LimitReached, PlaitError, Unavailable
@@ -32,7 +32,7 @@ Handler = Callable[["Session", Any, memoryview], None]
 class Driver(Protocol):
     """The I/O side of a session. Callbacks may run in the broker's task, so they must only record or wake."""
 
-    def output_waits(self) -> None:
+    def output_ready(self) -> None:
         """Signal that the write buffer is no longer empty."""
 
     def reading_resumed(self) -> None:
@@ -41,7 +41,7 @@ class Driver(Protocol):
     def session_closing(self) -> None:
         """Flush the write buffer, then close the connection."""
 
-    def defect(self, error: Exception) -> None:
+    def on_internal_error(self, error: Exception) -> None:
         """Log an unexpected exception."""
 
 
@@ -55,7 +55,7 @@ class Session:
         "_frames",
         "_handlers",
         "_has_queues",
-        "_numbers",
+        "_last_number",
         "_pending",
         "broker",
         "bytes_received",
@@ -64,18 +64,18 @@ class Session:
         "consumers",
         "counters",
         "established",
-        "fetches_waiting",
-        "fetching",
+        "fetch_budget",
         "has_requests",
         "heartbeat_timeout_s",
         "limits",
+        "long_polls",
         "max_frame_bytes",
         "namespace",
-        "outbox",
         "publishing",
         "reading_paused",
         "throttle_ms",
         "transactions",
+        "write_buffer",
     )
 
     def __init__(
@@ -103,29 +103,29 @@ class Session:
         """Whether unprocessed input remains because reading was paused."""
         self.throttle_ms = 0
         """How long the driver should pause reading; see `take_throttle_ms`."""
-        self.fetches_waiting = 0
+        self.long_polls = 0
         self.transactions: dict[str, tuple[int, int] | None] = {}
         """Open transactions by id, with (producer id, epoch) once assigned."""
         self.bytes_received = 0
         self.heartbeat_timeout_s = 0.0
         """How long the client may be silent, or 0 if no heartbeat was negotiated."""
-        self.outbox = Outbox(
+        self.write_buffer = WriteBuffer(
             limits.outbox_bytes_high,
             limits.outbox_bytes_low,
-            driver.output_waits,
-            self._crowded,
-            self._relieved,
+            driver.output_ready,
+            self._on_buffer_full,
+            self._on_buffer_drained,
         )
-        self.publishing = Publishing(self, client)
-        self.fetching = Fetching(self)
-        self.consumers = Consumers(self, client, self.max_frame_bytes)
+        self.publishing = PublishPipeline(self, client)
+        self.fetch_budget = FetchBudget(self)
+        self.consumers = SessionConsumers(self, client, self.max_frame_bytes)
         self._client = client
         self._driver = driver
         self._handlers = handlers
         self._frames = FrameReader(self.max_frame_bytes)
         self._pending: dict[int, Promise[Any]] = {}
         """In-flight requests other than publishes, in arrival order."""
-        self._numbers = 0
+        self._last_number = 0
         self._finishing: PlaitError | None = None
         self._has_queues = False
         """Whether the connection may own exclusive queues."""
@@ -155,7 +155,7 @@ class Session:
         try:
             self.has_requests = self.reading_paused
             if not (self.closing or self.reading_paused):
-                self._look_at_requests()
+                self._process_requests()
         except PlaitError as error:  # after a framing error the rest of the stream is meaningless
             self.end(error)
         except Exception as error:  # a bug must close only this connection
@@ -171,15 +171,15 @@ class Session:
         self._finishing = error
         self.reading_paused = True
         self.consumers.pause()
-        if self._unanswered() == 0:
+        if self._in_flight() == 0:
             self.end(error)
 
     def end(self, error: PlaitError) -> None:
         """Send `error` as the final frame and release the client's resources. Does nothing if already closing."""
         if self.closing:
             return
-        self.counters.failed(error.code)
-        self.outbox.append(connection_error(self.namespace.error(error)))
+        self.counters.count_error(error.code)
+        self.write_buffer.append(connection_error(self.namespace.error(error)))
         self.closing = True
         self.consumers.detach_all(excused=isinstance(error, Unavailable))
         self.close()
@@ -216,13 +216,13 @@ class Session:
 
     def reply(self, correlation: int, promise: Promise[Any]) -> None:
         """Send the promise's result when it is done."""
-        self.answer_later(
+        self.reply_with(
             correlation, promise, lambda result: messages.ok(correlation, to_wire(result, self.namespace))
         )
 
     def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
         """Send an OK without fields when the promise resolves."""
-        self.answer_later(correlation, promise, lambda _: messages.ok(correlation))
+        self.reply_with(correlation, promise, lambda _: messages.ok(correlation))
 
     def reply_visible(self, correlation: int, promise: Promise[list[Named]]) -> None:
         """Send the items of a listing that are in the client's namespace."""
@@ -231,59 +231,59 @@ class Session:
             visible = [each for each in items if self.namespace.has(each.name)]
             return messages.ok(correlation, to_wire(visible, self.namespace))
 
-        self.answer_later(correlation, promise, encode)
+        self.reply_with(correlation, promise, encode)
 
-    def answer_later(
+    def reply_with(
         self,
         correlation: int,
         promise: Promise[T],
         encode: Callable[[T], Sequence[Buffer]],
-        waits: bool = False,
+        long_poll: bool = False,
     ) -> None:
         """Send the frame that `encode` builds from the promise's result, or an ERROR if the promise rejects."""
-        self._numbers += 1
-        number = self._numbers
+        self._last_number += 1
+        number = self._last_number
         self._pending[number] = promise
-        self.fetches_waiting += waits
+        self.long_polls += long_poll
 
         def done(promise: Promise[T]) -> None:
             if self._pending.pop(number, None) is None:
                 return  # the session has closed
-            self.fetches_waiting -= waits
+            self.long_polls -= long_poll
             try:
                 if promise.error is not None:
-                    self.answer_error(correlation, promise.error)
+                    self.reply_error(correlation, promise.error)
                 else:
-                    self.outbox.append(encode(promise.result()))
-                self.answered()
+                    self.write_buffer.append(encode(promise.result()))
+                self.on_replied()
             except Exception as error:  # this runs in the broker's task, which a gateway bug must not stop
                 self.fail(error)
 
         promise.then(done)
 
-    def check_waiting(self, what: str) -> None:
+    def check_long_poll(self, action: str) -> None:
         """Raise LimitReached if the connection cannot start another long poll."""
-        most = self.limits.fetches_waiting_max
-        if self.fetches_waiting >= most:
+        limit = self.limits.fetches_waiting_max
+        if self.long_polls >= limit:
             raise LimitReached(
-                f"this connection has {most} fetches and heartbeats waiting, which is its limit; {what} "
+                f"this connection has {limit} fetches and heartbeats waiting, which is its limit; {action} "
                 "again when one completes"
             )
 
-    def answer_error(self, correlation: int, error: Exception) -> None:
+    def reply_error(self, correlation: int, error: Exception) -> None:
         """Send an ERROR. Anything other than a PlaitError is logged and sent as InternalError."""
         if self.closing:
             return
         if not isinstance(error, PlaitError):
-            self._driver.defect(error)
+            self._driver.on_internal_error(error)
             error = InternalError("the broker failed on this request; its log has the details")
-        self.counters.failed(error.code)
-        self.outbox.append(messages.failed(correlation, self.namespace.error(error)))
+        self.counters.count_error(error.code)
+        self.write_buffer.append(messages.failed(correlation, self.namespace.error(error)))
 
-    def answered(self) -> None:
+    def on_replied(self) -> None:
         """Resume reading, or complete a graceful shutdown, if the response just sent allows it."""
         if self._finishing is not None:
-            if self._unanswered() == 0:
+            if self._in_flight() == 0:
                 self.end(self._finishing)
         elif self.reading_paused:
             self._resume()
@@ -294,15 +294,15 @@ class Session:
 
     def fail(self, error: Exception) -> None:
         """Log an unexpected exception and close the connection with InternalError."""
-        self._driver.defect(error)
+        self._driver.on_internal_error(error)
         self.end(InternalError("the broker failed on this connection and is closing it; its log has the details"))
 
-    def belongs_to(self) -> str:
+    def register_owner(self) -> str:
         """Register the connection as an owner of exclusive queues, and return its cluster-wide id."""
         self._has_queues = True
         return self.broker.exclusives.begin(self._client)
 
-    def _look_at_requests(self) -> None:
+    def _process_requests(self) -> None:
         limits = self.limits
         for head, payload in self._frames.frames():
             self._request(head, payload)
@@ -310,8 +310,8 @@ class Session:
                 return
             if (
                 self.publishing.in_flight_bytes > limits.publish_in_flight_bytes
-                or self.outbox.crowded
-                or self._unanswered() > limits.requests_pending_max
+                or self.write_buffer.full
+                or self._in_flight() > limits.requests_pending_max
             ):
                 self.reading_paused = True
                 self.has_requests = self._frames.pending_bytes > 0
@@ -328,39 +328,39 @@ class Session:
                 raise BadRequest("the first request must be HELLO; the connection ends")
             if payload and kind != messages.PUBLISH:
                 raise BadRequest(f"a request of kind {kind} must have no payload")
-            self.consumers.heard(request)
+            self.consumers.on_request(request)
             self._handlers[kind](self, request, payload)
         except PlaitError as error:
             if not self.established:
                 raise
-            self.answer_error(correlation, error)
+            self.reply_error(correlation, error)
 
-    def _unanswered(self) -> int:
+    def _in_flight(self) -> int:
         """Count the in-flight requests, excluding long polls."""
-        return self.publishing.pending + len(self._pending) - self.fetches_waiting
+        return self.publishing.pending + len(self._pending) - self.long_polls
 
     def _resume(self) -> None:
         limits = self.limits
         if (
             self.publishing.in_flight_bytes <= limits.publish_in_flight_bytes // 2
-            and not self.outbox.crowded
-            and self._unanswered() <= limits.requests_pending_max // 2
+            and not self.write_buffer.full
+            and self._in_flight() <= limits.requests_pending_max // 2
         ):
             self.reading_paused = False
             self._driver.reading_resumed()
 
-    def _crowded(self) -> None:
+    def _on_buffer_full(self) -> None:
         self.reading_paused = True
         self.consumers.pause()
 
-    def _relieved(self) -> None:
+    def _on_buffer_drained(self) -> None:
         if self.closing:
             return
         try:
-            self.fetching.go_on()
+            self.fetch_budget.drain()
             if self._finishing is None:
                 self.consumers.resume()
-            self.answered()
+            self.on_replied()
         except Exception as error:  # a bug must close only this connection
             self.fail(error)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from gateways.native.session import Handler, Session
-from node.broker import FENCED, Begun, Decision, Settled, TransactionKey
+from node.broker import FENCED, Decision, ProducerEpoch, Settled, TransactionKey
 from plait.wire import Buffer, kinds, messages, transactions
 from plait.wire.errors import LimitReached
 from replication.runtime.actor import Promise
@@ -13,38 +13,38 @@ from replication.runtime.actor import Promise
 
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:
     """Begin a transaction. Raises LimitReached so that one connection cannot fill the coordinators."""
-    most = session.limits.transactions_max
-    if len(session.transactions) >= most and request.transaction not in session.transactions:
+    limit = session.limits.transactions_max
+    if len(session.transactions) >= limit and request.transaction not in session.transactions:
         raise LimitReached(
-            f"this connection has {most:,} open transactions, which is its limit; commit or abort some of them",
-            limit=most,
+            f"this connection has {limit:,} open transactions, which is its limit; commit or abort some of them",
+            limit=limit,
         )
     session.transactions.setdefault(request.transaction)
 
-    def known(promise: Promise[Begun]) -> None:
+    def track(promise: Promise[ProducerEpoch]) -> None:
         if promise.error is None:
             session.transactions[request.transaction] = promise.result()
         elif session.transactions.get(request.transaction) is None:
             session.transactions.pop(request.transaction, None)
 
-    def begun(value: Begun) -> list[Buffer]:
+    def begun(value: ProducerEpoch) -> list[Buffer]:
         return messages.ok(request.correlation, *value)
 
-    name = session.namespace.full(request.transaction)
+    name = session.namespace.qualify(request.transaction)
     promise = session.broker.transactions.begin(name, request.timeout_ms)
-    promise.then(known)
-    session.answer_later(request.correlation, promise, begun)
+    promise.then(track)
+    session.reply_with(request.correlation, promise, begun)
 
 
 def join(session: Session, request: transactions.JoinTransaction, _: memoryview) -> None:
     """Add partitions to a transaction."""
-    full = session.namespace.full
-    places = [(full(name), number) for name, numbers in request.partitions.items() for number in numbers]
-    promise = session.broker.transactions.join(_key(session, request), places)
+    full = session.namespace.qualify
+    partitions = [(full(name), number) for name, numbers in request.partitions.items() for number in numbers]
+    promise = session.broker.transactions.join(_key(session, request), partitions)
     session.reply_empty(request.correlation, promise)
 
 
-def take(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
+def acknowledge(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
     """Acknowledge leased records in a transaction."""
 
     def settled(value: Settled) -> list[Buffer]:
@@ -52,17 +52,17 @@ def take(session: Session, request: transactions.TakeInTransaction, _: memoryvie
 
     promise = session.broker.transactions.acknowledge(
         _key(session, request),
-        session.namespace.full(request.name),
+        session.namespace.qualify(request.name),
         request.partition,
-        session.namespace.full(request.subscription) if request.subscription else "",
+        session.namespace.qualify(request.subscription) if request.subscription else "",
         request.ranges,
     )
-    session.answer_later(request.correlation, promise, settled)
+    session.reply_with(request.correlation, promise, settled)
 
 
 def commit(session: Session, request: transactions.CommitInTransaction, _: memoryview) -> None:
     """Commit offsets in a transaction."""
-    full = session.namespace.full
+    full = session.namespace.qualify
     promise = session.broker.transactions.commit(
         _key(session, request),
         full(request.subscription),
@@ -84,7 +84,7 @@ def end(session: Session, request: transactions.EndTransaction, _: memoryview) -
     if session.transactions.get(request.transaction) == (request.producer_id, request.epoch):
         del session.transactions[request.transaction]
     promise = session.broker.transactions.end(_key(session, request), request.committed)
-    session.answer_later(request.correlation, promise, decided)
+    session.reply_with(request.correlation, promise, decided)
 
 
 def names(session: Session, request: transactions.Transactions, _: memoryview) -> None:
@@ -96,18 +96,18 @@ def names(session: Session, request: transactions.Transactions, _: memoryview) -
 def describe(session: Session, request: transactions.DescribeTransaction, _: memoryview) -> None:
     """Describe the newest transaction of an id."""
 
-    promise = session.broker.transactions.describe(session.namespace.full(request.transaction))
+    promise = session.broker.transactions.describe(session.namespace.qualify(request.transaction))
     session.reply(request.correlation, promise)
 
 
 def _key(session: Session, request: Any) -> TransactionKey:
-    return TransactionKey(session.namespace.full(request.transaction), request.producer_id, request.epoch)
+    return TransactionKey(session.namespace.qualify(request.transaction), request.producer_id, request.epoch)
 
 
 HANDLERS: dict[int, Handler] = {
     kinds.BEGIN_TRANSACTION: begin,
     kinds.JOIN_TRANSACTION: join,
-    kinds.TAKE_IN_TRANSACTION: take,
+    kinds.TAKE_IN_TRANSACTION: acknowledge,
     kinds.COMMIT_IN_TRANSACTION: commit,
     kinds.END_TRANSACTION: end,
     kinds.TRANSACTIONS: names,

@@ -13,31 +13,31 @@ JOIN_BYTES_MAX = 64 * 1024
 """Larger buffers are sent separately, because copying them would cost more than a system call."""
 
 
-class Outbox:
+class WriteBuffer:
     """A queue of buffers with watermarks: `full` turns on above `high_bytes` and off below `low_bytes`.
 
     `on_first` fires when the queue stops being empty, and `on_full` and `on_drained` when `full` changes.
     Appending never fails, so writers must check `full`.
     """
 
-    __slots__ = ("_buffers", "_high", "_low", "crowded", "on_crowded", "on_first", "on_relieved", "size_bytes")
+    __slots__ = ("_buffers", "_high", "_low", "full", "on_drained", "on_first", "on_full", "size_bytes")
 
     def __init__(
         self,
         high_bytes: int,
         low_bytes: int,
         on_first: Callable[[], None],
-        on_crowded: Callable[[], None],
-        on_relieved: Callable[[], None],
+        on_full: Callable[[], None],
+        on_drained: Callable[[], None],
     ) -> None:
         self._high = high_bytes
         self._low = low_bytes
         self._buffers: deque[Buffer] = deque()
         self.size_bytes = 0
-        self.crowded = False
+        self.full = False
         self.on_first = on_first
-        self.on_crowded = on_crowded
-        self.on_relieved = on_relieved
+        self.on_full = on_full
+        self.on_drained = on_drained
 
     def append(self, buffers: Sequence[Buffer]) -> None:
         """Queue an encoded frame. The caller must not modify the buffers afterwards."""
@@ -48,9 +48,9 @@ class Outbox:
                 self.size_bytes += size
         if first:
             self.on_first()
-        if self.size_bytes > self._high and not self.crowded:
-            self.crowded = True
-            self.on_crowded()
+        if self.size_bytes > self._high and not self.full:
+            self.full = True
+            self.on_full()
 
     def take(self) -> Buffer:
         """Remove and return up to SEND_BYTES, or b"" if the queue is empty."""
@@ -63,9 +63,9 @@ class Outbox:
         else:
             taken = self._take_joined()
         self.size_bytes -= len(taken)
-        if self.crowded and self.size_bytes < self._low:
-            self.crowded = False
-            self.on_relieved()
+        if self.full and self.size_bytes < self._low:
+            self.full = False
+            self.on_drained()
         return taken
 
     def clear(self) -> None:
@@ -84,8 +84,8 @@ class Outbox:
     def _take_joined(self) -> bytes:
         buffers = self._buffers
         parts: list[Buffer] = []
-        room = SEND_BYTES
-        while buffers and (size := len(buffers[0])) <= JOIN_BYTES_MAX and size <= room:
+        remaining = SEND_BYTES
+        while buffers and (size := len(buffers[0])) <= JOIN_BYTES_MAX and size <= remaining:
             parts.append(buffers.popleft())
-            room -= size
+            remaining -= size
         return b"".join(parts)

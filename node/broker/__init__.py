@@ -1,7 +1,7 @@
 """The broker facade and the types in its interface. Gateways import them from here."""
 
 from cluster.model.topic_settings import LEASE_MS_MAX
-from cluster.transactions.table import FENCED, Begun, Decision
+from cluster.transactions.table import FENCED, Decision, ProducerEpoch
 from node.broker.consumer import Attachment
 from node.broker.consumer_groups import GroupAssignment
 from node.broker.consumers import ConsumerOptions
@@ -32,18 +32,17 @@ from node.broker.results import (
 from node.broker.transactions import TransactionKey
 from node.coordinator.seek_watchers import Position
 from node.delivery.subscription import Settled
-from node.partition.browse import Held, Traced
-from node.partition.browse_cursor import Sought
+from node.partition.browse import PendingQuery, TraceQuery
+from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
 from node.partition.publish import Published
-from node.state.redrive import ANY_NUMBER, Order
+from node.state.redrive import NO_LIMIT, RedriveSpec
 
 __all__ = [
-    "ANY_NUMBER",
     "FENCED",
     "LEASE_MS_MAX",
+    "NO_LIMIT",
     "Attachment",
-    "Begun",
     "Broker",
     "ClusterStatus",
     "ConsumerOptions",
@@ -55,28 +54,29 @@ __all__ = [
     "GroupPartition",
     "GroupSummary",
     "GroupTopic",
-    "Held",
     "Located",
     "MessageTrace",
     "NodeStatus",
-    "Order",
     "PartitionInfo",
     "PeekPage",
+    "PeekQuery",
     "PeekedMessage",
     "PendingPage",
+    "PendingQuery",
     "PendingRange",
     "Position",
+    "ProducerEpoch",
     "Published",
     "RedriveProgress",
+    "RedriveSpec",
     "ReplicaLag",
     "SettingInfo",
     "Settled",
-    "Sought",
     "SubscriptionInfo",
     "TopicInfo",
     "TopicPartition",
     "TraceEvent",
-    "Traced",
+    "TraceQuery",
     "TransactionInfo",
     "TransactionKey",
 ]

@@ -20,14 +20,20 @@ from node.broker.results import (
 from node.broker.subscriptions import TopicSubscriptions
 from node.coordinator.registry import coordinator_groups
 from node.metadata.service import Metadata
-from node.partition.describe import Figures, describe_subscriptions, describe_topic, figures_of, figures_unknown
+from node.partition.describe import (
+    PartitionStats,
+    describe_subscriptions,
+    describe_topic,
+    empty_stats,
+    partition_stats,
+)
 from node.partition.discard_log import check_dead_letter
 from node.records.entries import Command
 from node.replicas import Replicas
-from node.routing.partitioner import Router
-from node.routing.rpc_client import Routes
-from node.rpc.groups import PositionsOf
-from node.rpc.partition import ApplyAgain, Describe, Heed
+from node.routing.partitioner import Partitioner
+from node.routing.rpc_client import RpcClient
+from node.rpc.groups import FetchOffsetsRpc
+from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
 from plait.wire.batch import BatchLimits
 from plait.wire.errors import (
     AlreadyExists,
@@ -39,9 +45,9 @@ from plait.wire.errors import (
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
 
-OWNER_GONE_MS = 1_000
+EXCLUSIVE_WAIT_MS = 1_000
 """How long `create` waits for another connection's exclusive queue of the same name to be deleted."""
-OWNER_LOOK_MS = 20
+EXCLUSIVE_RETRY_MS = 20
 """Interval between attempts during that wait."""
 
 
@@ -52,21 +58,21 @@ class TopicAdmin:
         self,
         metadata: Metadata,
         resolver: NameResolver,
-        routes: Routes,
+        rpc: RpcClient,
         tasks: Tasks,
         clock: Clock,
         replicas: Replicas,
-        router: Router,
+        partitioner: Partitioner,
         limits: BatchLimits,
         shared: TopicSubscriptions,
     ) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
         self._clock = clock
         self._replicas = replicas
-        self._router = router
+        self._partitioner = partitioner
         self._limits = limits
         self._shared = shared
 
@@ -74,9 +80,9 @@ class TopicAdmin:
         """Create a topic or queue. Repeating the call is an error only if the settings differ."""
         return spawn_request(self._tasks, "create", self._create(kind, name, settings))
 
-    def describe(self, name: str, known: bool = False) -> Promise[TopicInfo]:
+    def describe(self, name: str, local: bool = False) -> Promise[TopicInfo]:
         """Describe a topic or queue with stats from its leaders, or from this node if `local` is set."""
-        return spawn_request(self._tasks, "describe", self._describe(name, known))
+        return spawn_request(self._tasks, "describe", self._describe(name, local))
 
     def resize(self, name: str, partitions: int, replicas: int) -> Promise[TopicInfo]:
         """Add partitions or change the replica count; 0 keeps a value. Replicas move in the background."""
@@ -105,66 +111,66 @@ class TopicAdmin:
         return spawn_request(self._tasks, "subscriptions", self._subscriptions(name))
 
     async def _subscriptions(self, name: str) -> list[SubscriptionInfo]:
-        await self._metadata.confirm()
+        await self._metadata.read_barrier()
         topic = self._resolver.find(name)
-        figures = await self._asked_of_all(topic)
+        stats = await self._leader_stats(topic)
         stored: dict[str, dict[int, int]] = {}
-        question = PositionsOf("", topic.topic_id)
-        for asked in [self._routes.ask(each, question) for each in coordinator_groups(self._metadata.catalogue)]:
-            stored |= await asked.wait()
+        request = FetchOffsetsRpc("", topic.topic_id)
+        for pending in [self._rpc.call(each, request) for each in coordinator_groups(self._metadata.catalogue)]:
+            stored |= await pending.wait()
         shared = self._metadata.catalogue.subscriptions.of_topic(topic.topic_id)
-        return convert(describe_subscriptions(figures, stored, shared), list[SubscriptionInfo])
+        return convert(describe_subscriptions(stats, stored, shared), list[SubscriptionInfo])
 
     async def _create(self, kind: str, name: str, settings: dict[str, Any]) -> TopicInfo:
-        topic = await self._make(kind, name, settings)
+        topic = await self._add_to_catalogue(kind, name, settings)
         if self._metadata.catalogue.topic_by_id(topic.topic_id) is None:
             raise NotFound(f"{name} was deleted while it was being created; create it again")
-        await self._replicas.opened(topic)
+        await self._replicas.wait_opened(topic)
         queue = topic.settings
         if isinstance(queue, QueueSettings) and (queue.auto_delete or queue.expires_ms is not None):
             await self._touch(topic)
         warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
-        return convert(describe_topic(topic, self._figures(topic)) | warning, TopicInfo)
+        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
 
-    async def _make(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
+    async def _add_to_catalogue(self, kind: str, name: str, settings: dict[str, Any]) -> Topic:
         """Add the topic or queue to the catalogue.
 
         Retries briefly if another connection's exclusive queue has the name: a reconnecting client recreates its
         queues before the old ones are deleted.
         """
         clock = self._clock
-        until_ns = clock.monotonic_ns() + OWNER_GONE_MS * 1_000_000
+        until_ns = clock.monotonic_ns() + EXCLUSIVE_WAIT_MS * 1_000_000
         while True:
             try:
                 return await self._metadata.create(kind, name, settings, self._limits.max_record_bytes)
             except AlreadyExists:
-                there = self._metadata.catalogue.topic(name)
-                owner = getattr(there.settings, "exclusive", None) if there is not None else ""
+                existing = self._metadata.catalogue.topic(name)
+                owner = getattr(existing.settings, "exclusive", None) if existing is not None else ""
                 if owner in (None, settings.get("exclusive")) or clock.monotonic_ns() >= until_ns:
                     raise
-            await clock.sleep_until(clock.monotonic_ns() + OWNER_LOOK_MS * 1_000_000)
+            await clock.sleep_until(clock.monotonic_ns() + EXCLUSIVE_RETRY_MS * 1_000_000)
 
     async def _touch(self, topic: Topic) -> None:
         """Mark an auto-delete or expiring queue as used. Raises Unavailable if its deletion has begun."""
-        if not await self._routes.ask(topic.groups[0], ApplyAgain([Command.TOUCH])).wait():
+        if not await self._rpc.call(topic.groups[0], IdempotentCommandRpc([Command.TOUCH])).wait():
             raise Unavailable(f"{topic.name} is being deleted because it was unused; try again")
 
     async def _resize(self, name: str, partitions: int, replicas: int) -> TopicInfo:
-        await self._metadata.confirm()
+        await self._metadata.read_barrier()
         topic = self._resolver.find(name)
         if topic.kind == "topic" and partitions > len(topic.groups):
             settings_from("topic", {"partitions": partitions, **({"replicas": replicas} if replicas else {})})
             await self._shared.prepare_partitions(topic, partitions)
         topic = await self._metadata.resize(name, partitions, replicas)
-        await self._replicas.opened(topic)
-        return convert(describe_topic(topic, self._figures(topic)), TopicInfo)
+        await self._replicas.wait_opened(topic)
+        return convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
 
     async def _change(self, name: str, settings: dict[str, Any]) -> TopicInfo:
         topic = await self._metadata.change(name, settings, self._limits.max_record_bytes)
-        heed = Heed(self._metadata.catalogue.version)
-        for number, asked in enumerate([self._routes.ask(group, heed) for group in topic.groups]):
+        barrier = SettingsBarrierRpc(self._metadata.catalogue.version)
+        for number, pending in enumerate([self._rpc.call(group, barrier) for group in topic.groups]):
             try:
-                await asked.wait()
+                await pending.wait()
             except NotFound:
                 raise
             except PlaitError as error:
@@ -173,40 +179,41 @@ class TopicAdmin:
                     f"({error.code}) and may use the old ones for a while; repeat the request to be sure"
                 ) from error
         warning = check_dead_letter(self._metadata.catalogue, settings.get("dead_letter"), name)
-        return convert(describe_topic(topic, self._figures(topic)) | warning, TopicInfo)
+        return convert(describe_topic(topic, self._local_stats(topic)) | warning, TopicInfo)
 
     async def _delete(self, name: str, topic_id: int) -> None:
         topic = await self._metadata.delete(name, topic_id)
-        self._router.forget(topic.topic_id)
-        await self._replicas.closed(topic)
+        self._partitioner.forget(topic.topic_id)
+        await self._replicas.wait_closed(topic)
 
-    async def _describe(self, name: str, known: bool) -> TopicInfo:
-        await self._metadata.confirm()
+    async def _describe(self, name: str, local: bool) -> TopicInfo:
+        await self._metadata.read_barrier()
         topic = self._resolver.find(name)
         return convert(
-            describe_topic(topic, self._figures(topic) if known else await self._asked_of_all(topic)), TopicInfo
+            describe_topic(topic, self._local_stats(topic) if local else await self._leader_stats(topic)),
+            TopicInfo,
         )
 
     async def _names(self, kind: str) -> list[TopicInfo]:
-        await self._metadata.confirm()
+        await self._metadata.read_barrier()
         return [
-            convert(describe_topic(topic, self._figures(topic)), TopicInfo)
+            convert(describe_topic(topic, self._local_stats(topic)), TopicInfo)
             for topic in self._metadata.catalogue.topics()
             if not topic.internal and kind in ("", topic.kind)
         ]
 
-    async def _asked_of_all(self, topic: Topic) -> list[Figures]:
+    async def _leader_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from its leader (linearizable)."""
-        asked = [self._routes.ask(group, Describe()) for group in topic.groups]
-        return [await each.wait() for each in asked]
+        pending = [self._rpc.call(group, DescribeRpc()) for group in topic.groups]
+        return [await each.wait() for each in pending]
 
-    def _figures(self, topic: Topic) -> list[Figures]:
+    def _local_stats(self, topic: Topic) -> list[PartitionStats]:
         """Read each partition's stats from this node's replica, if there is one."""
         found = []
         for number, group in enumerate(topic.groups):
             partition = self._replicas.partition_of(group)
             if partition is not None:
-                found.append(figures_of(partition))
+                found.append(partition_stats(partition))
             else:
-                found.append(figures_unknown(number, self._routes.leaders.node(group)))
+                found.append(empty_stats(number, self._rpc.leaders.node(group)))
         return found

@@ -13,7 +13,7 @@ from node.broker.results import (
     SettingInfo,
 )
 from node.metadata.service import Metadata
-from node.monitoring.status import Status
+from node.monitoring.status import StatusService
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 
@@ -21,7 +21,7 @@ from replication.runtime.environment import Tasks
 class ClusterAdmin:
     """Manages the cluster (`Broker.cluster`)."""
 
-    def __init__(self, metadata: Metadata, tasks: Tasks, status: Status) -> None:
+    def __init__(self, metadata: Metadata, tasks: Tasks, status: StatusService) -> None:
         self._metadata = metadata
         self._tasks = tasks
         self._status = status
@@ -50,7 +50,7 @@ class ClusterAdmin:
         await self._metadata.change_node(node_id, state)
 
     async def _settings(self) -> list[SettingInfo]:
-        await self._metadata.confirm()
+        await self._metadata.read_barrier()
         return convert(self._metadata.catalogue.shared_settings.describe(), list[SettingInfo])
 
     async def _change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> list[SettingInfo]:

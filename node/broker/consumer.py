@@ -12,15 +12,15 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, check_features
+from cluster.model.features import ACCOUNTING_FEATURE, EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.topic_settings import LEASE_MS_MAX
 from node.delivery.record_state import Blame, Loss
 from node.delivery.subscription import Settled
 from node.dispatch.consumer import NOTHING_DELIVERED, Delivered, LeasedRun
 from node.records.entries import Command
-from node.routing.consumer_proxy import Attending
-from node.routing.rpc_client import Routes
-from node.rpc.partition import ApplyCommand, SettleLeases
+from node.routing.consumer_proxy import ConsumerProxy
+from node.routing.rpc_client import RpcClient
+from node.rpc.partition import CommandRpc, SettleLeasesRpc
 from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, Unavailable
 from replication.runtime.actor import Promise, rejected
 
@@ -29,7 +29,7 @@ CLAIM_RECORDS_MAX = 10_000
 CLAIM_OFFSETS_MAX = 1_000
 """Maximum offsets that a claim may list, since each one is examined."""
 
-Make = Callable[[int, int, int], Attending]
+ProxyFactory = Callable[[int, int, int], ConsumerProxy]
 """Creates a proxy from (partition number, Raft group, partition count)."""
 
 
@@ -38,41 +38,43 @@ class Attachment:
 
     def __init__(
         self,
-        routes: Routes,
+        rpc: RpcClient,
         attachments: Attachments,
         topic_id: int,
         subscription: str,
-        make: Make,
-        gone: Callable[[PlaitError], None],
+        create_proxy: ProxyFactory,
+        on_closed: Callable[[PlaitError], None],
     ) -> None:
         self.topic_id = topic_id
         self.subscription_id = 0
         """Id of the shared subscription, or 0 for a queue."""
-        self.departed: Callable[[bool], Promise[None]] | None = None
+        self.on_detached: Callable[[bool], Promise[None]] | None = None
         """Called after detaching, with whether the client cancelled. `detach` waits for the returned promise."""
         self.on_timeout: Callable[[], bool] = lambda: False
         """Called when a lease has timed out. If it returns True, nothing more is leased until `alive`."""
         self._stalled = False
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
-        self._routes = routes
+        self._rpc = rpc
         self._attachments = attachments
         self._subscription = subscription
-        self._make = make
-        self._gone = gone
-        self._over = False
+        self._create_proxy = create_proxy
+        self._on_closed = on_closed
+        self._closed = False
         self._attached = False
         self._paused = True
-        self._members: list[Attending] = []  # indexed by partition
+        self._proxies: list[ConsumerProxy] = []  # indexed by partition
 
-    def ended(self, error: PlaitError) -> None:
+    def close(self, error: PlaitError) -> None:
         """Detach from all partitions because of `error`, and notify the gateway once."""
-        if not self._over:
+        if not self._closed:
             self.detach(excused=True)
             try:
-                self._gone(error)
-            except Exception as defect:  # this can run while the catalogue applies an entry, and would fence it
-                structlog.get_logger("plait.node").error("request failed", exc_info=defect)
+                self._on_closed(error)
+            except (
+                Exception
+            ) as unexpected:  # this can run while the catalogue applies an entry, and would fence it
+                structlog.get_logger("plait.node").error("request failed", exc_info=unexpected)
 
     def settle(
         self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
@@ -81,7 +83,7 @@ class Attachment:
 
         `span_ms` is the new length of an extended lease from now on, or the delay of a return.
         """
-        if not 0 <= partition < len(self._members):
+        if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
         command: list[Any]
         if action == "extend" and span_ms > LEASE_MS_MAX:
@@ -90,21 +92,21 @@ class Attachment:
         if self._suspect is not None and action != "extend":
             for lease_id, _, _ in items:
                 self._end_isolation((partition, lease_id))
-        plain = [list(item) for item in items]
+        encoded = [list(item) for item in items]
         match action:
             case "ack":
-                command = [Command.ACK.value, self._subscription, plain]
+                command = [Command.ACK.value, self._subscription, encoded]
             case "release" if (
                 self._attachments.catalogue.features >= ACCOUNTING_FEATURE and not self._claims_uncounted
             ):
-                command = [Command.RELEASE.value, self._subscription, plain]
+                command = [Command.RELEASE.value, self._subscription, encoded]
             case "return" | "release":
-                command = [Command.RETURN.value, self._subscription, plain, span_ms]
+                command = [Command.RETURN.value, self._subscription, encoded, span_ms]
             case "reject":
-                command = [Command.REJECT.value, self._subscription, plain]
+                command = [Command.REJECT.value, self._subscription, encoded]
             case _:
-                command = [Command.EXTEND.value, self._subscription, plain, span_ms]
-        return self._routes.ask(self._members[partition].group, SettleLeases(command))
+                command = [Command.EXTEND.value, self._subscription, encoded, span_ms]
+        return self._rpc.call(self._proxies[partition].group, SettleLeasesRpc(command))
 
     def claim(
         self, partition: int, ranges: Sequence[tuple[int, int]], idle_ms: int, limit: int, counts: bool
@@ -115,22 +117,22 @@ class Attachment:
         are delivered normally and may exceed the prefetch limit, which then blocks other deliveries. `counts`
         increments their delivery count.
         """
-        if not 0 <= partition < len(self._members):
+        if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was claimed"))
         if sum(last - first + 1 for first, last in ranges) > CLAIM_OFFSETS_MAX:
             error = f"ranges of more than {CLAIM_OFFSETS_MAX:,} offsets; nothing was claimed: name fewer, or none"
             return rejected(BadRequest(error))
         try:
-            check_features(DEPTH_FEATURE, self._attachments.catalogue.features)
+            check_features(EXTENDED_OPERATIONS_FEATURE, self._attachments.catalogue.features)
         except PlaitError as refusal:
             return rejected(refusal)
         self._claims_uncounted |= not counts
-        member, plain = self._members[partition], [list(each) for each in ranges]
+        proxy, encoded = self._proxies[partition], [list(each) for each in ranges]
         command = [
-            *(Command.CLAIM, self._subscription, member.consumer_id, member.lease_ms),
-            *(plain, idle_ms, min(limit, CLAIM_RECORDS_MAX), counts),
+            *(Command.CLAIM, self._subscription, proxy.consumer_id, proxy.lease_ms),
+            *(encoded, idle_ms, min(limit, CLAIM_RECORDS_MAX), counts),
         ]
-        return self._routes.ask(member.group, ApplyCommand(command))
+        return self._rpc.call(proxy.group, CommandRpc(command))
 
     async def attach(self, groups: Sequence[int]) -> Attachment:
         """Attach to all partitions, or to none. Raises PlaitError."""
@@ -138,8 +140,8 @@ class Attachment:
         topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # partitions may have been added
         self.grow(groups if topic is None else topic.groups)
         try:
-            for consumer in self._members:  # the list can grow during the loop
-                consumer.come_with(self._members[0])
+            for consumer in self._proxies:  # the list can grow during the loop
+                consumer.copy_attach_time(self._proxies[0])
                 await consumer.attach()
         except PlaitError:
             self.detach()
@@ -150,15 +152,15 @@ class Attachment:
 
     def grow(self, groups: Sequence[int]) -> None:
         """Create proxies for the partitions in `groups` that have none yet."""
-        for number in range(len(self._members), len(groups)):
-            consumer = self._make(number, groups[number], len(groups))
-            self._members.append(consumer)
+        for number in range(len(self._proxies), len(groups)):
+            consumer = self._create_proxy(number, groups[number], len(groups))
+            self._proxies.append(consumer)
             consumer.timed_out, consumer.admits = self._timed_out, partial(self._admits, number)
-            consumer.come_with(self._members[0])
+            consumer.copy_attach_time(self._proxies[0])
             if self._attached:
-                consumer.throttle(self._members[0].throttled)
+                consumer.throttle(self._proxies[0].throttled)
                 consumer.pause(self._is_paused(number))
-                consumer.lost(Unavailable("not yet attached to the new partition"))  # triggers the attach
+                consumer.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
 
     def pause(self) -> None:
         """Lease nothing more to this consumer until `resume`."""
@@ -168,7 +170,7 @@ class Attachment:
     def throttle(self, throttled: bool) -> None:
         """Stop or resume new leases. Unlike after `pause`, what is already leased is still delivered."""
         if self._attachments.catalogue.features >= ACCOUNTING_FEATURE:
-            for consumer in self._members:
+            for consumer in self._proxies:
                 consumer.throttle(throttled)
 
     def resume(self) -> None:
@@ -195,16 +197,16 @@ class Attachment:
 
     def _admits(self, partition: int, leased: LeasedRun) -> bool:
         """Each leader isolates suspects in its own partition. Let one through, and requeue those of the others."""
-        if self._claims_uncounted or not self._members[partition].prefetch:
+        if self._claims_uncounted or not self._proxies[partition].prefetch:
             return True
-        member, offset = self._members[partition], leased.run.first_offset
+        proxy, offset = self._proxies[partition], leased.run.first_offset
         if self._is_paused(partition):
             command = [Command.RELEASE.value, self._subscription, [[leased.lease_id, offset, offset]]]
-            self._routes.ask(member.group, SettleLeases(command))
+            self._rpc.call(proxy.group, SettleLeasesRpc(command))
             return False
-        if len(self._members) > 1:
+        if len(self._proxies) > 1:
             self._suspect = partition, leased.lease_id
-            member.call_later(leased.isolation_ms, partial(self._end_isolation, self._suspect))
+            proxy.call_later(leased.isolation_ms, partial(self._end_isolation, self._suspect))
             self._update_paused()
         return True
 
@@ -217,14 +219,14 @@ class Attachment:
         return self._paused or self._stalled or (self._suspect is not None and self._suspect[0] != partition)
 
     def _update_paused(self) -> None:
-        for number, consumer in enumerate(self._members):
+        for number, consumer in enumerate(self._proxies):
             consumer.pause(self._is_paused(number))
 
     def _loss(self, partition: int, seen: Mapping[int, Delivered] | None, excused: bool) -> Loss:
         blame = Blame.NONE if excused else Blame.SOLE
         if self._claims_uncounted:  # undoing such a delivery would undo that of the previous holder
             return Loss(blame)
-        delivered = self._members[partition].delivered
+        delivered = self._proxies[partition].delivered
         if seen is None:
             return Loss(blame, *delivered)
         return Loss(Blame.ALL, *min(delivered, seen.get(partition, NOTHING_DELIVERED)))
@@ -238,21 +240,21 @@ class Attachment:
         each partition; later ones are requeued uncounted. `excused` means that the broker is the cause, so nothing
         counts toward `max_deliveries`.
         """
-        departed = self.departed if not self._over else None
-        self._over = True
+        on_detached = self.on_detached if not self._closed else None
+        self._closed = True
         self._attachments.remove(self)
         done: Promise[None] = Promise()
         ends = [
-            consumer.end(cancelled=cancelled, loss=self._loss(number, seen, excused))
-            for number, consumer in enumerate(self._members)
+            consumer.close(cancelled=cancelled, loss=self._loss(number, seen, excused))
+            for number, consumer in enumerate(self._proxies)
         ]
         left = len(ends)
 
         def one_done(_: Promise[None]) -> None:
             nonlocal left
             left -= 1
-            if left == 0 and departed is not None:  # last, since requeuing can produce dead letters
-                departed(cancelled).then(done.take)
+            if left == 0 and on_detached is not None:  # last, since requeuing can produce dead letters
+                on_detached(cancelled).then(done.complete_from)
             elif left == 0:
                 done.resolve(None)
 
@@ -276,14 +278,14 @@ class Attachments:
         """Unregister an attachment, if it is registered."""
         self._all.pop(attachment, None)
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Extend attachments to new partitions, and close those whose queue or subscription was deleted."""
         for attachment in list(self._all):
             topic = self.catalogue.topic_by_id(attachment.topic_id)
             number = attachment.subscription_id
             if number and self.catalogue.subscriptions.by_id(number) is None:
-                attachment.ended(NotFound("the subscription was deleted"))
+                attachment.close(NotFound("the subscription was deleted"))
             elif topic is None:  # at once: a queue recreated under its name issues the same lease ids
-                attachment.ended(NotFound("the queue was deleted"))
+                attachment.close(NotFound("the queue was deleted"))
             else:
                 attachment.grow(topic.groups)

@@ -12,7 +12,7 @@ from cluster.consumer_groups.membership import (
     MEMBER_TOPICS_MAX,
     SESSION_MS_MAX,
     SESSION_MS_MIN,
-    Assigned,
+    MemberAssignment,
 )
 from cluster.model.features import GROUPS_FEATURE, check_features
 from cluster.model.names import check_subscription_name
@@ -22,12 +22,12 @@ from node.broker.results import (
     GroupInfo,
     GroupSummary,
 )
-from node.coordinator.offsets import ANY_SEEK, known_seek
+from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.metadata.service import Metadata
-from node.routing.rpc_client import Routes
-from node.rpc.base import Question
-from node.rpc.groups import GroupsOf, HeartbeatTo, JoinTo, LeaveFrom, MemberCommitTo
+from node.routing.rpc_client import RpcClient
+from node.rpc.base import Rpc
+from node.rpc.groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
 from plait.wire.errors import (
     BadRequest,
     LimitReached,
@@ -57,10 +57,10 @@ class GroupAssignment:
 class ConsumerGroups:
     """Consumer group membership and commits (`Broker.groups`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
+    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
 
     def join(
@@ -82,11 +82,11 @@ class ConsumerGroups:
         `acknowledged` is the last generation whose assignment the member has applied. Rejects with StaleGeneration
         for a non-member, or with NotLeader.
         """
-        return self._named(self._ask(group, HeartbeatTo(group, member, acknowledged, known, wait_ms)))
+        return self._named(self._call(group, HeartbeatRpc(group, member, acknowledged, known, wait_ms)))
 
     def leave(self, group: str, member: str) -> Promise[None]:
         """Leave a group, which reassigns the member's partitions immediately. Idempotent."""
-        return self._ask(group, LeaveFrom(group, member))
+        return self._call(group, LeaveGroupRpc(group, member))
 
     def commit(
         self,
@@ -95,7 +95,7 @@ class ConsumerGroups:
         generation: int,
         name: str,
         positions: Sequence[tuple[int, int]],
-        sought: int = ANY_SEEK,
+        seek_epoch: int = ANY_SEEK,
     ) -> Promise[None]:
         """Commit a member's offsets in a topic.
 
@@ -110,10 +110,10 @@ class ConsumerGroups:
                     raise NotFound(
                         f"{name} has no partition {number} or no offset {offset}; no position was stored"
                     )
-            known = known_seek(sought, topic.topic_id, self._metadata.catalogue.features)
+            known = resolve_seek_epoch(seek_epoch, topic.topic_id, self._metadata.catalogue.features)
         except PlaitError as error:
             return rejected(error)
-        return self._ask(group, MemberCommitTo(group, member, generation, topic.topic_id, positions, known))
+        return self._call(group, MemberCommitRpc(group, member, generation, topic.topic_id, positions, known))
 
     def names(self) -> Promise[list[GroupSummary]]:
         """List the groups that have members. Needs the leaders of all coordinators."""
@@ -132,22 +132,22 @@ class ConsumerGroups:
         if not 0 < len(topics) <= MEMBER_TOPICS_MAX:
             raise LimitReached(f"a group member must read 1 to {MEMBER_TOPICS_MAX} topics, not {len(topics)}")
         if any(self._metadata.resolve(name) is None for name in topics):
-            await self._metadata.confirm()
+            await self._metadata.read_barrier()
         found = [self._resolver.find(name, "topic") for name in topics]
         sizes = [(topic.topic_id, len(topic.groups)) for topic in found]
-        question = JoinTo(group, member, client, sizes, session_ms)
-        return self._with_names(await self._ask(group, question).wait())
+        request = JoinGroupRpc(group, member, client, sizes, session_ms)
+        return self._with_names(await self._call(group, request).wait())
 
-    def _ask(self, group: str, question: Question[T]) -> Promise[T]:
+    def _call(self, group: str, request: Rpc[T]) -> Promise[T]:
         try:
-            return self._routes.ask(coordinator_of(self._metadata.catalogue, group), question)
+            return self._rpc.call(coordinator_of(self._metadata.catalogue, group), request)
         except PlaitError as error:
             return rejected(error)
 
-    def _named(self, assigned: Promise[Assigned]) -> Promise[GroupAssignment]:
+    def _named(self, assigned: Promise[MemberAssignment]) -> Promise[GroupAssignment]:
         promise: Promise[GroupAssignment] = Promise()
 
-        def done(assigned: Promise[Assigned]) -> None:
+        def done(assigned: Promise[MemberAssignment]) -> None:
             if assigned.error is not None:
                 promise.reject(assigned.error)
             else:
@@ -156,7 +156,7 @@ class ConsumerGroups:
         assigned.then(done)
         return promise
 
-    def _with_names(self, assigned: Assigned) -> GroupAssignment:
+    def _with_names(self, assigned: MemberAssignment) -> GroupAssignment:
         """Replace topic ids with names, omitting topics that this node's catalogue lacks."""
         partitions: dict[str, list[int]] = {}
         for topic_id, partition in assigned.partitions:
@@ -166,15 +166,17 @@ class ConsumerGroups:
         return GroupAssignment(assigned.generation, dict(sorted(partitions.items())))
 
     async def _names(self) -> list[GroupSummary]:
-        asked = [self._routes.ask(each, GroupsOf("")) for each in coordinator_groups(self._metadata.catalogue)]
-        found = [row for each in asked for row in await each.wait()]
+        pending = [
+            self._rpc.call(each, DescribeGroupsRpc("")) for each in coordinator_groups(self._metadata.catalogue)
+        ]
+        found = [row for each in pending for row in await each.wait()]
         for row in found:
             row["topics"] = sorted(name for topic in row["topics"] if (name := self._name_of(topic)))
         return convert(sorted(found, key=lambda row: str(row["name"])), list[GroupSummary])
 
     async def _describe(self, name: str) -> GroupInfo:
         check_subscription_name(name)
-        found = await self._ask(name, GroupsOf(name)).wait()
+        found = await self._call(name, DescribeGroupsRpc(name)).wait()
         if not found:
             raise NotFound(f"subscription {name} has no group with members; nothing was done")
         topics = [

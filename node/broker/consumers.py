@@ -7,21 +7,21 @@ from dataclasses import dataclass
 from functools import partial
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.topic_settings import (
     LEASE_MS_MAX,
     LEASE_MS_MIN,
     QueueSettings,
 )
 from node.broker.consumer import Attachment, Attachments
-from node.broker.exclusive_queues import Exclusives
+from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
-from node.dispatch.consumer import PLAIN_TERMS, UNPLACED, LeasedRun, Terms
+from node.dispatch.consumer import DEFAULT_DISPATCH_OPTIONS, UNRANKED, DispatchOptions, LeasedRun
 from node.metadata.service import Metadata
-from node.routing.consumer_proxy import Attendance, Attending
-from node.routing.rpc_client import Routes
+from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
+from node.routing.rpc_client import RpcClient
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import (
     BadRequest,
@@ -59,18 +59,18 @@ class ConsumerService:
         self,
         metadata: Metadata,
         resolver: NameResolver,
-        routes: Routes,
+        rpc: RpcClient,
         tasks: Tasks,
-        attendance: Attendance,
+        consumer_router: ConsumerRouter,
         attachments: Attachments,
         shared: TopicSubscriptions,
-        exclusives: Exclusives,
+        exclusives: ExclusiveQueues,
     ) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
-        self._attendance = attendance
+        self._consumer_router = consumer_router
         self._attachments = attachments
         self._shared = shared
         self._exclusives = exclusives
@@ -82,14 +82,14 @@ class ConsumerService:
         subscription: str,
         options: ConsumerOptions,
         deliver: Callable[[int, list[LeasedRun]], None],
-        gone: Callable[[PlaitError], None],
+        on_closed: Callable[[PlaitError], None],
     ) -> Promise[Attachment]:
         """Attach a consumer to a queue (subscription "") or to a topic's shared subscription.
 
         `deliver(partition, runs)` receives leased records, across leader changes. `on_closed(error)` is called if
         the broker ends the consumer because its source was deleted or stayed unavailable.
         """
-        return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, deliver, gone))
+        return self._resolver.retry_if_stale(lambda: self._attach(name, subscription, options, deliver, on_closed))
 
     def _attach(
         self,
@@ -97,45 +97,50 @@ class ConsumerService:
         subscription: str,
         options: ConsumerOptions,
         deliver: Callable[[int, list[LeasedRun]], None],
-        gone: Callable[[PlaitError], None],
+        on_closed: Callable[[PlaitError], None],
     ) -> Promise[Attachment]:
         try:
             _check_lease(options.lease_ms)
             topic = self._resolver.find(name, kind="queue" if subscription == QUEUE_SUBSCRIPTION else "")
             shared = self._shared.find(topic, subscription) if subscription != QUEUE_SUBSCRIPTION else None
-            self._check_terms(topic, options)
+            self._check_options(topic, options)
         except PlaitError as error:
             return rejected(error)
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
-        lease_ms, terms = options.lease_ms or topic.settings.lease_ms, PLAIN_TERMS
-        if self._metadata.catalogue.features >= DEPTH_FEATURE:
-            lease_ms, terms = options.lease_ms, Terms(options.priority, UNPLACED, options.exclusive)
+        lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
+        if self._metadata.catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
+            lease_ms, dispatch_options = (
+                options.lease_ms,
+                DispatchOptions(options.priority, UNRANKED, options.exclusive),
+            )
 
-        def consumer(number: int, group: int, count: int) -> Attending:
-            return Attending(
-                self._attendance,
+        def consumer(number: int, group: int, count: int) -> ConsumerProxy:
+            return ConsumerProxy(
+                self._consumer_router,
                 group,
                 self._new_consumer_id(),
                 subscription,
                 max(1, prefetch // count) if prefetch else 0,
                 lease_ms,
                 partial(deliver, number),
-                attachment.ended,
-                terms,
+                attachment.close,
+                dispatch_options,
             )
 
-        attachment = Attachment(self._routes, self._attachments, topic.topic_id, subscription, consumer, gone)
+        attachment = Attachment(self._rpc, self._attachments, topic.topic_id, subscription, consumer, on_closed)
         if shared is not None:
-            own = self._new_consumer_id()
-            return spawn_request(self._tasks, "attach", self._shared.attach(shared, attachment, own, topic.groups))
+            consumer_id = self._new_consumer_id()
+            return spawn_request(
+                self._tasks, "attach", self._shared.attach(shared, attachment, consumer_id, topic.groups)
+            )
         return spawn_request(self._tasks, "attach", attachment.attach(topic.groups))
 
-    def _check_terms(self, topic: Topic, options: ConsumerOptions) -> None:
+    def _check_options(self, topic: Topic, options: ConsumerOptions) -> None:
         """Raise PlaitError if the topic or queue does not allow a consumer with these options."""
         if options.priority or options.exclusive:
-            check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+            check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         if isinstance(topic.settings, QueueSettings):
-            if topic.settings.exclusive not in (None, self._exclusives.name_of(options.client)):
+            if topic.settings.exclusive not in (None, self._exclusives.owner_id(options.client)):
                 raise InUse(f"{topic.name} is an exclusive queue that belongs to another connection")
         elif options.exclusive:
             raise BadRequest(f"{topic.name} is a topic; only a queue can have an exclusive consumer")

@@ -11,30 +11,30 @@ from typing import Any
 
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import Command, DeleteTopic
-from cluster.model.subscription_commands import Vanish
+from cluster.model.subscription_commands import ExpireSubscription
 from node.metadata.service import Metadata
-from node.routing.rpc_client import Routes
-from node.rpc.partition import Describe
+from node.routing.rpc_client import RpcClient
+from node.rpc.partition import DescribeRpc
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.errors import PlaitError, Unavailable
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 
 
-class LastLetters:
+class DeadLetterProbe:
     """Asks partition leaders whether dead letters are pending."""
 
-    def __init__(self, metadata: Metadata, routes: Routes) -> None:
+    def __init__(self, metadata: Metadata, rpc: RpcClient) -> None:
         self._metadata = metadata
         self._catalogue = metadata.catalogue
-        self._routes = routes
+        self._rpc = rpc
 
-    async def of_queue(self, topic_id: int) -> bool:
+    async def pending_in_queue(self, topic_id: int) -> bool:
         """Return whether a queue has pending dead letters or could still produce some. True if unknown."""
         topic = self._catalogue.topic_by_id(topic_id)
-        return topic is not None and await self._wait(topic, QUEUE_SUBSCRIPTION)
+        return topic is not None and await self._pending(topic, QUEUE_SUBSCRIPTION)
 
-    async def of_subscription(self, subscription_id: int) -> bool:
+    async def pending_in_subscription(self, subscription_id: int) -> bool:
         """Return whether a shared subscription has pending dead letters or could still produce some. True if
         unknown.
         """
@@ -42,48 +42,48 @@ class LastLetters:
         topic = self._catalogue.topic_by_id(found.topic_id) if found is not None else None
         if found is None or topic is None or found.settings.dead_letter is None:
             return False
-        return await self._wait(topic, found.name)
+        return await self._pending(topic, found.name)
 
-    async def _wait(self, topic: Topic, subscription: str) -> bool:
+    async def _pending(self, topic: Topic, subscription: str) -> bool:
         try:
-            await self._metadata.confirm()  # the local settings or partition list may be stale
+            await self._metadata.read_barrier()  # the local settings or partition list may be stale
             topic = self._catalogue.topic_by_id(topic.topic_id) or topic
             if topic.kind == "queue" and topic.settings.dead_letter is None:
                 return False
-            for asked in [self._routes.ask(group, Describe()) for group in topic.groups]:
-                found = await asked.wait()
+            for pending in [self._rpc.call(group, DescribeRpc()) for group in topic.groups]:
+                found = await pending.wait()
                 _, on_lease, attached = found.shared.get(subscription, (0, 0, 0))
-                if found.letters(subscription) or on_lease or attached:
+                if found.pending_dead_letters(subscription) or on_lease or attached:
                     return True
         except PlaitError:  # the caller retries
             return True
         return False
 
 
-class Parting:
+class AutoDeleter:
     """Submits automatic deletions to the catalogue once no dead letters are pending."""
 
-    def __init__(self, ask: Callable[[Command], Promise[Any]], tasks: Tasks) -> None:
-        self._ask = ask
+    def __init__(self, submit: Callable[[Command], Promise[Any]], tasks: Tasks) -> None:
+        self._submit = submit
         self._tasks = tasks
-        self.letters: LastLetters | None = None
+        self.probe: DeadLetterProbe | None = None
         """None while this node is starting."""
 
-    def ask(self, command: DeleteTopic | Vanish) -> Promise[Any]:
+    def delete(self, command: DeleteTopic | ExpireSubscription) -> Promise[Any]:
         """Submit a deletion. Rejects with Unavailable while dead letters are pending."""
         promise: Promise[Any] = Promise()
-        self._tasks.spawn("parting", self._part, command, promise)
+        self._tasks.spawn("parting", self._delete, command, promise)
         return promise
 
-    async def _part(self, command: DeleteTopic | Vanish, promise: Promise[Any]) -> None:
-        letters = self.letters
-        if letters is None:
+    async def _delete(self, command: DeleteTopic | ExpireSubscription, promise: Promise[Any]) -> None:
+        probe = self.probe
+        if probe is None:
             wait = True
-        elif isinstance(command, Vanish):
-            wait = await letters.of_subscription(command.subscription_id)
+        elif isinstance(command, ExpireSubscription):
+            wait = await probe.pending_in_subscription(command.subscription_id)
         else:
-            wait = await letters.of_queue(command.topic_id)
+            wait = await probe.pending_in_queue(command.topic_id)
         if wait:
             promise.reject(Unavailable("cannot delete while dead letters are pending; try again"))
         else:
-            self._ask(command).then(promise.take)
+            self._submit(command).then(promise.complete_from)

@@ -11,35 +11,37 @@ from functools import partial
 from typing import Any
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.subscription_commands import Vanish
+from cluster.model.subscription_commands import ExpireSubscription
 from replication.runtime.actor import Actor, Host, Promise
 
-VANISH_MS = 10_000
+GRACE_PERIOD_MS = 10_000
 """How long a non-durable subscription survives without consumers."""
-LOOK_MS = 1_000
+CHECK_INTERVAL_MS = 1_000
 """Interval between checks while a subscription has no consumers."""
 
 
-class Vanishing(Actor):
+class EphemeralSubscriptions(Actor):
     """Deletes unused subscriptions while this node leads the catalogue. A new leader restarts the timers."""
 
-    def __init__(self, host: Host, catalogue: Catalogue, part: Callable[[Vanish], Promise[Any]]) -> None:
+    def __init__(
+        self, host: Host, catalogue: Catalogue, delete: Callable[[ExpireSubscription], Promise[Any]]
+    ) -> None:
         """`delete` submits a deletion, and rejects while dead letters are pending."""
         super().__init__(host, "vanishing")
         self._catalogue = catalogue
-        self._part = part
+        self._delete = delete
         self._leads = False
         self._since_ns: dict[tuple[int, int], int] = {}
         """When each subscription was first seen unused, by (id, number of consumers it has ever had)."""
-        self._under_way: dict[tuple[int, int], None] = {}
+        self._in_flight: dict[tuple[int, int], None] = {}
 
-    def standing(self, leads: bool) -> None:
+    def on_leadership(self, leads: bool) -> None:
         """Record whether this node leads the catalogue, and restart the grace periods."""
         self._leads = leads
         self._since_ns.clear()
-        self.look()
+        self.reconcile()
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Schedule a check after consumers may have changed."""
         if self._leads and not self._scheduled:
             self.post(None, always=True)
@@ -50,15 +52,15 @@ class Vanishing(Actor):
             return
         now_ns = self.host.clock.monotonic_ns()
         catalogue = self._catalogue
-        alone = catalogue.subscriptions.unattended(catalogue.consumer_may_live)
-        keys = [(each.subscription_id, each.attended) for each in alone]
+        unused = catalogue.subscriptions.unused(catalogue.consumer_is_live)
+        keys = [(each.subscription_id, each.registrations) for each in unused]
         self._since_ns = {key: self._since_ns.get(key, now_ns) for key in keys}
         for key, since_ns in self._since_ns.items():
-            if now_ns - since_ns >= VANISH_MS * 1_000_000 and key not in self._under_way:
-                self._under_way[key] = None
-                self._part(Vanish(*key, 0)).then(partial(self._asked, key))
+            if now_ns - since_ns >= GRACE_PERIOD_MS * 1_000_000 and key not in self._in_flight:
+                self._in_flight[key] = None
+                self._delete(ExpireSubscription(*key, 0)).then(partial(self._on_result, key))
         if self._since_ns:
-            self.host.alarm(now_ns + LOOK_MS * 1_000_000, self, None)
+            self.host.alarm(now_ns + CHECK_INTERVAL_MS * 1_000_000, self, None)
 
-    def _asked(self, key: tuple[int, int], _: Promise[Any]) -> None:
-        del self._under_way[key]  # the next check retries a failed deletion
+    def _on_result(self, key: tuple[int, int], _: Promise[Any]) -> None:
+        del self._in_flight[key]  # the next check retries a failed deletion

@@ -7,21 +7,21 @@ from node.broker.cluster_admin import ClusterAdmin
 from node.broker.consumer import Attachments
 from node.broker.consumer_groups import ConsumerGroups
 from node.broker.consumers import ConsumerService
-from node.broker.exclusive_queues import Exclusives
+from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.offsets import CommittedOffsets
 from node.broker.publisher import Publisher
-from node.broker.queue_admin import Acting
+from node.broker.queue_admin import QueueAdmin
 from node.broker.reader import Reader
 from node.broker.resolver import NameResolver
 from node.broker.subscriptions import TopicSubscriptions
 from node.broker.transactions import BrokerTransactions
 from node.metadata.service import Metadata
-from node.monitoring.status import Status
+from node.monitoring.status import StatusService
 from node.replicas import Replicas
-from node.routing.consumer_proxy import Attendance
-from node.routing.partitioner import Router
-from node.routing.publish_forwarder import Lanes
-from node.routing.rpc_client import Routes
+from node.routing.consumer_proxy import ConsumerRouter
+from node.routing.partitioner import Partitioner
+from node.routing.publish_forwarder import PublishForwarder
+from node.routing.rpc_client import RpcClient
 from plait.wire.batch import BatchLimits
 from replication.runtime.environment import Tasks
 
@@ -37,33 +37,33 @@ class Broker:
         self,
         metadata: Metadata,
         resolver: NameResolver,
-        routes: Routes,
+        rpc: RpcClient,
         tasks: Tasks,
         replicas: Replicas,
-        lanes: Lanes,
-        attendance: Attendance,
+        forwarder: PublishForwarder,
+        consumer_router: ConsumerRouter,
         attachments: Attachments,
-        exclusives: Exclusives,
-        status: Status,
+        exclusives: ExclusiveQueues,
+        status: StatusService,
         limits: BatchLimits,
     ) -> None:
-        clock, router = attendance.clock, Router(metadata.node_id)
+        clock, partitioner = consumer_router.clock, Partitioner(metadata.node_id)
         self.limits = limits
         self.cluster_id = metadata.cluster_id
         self.node_id = metadata.node_id
         self.incarnation = metadata.incarnation
         self.exclusives = exclusives
-        self.subscriptions = TopicSubscriptions(metadata, resolver, routes, tasks, clock)
+        self.subscriptions = TopicSubscriptions(metadata, resolver, rpc, tasks, clock)
         self.admin = TopicAdmin(
-            metadata, resolver, routes, tasks, clock, replicas, router, limits, self.subscriptions
+            metadata, resolver, rpc, tasks, clock, replicas, partitioner, limits, self.subscriptions
         )
         self.cluster = ClusterAdmin(metadata, tasks, status)
-        self.queues = Acting(metadata, resolver, routes, tasks)
-        self.publisher = Publisher(metadata, resolver, routes, tasks, replicas, lanes, router, limits)
-        self.reader = Reader(metadata, resolver, routes)
+        self.queues = QueueAdmin(metadata, resolver, rpc, tasks)
+        self.publisher = Publisher(metadata, resolver, rpc, tasks, replicas, forwarder, partitioner, limits)
+        self.reader = Reader(metadata, resolver, rpc)
         self.consumers = ConsumerService(
-            metadata, resolver, routes, tasks, attendance, attachments, self.subscriptions, exclusives
+            metadata, resolver, rpc, tasks, consumer_router, attachments, self.subscriptions, exclusives
         )
-        self.offsets = CommittedOffsets(metadata, resolver, routes, tasks)
-        self.groups = ConsumerGroups(metadata, resolver, routes, tasks)
-        self.transactions = BrokerTransactions(metadata, resolver, routes, tasks)
+        self.offsets = CommittedOffsets(metadata, resolver, rpc, tasks)
+        self.groups = ConsumerGroups(metadata, resolver, rpc, tasks)
+        self.transactions = BrokerTransactions(metadata, resolver, rpc, tasks)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from node.partition.fetch import Fetched
-from node.records.filtering import Turns, matcher_of, wanted_of
+from node.records.filtering import ScanPacer, filter_batch, matcher_of
 from plait.wire.batch import read_header
 from plait.wire.filters import Filter
 from replication.runtime.actor import Promise
@@ -21,7 +21,7 @@ FetchFrom = Callable[[int, int], Promise[Fetched]]
 
 async def fetch_filtered(
     fetch: FetchFrom,
-    wanted: Filter,
+    record_filter: Filter,
     offset: int,
     max_bytes: int,
     wait_ms: int,
@@ -32,23 +32,28 @@ async def fetch_filtered(
 
     The result's `next_offset` follows the last scanned record, whether or not it matched.
     """
-    matcher = matcher_of(wanted)
+    matcher = matcher_of(record_filter)
     deadline_ns = clock.monotonic_ns() + wait_ms * NS_PER_MS
-    turns = Turns(tasks)
+    time_slice = ScanPacer(tasks)
     while True:
         left_ms = max(0, (deadline_ns - clock.monotonic_ns()) // NS_PER_MS)
         found = await fetch(offset, left_ms).wait()
         batches: list[Buffer] = []
-        room_bytes = max_bytes
+        remaining_bytes = max_bytes
         for batch in found.batches:
             header = read_header(batch)
-            matching, offset = await wanted_of(batch, matcher, offset, room_bytes, turns)
+            matching, offset = await filter_batch(batch, matcher, offset, remaining_bytes, time_slice)
             if matching is not None:
                 batches.append(matching)
-                room_bytes -= len(matching)
-            if room_bytes <= 0 or offset <= header.last_offset or turns.opened_bytes >= SCAN_BYTES:
+                remaining_bytes -= len(matching)
+            if remaining_bytes <= 0 or offset <= header.last_offset or time_slice.decoded_bytes >= SCAN_BYTES:
                 break  # the next request continues from here
         else:
             offset = max(offset, found.next_offset)  # skip compacted and aborted records
-        if batches or not found.batches or turns.opened_bytes >= SCAN_BYTES or clock.monotonic_ns() >= deadline_ns:
+        if (
+            batches
+            or not found.batches
+            or time_slice.decoded_bytes >= SCAN_BYTES
+            or clock.monotonic_ns() >= deadline_ns
+        ):
             return Fetched(found.start_offset, found.end_offset, offset, batches)

@@ -12,11 +12,11 @@ from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
 from node.partition.publish import PUBLISH_WAIT_MS, Published
-from node.records.validation import Inspection, check_batch
+from node.records.validation import BatchValidator, check_batch
 from node.replicas import Replicas
-from node.routing.partitioner import Router
-from node.routing.publish_forwarder import Lanes
-from node.routing.rpc_client import Routes
+from node.routing.partitioner import Partitioner
+from node.routing.publish_forwarder import PublishForwarder
+from node.routing.rpc_client import RpcClient
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
 from plait.wire.errors import (
@@ -38,22 +38,22 @@ class Publisher:
         self,
         metadata: Metadata,
         resolver: NameResolver,
-        routes: Routes,
+        rpc: RpcClient,
         tasks: Tasks,
         replicas: Replicas,
-        lanes: Lanes,
-        router: Router,
+        forwarder: PublishForwarder,
+        partitioner: Partitioner,
         limits: BatchLimits,
     ) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
         self._replicas = replicas
-        self._lanes = lanes
-        self._router = router
+        self._forwarder = forwarder
+        self._partitioner = partitioner
         self._limits = limits
-        self._inspection = Inspection(tasks)
+        self._validator = BatchValidator(tasks)
 
     def new_producer(self) -> Promise[tuple[int, int]]:
         """Allocate (producer id, epoch) for an idempotent producer. Ids are never reused."""
@@ -75,13 +75,13 @@ class Publisher:
         topic = self._metadata.catalogue.topic(name)
         if topic is None or partition >= len(topic.groups) or self._replicas.leads(topic.groups[partition]):
             return 0, ""
-        leader = self._routes.leaders.node(topic.groups[partition])
+        leader = self._rpc.leaders.node(topic.groups[partition])
         node = self._metadata.catalogue.node(leader) if leader not in (0, self._metadata.node_id) else None
         return (leader, node.native) if node is not None and node.native else (0, "")
 
     def client_gone(self, client: str) -> None:
         """Drop the waiting publishes of a closed connection."""
-        self._lanes.client_gone(client)
+        self._forwarder.client_gone(client)
 
     def _publish(self, name: str, partition: int, batch: Buffer, client: str, wait_ms: int) -> Promise[Published]:
         try:
@@ -97,24 +97,24 @@ class Publisher:
         except PlaitError as error:
             return rejected(error)
         check = partial(check_batch, batch, header, limits, self._metadata.catalogue.features)
-        checked = self._inspection.look(client, len(batch), header.count, check)
+        checked = self._validator.validate(client, len(batch), header.count, check)
         if checked.error is not None:
             return rejected(checked.error)
         if checked.done:
             return self._offer(topic, partition, batch, header, client, wait_ms)
         promise: Promise[Published] = Promise()
 
-        def go_on(checked: Promise[BatchHeader]) -> None:
+        def on_validated(checked: Promise[BatchHeader]) -> None:
             if checked.error is not None:
                 promise.reject(checked.error)
                 return
             if promise.abandoned:  # the client may have retried through another node and sent later batches
                 return
             published = self._offer(topic, partition, batch, header, client, wait_ms)
-            published.then(promise.take)
+            published.then(promise.complete_from)
             promise.when_abandoned(published.abandon)
 
-        checked.then(go_on)
+        checked.then(on_validated)
         promise.when_abandoned(checked.abandon)
         return promise
 
@@ -122,10 +122,12 @@ class Publisher:
         self, topic: Topic, partition: int, batch: Buffer, header: BatchHeader, client: str, wait_ms: int
     ) -> Promise[Published]:
         try:
-            number = self._router.partition_of(topic, partition, header)
+            number = self._partitioner.partition_of(topic, partition, header)
         except PlaitError as error:
             return rejected(error)
-        return self._lanes.offer(topic.groups[number], f"{topic.name}/{number}", batch, header, client, wait_ms)
+        return self._forwarder.publish(
+            topic.groups[number], f"{topic.name}/{number}", batch, header, client, wait_ms
+        )
 
     def _batch_limits(self, topic: Topic) -> BatchLimits:
         if topic.settings.max_record_bytes is None:
@@ -136,7 +138,7 @@ class Publisher:
 
 
 def publish_dead_letters(
-    resolver: NameResolver, lanes: Lanes, name: str, group: int, batch: bytes
+    resolver: NameResolver, forwarder: PublishForwarder, name: str, group: int, batch: bytes
 ) -> Promise[Published]:
     """Publish dead letters or redriven messages on behalf of Raft group `group`.
 
@@ -152,4 +154,4 @@ def publish_dead_letters(
     except PlaitError as error:
         return rejected(error)
     client, wait_ms = f"dead-letters/{group}", REDRIVE_WAIT_MS if numbers[1:] else PUBLISH_WAIT_MS
-    return lanes.offer(target, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)
+    return forwarder.publish(target, f"{name}/{partition}", batch, read_header(batch), client, wait_ms)

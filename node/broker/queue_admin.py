@@ -8,7 +8,7 @@ from contextlib import suppress
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import (
@@ -16,22 +16,22 @@ from node.broker.results import (
 )
 from node.metadata.service import Metadata
 from node.records.entries import Command
-from node.routing.rpc_client import Routes
-from node.rpc.partition import ApplyAgain, Describe, RedriveStatus
+from node.routing.rpc_client import RpcClient
+from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, RedriveStatusRpc
 from node.state.machine import QUEUE_SUBSCRIPTION
-from node.state.redrive import ANY_NUMBER, Order
+from node.state.redrive import NO_LIMIT, RedriveSpec
 from plait.wire.errors import BadRequest, InUse, NotFound, PlaitError
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 
 
-class Acting:
+class QueueAdmin:
     """Purges and redrives queues (`Broker.queues`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
+    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
 
     def purge(
@@ -49,37 +49,37 @@ class Acting:
         if topic_id not in (0, queue.topic_id):
             raise NotFound(f"{name} was deleted and recreated; the new queue was not purged")
         if before is None:
-            figures = [self._routes.ask(group, Describe()) for group in queue.groups]
-            before = {number: (await each.wait()).partition["end"] for number, each in enumerate(figures)}
+            stats = [self._rpc.call(group, DescribeRpc()) for group in queue.groups]
+            before = {number: (await each.wait()).partition["end"] for number, each in enumerate(stats)}
         if unknown := [number for number in before if number >= len(queue.groups)]:
             raise NotFound(
                 f"{name} has the partitions 0 to {len(queue.groups) - 1}, not {unknown[0]}; nothing was purged"
             )
-        gone, error = 0, None
-        at = dict.fromkeys(before, 0)  # next offset of each unfinished partition
-        while at:
+        purged, error = 0, None
+        cursors = dict.fromkeys(before, 0)  # next offset of each unfinished partition
+        while cursors:
             steps = {
-                number: ApplyAgain([Command.PURGE, QUEUE_SUBSCRIPTION, first, before[number], leased])
-                for number, first in at.items()
+                number: IdempotentCommandRpc([Command.PURGE, QUEUE_SUBSCRIPTION, first, before[number], leased])
+                for number, first in cursors.items()
             }
-            asked = {number: self._routes.ask(queue.groups[number], step) for number, step in steps.items()}
-            for number, each in asked.items():
+            pending = {number: self._rpc.call(queue.groups[number], step) for number, step in steps.items()}
+            for number, each in pending.items():
                 try:
-                    records, at[number], over = await each.wait()
-                    gone += records
-                except PlaitError as refusal:
-                    error, over = refusal, True
-                if over:
-                    del at[number]
+                    records, cursors[number], done = await each.wait()
+                    purged += records
+                except PlaitError as failure:
+                    error, done = failure, True
+                if done:
+                    del cursors[number]
         if error is None:
-            return gone
-        if gone:
+            return purged
+        if purged:
             raise type(error)(
-                f"{gone:,} messages were purged before a partition failed: {error.message}", **error.details
+                f"{purged:,} messages were purged before a partition failed: {error.message}", **error.details
             )
         raise error
 
-    def redrive(self, name: str, order: Order) -> Promise[list[RedriveProgress]]:
+    def redrive(self, name: str, order: RedriveSpec) -> Promise[list[RedriveProgress]]:
         """Start moving dead letters back, and return each partition's progress.
 
         Each message goes exactly once to the target partition for its key. The token makes the request idempotent.
@@ -87,7 +87,7 @@ class Acting:
         """
         return spawn_request(self._tasks, "redrive", self._redrive(name, order))
 
-    async def _redrive(self, name: str, order: Order) -> list[RedriveProgress]:
+    async def _redrive(self, name: str, order: RedriveSpec) -> list[RedriveProgress]:
         queue = await self._queue(name)
         if order.target == queue.name:
             raise BadRequest(f"cannot redrive {name} into itself; name another queue")
@@ -96,13 +96,13 @@ class Acting:
             raise NotFound(f"there is no queue or topic {order.target!r}; nothing was moved")
         if not order.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
-        order = order._replace(together=order.limit < ANY_NUMBER and len(queue.groups) > 1)
-        if order.together:
-            await self._see_none(queue, order.token)
+        order = order._replace(shared_limit=order.limit < NO_LIMIT and len(queue.groups) > 1)
+        if order.shared_limit:
+            await self._check_no_redrive(queue, order.token)
         command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(order)]
-        for begun, group in enumerate(queue.groups[:1] if order.together else queue.groups):
+        for begun, group in enumerate(queue.groups[:1] if order.shared_limit else queue.groups):
             try:
-                await self._routes.ask(group, ApplyAgain(command)).wait()
+                await self._rpc.call(group, IdempotentCommandRpc(command)).wait()
             except PlaitError as error:
                 if not begun:
                     raise
@@ -110,7 +110,7 @@ class Acting:
                 raise type(error)(f"{where}: {error.message}", **error.details)
         return await self._statuses(queue)
 
-    async def _see_none(self, queue: Topic, token: str) -> None:
+    async def _check_no_redrive(self, queue: Topic, token: str) -> None:
         """Raise InUse if another redrive is running, which would block one that visits the partitions in turn."""
         for each in await self._statuses(queue):
             if each.state == "running" and each.token != token:
@@ -126,14 +126,18 @@ class Acting:
     async def _redrives(self, name: str, stop: bool) -> list[RedriveProgress]:
         queue = await self._queue(name)
         last = (await self._statuses(queue))[:1] if stop else []
-        nothing = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(Order(last[0].token, limit=0))] if last else []
+        empty_redrive = (
+            [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(RedriveSpec(last[0].token, limit=0))] if last else []
+        )
         for group in queue.groups if stop else ():
-            if nothing:  # record the token, so that a late handover from the previous partition is ignored
+            if empty_redrive:  # record the token, so that a late handover from the previous partition is ignored
                 with suppress(InUse):
-                    await self._routes.ask(group, ApplyAgain(nothing)).wait()
-            over = False
-            while not over:
-                over = await self._routes.ask(group, ApplyAgain([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])).wait()
+                    await self._rpc.call(group, IdempotentCommandRpc(empty_redrive)).wait()
+            done = False
+            while not done:
+                done = await self._rpc.call(
+                    group, IdempotentCommandRpc([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])
+                ).wait()
         return await self._statuses(queue)
 
     async def _statuses(self, queue: Topic) -> list[RedriveProgress]:
@@ -143,12 +147,12 @@ class Acting:
         """
         found: list[RedriveProgress] = []
         for number, group in enumerate(queue.groups):
-            status = await self._routes.ask(group, RedriveStatus()).wait()
+            status = await self._rpc.call(group, RedriveStatusRpc()).wait()
             if status and (not found or status["state"] == "running" or status["token"] == found[0].token):
                 found.append(convert({**status, "partition": number, "from_": status["from"]}, RedriveProgress))
         return found
 
     async def _queue(self, name: str) -> Topic:
-        await self._metadata.confirm()
-        check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+        await self._metadata.read_barrier()
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         return self._resolver.find(name, "queue")

@@ -14,13 +14,13 @@ from node.broker.results import (
     PendingPage,
 )
 from node.metadata.service import Metadata
-from node.partition.browse import Held, Traced
-from node.partition.browse_cursor import Sought
+from node.partition.browse import PendingQuery, TraceQuery
+from node.partition.browse_cursor import PeekQuery
 from node.partition.fetch import Fetched, Located
-from node.routing.rpc_client import Routes
-from node.rpc.base import Question
-from node.rpc.browse import PeekAt, PendingAt, TraceOf
-from node.rpc.partition import FetchFrom, Find
+from node.routing.rpc_client import RpcClient
+from node.rpc.base import Rpc
+from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
+from node.rpc.partition import FetchRpc, FindOffsetRpc
 from plait.wire.errors import (
     PlaitError,
 )
@@ -32,10 +32,10 @@ T = TypeVar("T")
 class Reader:
     """Reads partitions (`Broker.reader`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes) -> None:
+    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
 
     def fetch(
         self, name: str, partition: int, offset: int, max_bytes: int, wait_ms: int, nearest: bool = False
@@ -44,10 +44,10 @@ class Reader:
 
         With `nearest`, a local follower serves the read if it has the offset.
         """
-        question = FetchFrom(offset, max_bytes, wait_ms)
+        request = FetchRpc(offset, max_bytes, wait_ms)
         if nearest:
-            return self._resolver.retry_if_stale(lambda: self._fetch_nearest(name, partition, question))
-        return self._resolver.retry_if_stale(lambda: self._ask(name, partition, question, "topic"))
+            return self._resolver.retry_if_stale(lambda: self._fetch_nearest(name, partition, request))
+        return self._resolver.retry_if_stale(lambda: self._call(name, partition, request, "topic"))
 
     def partition_count(self, topic_id: int) -> int:
         """Return the number of partitions in this node's catalogue; 0 if it does not have the topic."""
@@ -57,34 +57,34 @@ class Reader:
     def locate(self, name: str, partition: int, at: str | int) -> Promise[Located]:
         """Find the offset of "start", "end", or the first record at or after a timestamp in ms."""
 
-        return self._resolver.retry_if_stale(lambda: self._ask(name, partition, Find(at)))
+        return self._resolver.retry_if_stale(lambda: self._call(name, partition, FindOffsetRpc(at)))
 
-    def peek(self, name: str, partition: int, query: Sought) -> Promise[PeekPage]:
+    def peek(self, name: str, partition: int, query: PeekQuery) -> Promise[PeekPage]:
         """Return a page of messages without leasing them."""
-        return self._browse(name, partition, PeekAt(query), PeekPage)
+        return self._browse(name, partition, PeekRpc(query), PeekPage)
 
-    def pending(self, name: str, partition: int, query: Held) -> Promise[PendingPage]:
+    def pending(self, name: str, partition: int, query: PendingQuery) -> Promise[PendingPage]:
         """Return a page of leased, unacknowledged ranges."""
-        return self._browse(name, partition, PendingAt(query), PendingPage)
+        return self._browse(name, partition, PendingRpc(query), PendingPage)
 
-    def trace(self, name: str, partition: int, query: Traced) -> Promise[MessageTrace]:
+    def trace(self, name: str, partition: int, query: TraceQuery) -> Promise[MessageTrace]:
         """Return the state and delivery history of one message."""
-        return self._browse(name, partition, TraceOf(query), MessageTrace)
+        return self._browse(name, partition, TraceRpc(query), MessageTrace)
 
-    def _browse(self, name: str, partition: int, request: Question[Any], result_type: type[T]) -> Promise[T]:
-        response = self._resolver.retry_if_stale(lambda: self._ask(name, partition, request))
+    def _browse(self, name: str, partition: int, request: Rpc[Any], result_type: type[T]) -> Promise[T]:
+        response = self._resolver.retry_if_stale(lambda: self._call(name, partition, request))
         return map_result(response, lambda fields: convert(fields, result_type))
 
-    def _fetch_nearest(self, name: str, partition: int, question: FetchFrom) -> Promise[Fetched]:
+    def _fetch_nearest(self, name: str, partition: int, request: FetchRpc) -> Promise[Fetched]:
         try:
             group = self._resolver.raft_group(name, partition, "topic")
         except PlaitError as error:
             return rejected(error)
-        return self._routes.ask_nearest(group, question)
+        return self._rpc.call_nearest(group, request)
 
-    def _ask(self, name: str, partition: int, question: Question[T], kind: str = "") -> Promise[T]:
+    def _call(self, name: str, partition: int, request: Rpc[T], kind: str = "") -> Promise[T]:
         try:
             group = self._resolver.raft_group(name, partition, kind)
         except PlaitError as error:
             return rejected(error)
-        return self._routes.ask(group, question)
+        return self._rpc.call(group, request)

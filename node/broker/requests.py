@@ -21,7 +21,7 @@ U = TypeVar("U")
 def spawn_request(tasks: Tasks, name: str, work: Awaitable[T]) -> Promise[T]:
     """Run `work` in a new task and return a promise of its result."""
     promise: Promise[T] = Promise()
-    tasks.spawn(f"broker/{name}", _fulfil, promise, work)
+    tasks.spawn(f"broker/{name}", _run_request, promise, work)
     return promise
 
 
@@ -40,7 +40,7 @@ def map_result(source: Promise[T], transform: Callable[[T], U]) -> Promise[U]:
     return promise
 
 
-async def _fulfil(promise: Promise[T], work: Awaitable[T]) -> None:
+async def _run_request(promise: Promise[T], work: Awaitable[T]) -> None:
     try:
         promise.resolve(await work)
     except PlaitError as error:

@@ -45,7 +45,7 @@ class NameResolver:
     async def find_or_refresh(self, name: str, kind: str = "") -> Topic:
         """Look up a name like `find`, but bring the local catalogue up to date if the name is unknown."""
         if self._metadata.resolve(name) is None:
-            await self._metadata.confirm()
+            await self._metadata.read_barrier()
         return self.find(name, kind)
 
     def raft_group(self, name: str, partition: int, kind: str) -> int:
@@ -66,5 +66,5 @@ class NameResolver:
         return promise
 
     async def _retry(self, request: Callable[[], Promise[T]]) -> T:
-        await self._metadata.confirm()
+        await self._metadata.read_barrier()
         return await request().wait()

@@ -17,38 +17,38 @@ from msgspec import convert
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.names import check_subscription_name
-from cluster.model.subscription_commands import Attend, Depart, Subscribe, Unsubscribe
-from cluster.model.subscription_settings import settings_as_given, subscription_settings_from
+from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer, Unsubscribe
+from cluster.model.subscription_settings import non_default_settings, subscription_settings_from
 from node.broker.consumer import Attachment
-from node.broker.dead_letter_drain import LastLetters
+from node.broker.dead_letter_drain import DeadLetterProbe
 from node.broker.filtered_fetch import FetchFrom, fetch_filtered
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver, SubscriptionMissing
 from node.broker.results import (
     SubscriptionInfo,
 )
-from node.coordinator.offsets import ANY_SEEK, NEVER_SOUGHT, known_seek
+from node.coordinator.offsets import ANY_SEEK, NO_SEEK_BASE, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.coordinator.seek_watchers import Position
 from node.metadata.service import Metadata
 from node.partition.discard_log import check_dead_letter
 from node.partition.fetch import Fetched
-from node.routing.rpc_client import Routes
-from node.rpc.groups import CommitTo, PositionOf, PositionsOf, SetPosition
-from node.rpc.partition import Find, SeekTo, SubscribeTo
+from node.routing.rpc_client import RpcClient
+from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc, SeekStreamRpc, WatchSeekRpc
+from node.rpc.partition import FindOffsetRpc, SeekSharedRpc, SubscribeRpc
 from plait.wire.errors import Closed, NotFound, PlaitError, StaleGeneration, Unavailable, WrongKind
 from plait.wire.filters import Filter
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
 
 T = TypeVar("T")
-SUBSCRIBE_TIMES = 3
+SUBSCRIBE_ATTEMPTS = 3
 """Attempts to create a subscription that is concurrently deleted when its last consumer cancels."""
 UNKNOWN_SEEK = -1
 """A seek epoch that never matches, so that `position` responds immediately."""
-DEPART_AGAIN_MS = 250
+UNREGISTER_RETRY_MS = 250
 """Delay between attempts to remove a consumer from the catalogue."""
 
 
@@ -56,14 +56,14 @@ class TopicSubscriptions:
     """Manages the shared and stream subscriptions of topics (`Broker.subscriptions`)."""
 
     def __init__(
-        self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks, clock: Clock
+        self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks, clock: Clock
     ) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
         self._clock = clock
-        self._last_letters = LastLetters(metadata, routes)
+        self._dead_letter_probe = DeadLetterProbe(metadata, rpc)
 
     def subscribe(self, topic: str, name: str, settings: Mapping[str, Any]) -> Promise[SubscriptionInfo]:
         """Create a shared subscription. Repeating the call is an error only if the settings differ.
@@ -87,7 +87,7 @@ class TopicSubscriptions:
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
         """Return a stream subscription's offsets, waiting up to `wait_ms` while its seek epoch equals `known`."""
-        return self._while_asked("position", self._position(topic, name, known, wait_ms))
+        return self._spawn_cancellable("position", self._position(topic, name, known, wait_ms))
 
     async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
         """Commit offset 0 for each stream subscription in the partitions that a resize is about to add.
@@ -96,15 +96,15 @@ class TopicSubscriptions:
         the resize so that it cannot overwrite a reader's commit. It is best effort: a group with members refuses
         it, and the SDK also detects added partitions itself.
         """
-        added, listing = range(len(topic.groups), partitions), PositionsOf("", topic.topic_id)
+        added, listing = range(len(topic.groups), partitions), FetchOffsetsRpc("", topic.topic_id)
         coordinators = coordinator_groups(self._metadata.catalogue)
         commits = []
-        for coordinator, listed in [(each, self._routes.ask(each, listing)) for each in coordinators]:
+        for coordinator, listed in [(each, self._rpc.call(each, listing)) for each in coordinators]:
             with suppress(PlaitError):
                 for name, stored in (await listed.wait()).items():
                     if starts := [(number, 0) for number in added if number not in stored]:
-                        commit = CommitTo(name, topic.topic_id, starts, ANY_SEEK)
-                        commits.append(self._routes.ask(coordinator, commit))
+                        commit = CommitOffsetsRpc(name, topic.topic_id, starts, ANY_SEEK)
+                        commits.append(self._rpc.call(coordinator, commit))
         for committed in commits:
             with suppress(PlaitError):
                 await committed.wait()
@@ -126,11 +126,13 @@ class TopicSubscriptions:
         """Attach a consumer to a shared subscription. Raises PlaitError."""
         attachment.subscription_id = found.subscription_id
         if not found.settings.durable:
-            attachment.departed = partial(self._depart, found.subscription_id, consumer)
+            attachment.on_detached = partial(self._unregister, found.subscription_id, consumer)
             try:
-                await self._metadata.ask(Attend(found.subscription_id, consumer, 0)).wait()
+                await self._metadata.submit_nowait(RegisterConsumer(found.subscription_id, consumer, 0)).wait()
             except PlaitError:
-                self._depart(found.subscription_id, consumer, False)  # the registration may still have committed
+                self._unregister(
+                    found.subscription_id, consumer, False
+                )  # the registration may still have committed
                 raise
         return await attachment.attach(groups)
 
@@ -139,28 +141,28 @@ class TopicSubscriptions:
     ) -> Promise[Fetched]:
         """Filter the records that `fetch` returns; see `fetch_filtered`."""
         found = fetch_filtered(fetch, wanted, offset, max_bytes, wait_ms, self._clock, self._tasks)
-        return self._while_asked("fetch", found)
+        return self._spawn_cancellable("fetch", found)
 
-    def _while_asked(self, name: str, look: Awaitable[T]) -> Promise[T]:
+    def _spawn_cancellable(self, name: str, work: Awaitable[T]) -> Promise[T]:
         """Spawn a read-only request that is cancelled when its promise is abandoned."""
         scope = trio.CancelScope()
 
-        async def answer() -> T:
+        async def run() -> T:
             with scope:
-                return await look
+                return await work
             raise Closed("the request was abandoned")
 
-        promise: Promise[T] = spawn_request(self._tasks, name, answer())
+        promise: Promise[T] = spawn_request(self._tasks, name, run())
         promise.when_abandoned(scope.cancel)
         return promise
 
     async def _subscribe(self, name: str, subscription: str, settings: Mapping[str, Any]) -> SubscriptionInfo:
         subscription_settings_from(settings)
-        for left in reversed(range(SUBSCRIBE_TIMES)):
-            await self._metadata.ask(Subscribe(name, subscription, dict(settings), 0)).wait()
+        for left in reversed(range(SUBSCRIBE_ATTEMPTS)):
+            await self._metadata.submit_nowait(Subscribe(name, subscription, dict(settings), 0)).wait()
             topic = await self._resolver.find_or_refresh(name, "topic")
             try:
-                description = await self._subscribed(topic, subscription)
+                description = await self._sync_partitions(topic, subscription)
                 target = settings.get("dead_letter")
                 return convert(
                     description | check_dead_letter(self._metadata.catalogue, target, name, subscription),
@@ -171,21 +173,21 @@ class TopicSubscriptions:
                     raise
         raise AssertionError("unreachable")
 
-    async def _subscribed(self, topic: Topic, subscription: str) -> dict[str, Any]:
+    async def _sync_partitions(self, topic: Topic, subscription: str) -> dict[str, Any]:
         """Create the subscription in every partition. Raises NotFound."""
         found = self.find(topic, subscription)
-        for asked in [self._routes.ask(group, SubscribeTo(found)) for group in topic.groups]:
-            await asked.wait()
+        for pending in [self._rpc.call(group, SubscribeRpc(found)) for group in topic.groups]:
+            await pending.wait()
         return describe_subscription(found)
 
     async def _unsubscribe(self, name: str, subscription: str, shared: bool) -> None:
         if shared:
-            await self._metadata.ask(Unsubscribe(name, subscription, 0)).wait()
+            await self._metadata.submit_nowait(Unsubscribe(name, subscription, 0)).wait()
             return
         topic = await self._resolver.find_or_refresh(name, "topic")
         if not (await self._position(name, subscription, UNKNOWN_SEEK, 0)).offsets:
             raise NotFound(f"topic {name} has no stream subscription {subscription!r}; nothing was done")
-        await self._set(topic, subscription, [])
+        await self._set_offsets(topic, subscription, [])
 
     async def _position(self, name: str, subscription: str, known: int, wait_ms: int) -> Position:
         if known > 0 and self._metadata.resolve(name) is None:
@@ -194,67 +196,76 @@ class TopicSubscriptions:
         topic = await self._resolver.find_or_refresh(name, "topic")
         check_subscription_name(subscription)
         coordinator = coordinator_of(self._metadata.catalogue, subscription)
-        if self._metadata.catalogue.features < DEPTH_FEATURE:  # this feature level has no seeks
+        if self._metadata.catalogue.features < EXTENDED_OPERATIONS_FEATURE:  # this feature level has no seeks
             if known == 0:
                 await self._clock.sleep_until(self._clock.monotonic_ns() + wait_ms * 1_000_000)
-            stored = await self._routes.ask(coordinator, PositionsOf(subscription, topic.topic_id)).wait()
+            stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
             return Position(0, list(stored[subscription].items()))
         try:
-            last_seek, recreated = known_seek(known, topic.topic_id, self._metadata.catalogue.features), False
+            last_seek, recreated = (
+                resolve_seek_epoch(known, topic.topic_id, self._metadata.catalogue.features),
+                False,
+            )
         except StaleGeneration:
             last_seek, recreated = UNKNOWN_SEEK, True
-        question = PositionOf(subscription, topic.topic_id, last_seek, wait_ms)
-        found = await self._routes.ask(coordinator, question).wait()
-        if recreated or found.sought < last_seek:  # the reader's offsets are of a deleted topic: rewind it
+        request = WatchSeekRpc(subscription, topic.topic_id, last_seek, wait_ms)
+        found = await self._rpc.call(coordinator, request).wait()
+        if recreated or found.seek_epoch < last_seek:  # the reader's offsets are of a deleted topic: rewind it
             offsets = dict.fromkeys(range(len(topic.groups)), 0) | dict(found.offsets)
             found = found._replace(offsets=list(offsets.items()))
-        return found._replace(sought=found.sought or NEVER_SOUGHT + topic.topic_id)
+        return found._replace(seek_epoch=found.seek_epoch or NO_SEEK_BASE + topic.topic_id)
 
-    async def _set(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
+    async def _set_offsets(self, topic: Topic, subscription: str, positions: Sequence[tuple[int, int]]) -> None:
         check_subscription_name(subscription)
-        check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         coordinator = coordinator_of(self._metadata.catalogue, subscription)
-        await self._routes.ask(coordinator, SetPosition(subscription, topic.topic_id, positions)).wait()
+        await self._rpc.call(coordinator, SeekStreamRpc(subscription, topic.topic_id, positions)).wait()
 
     async def _seek(
         self, name: str, subscription: str, shared: bool, partition: int, start: str | int, start_ms: int | None
     ) -> list[tuple[int, int]]:
-        await self._metadata.confirm()
+        await self._metadata.read_barrier()
         topic = await self._resolver.find_or_refresh(name, "topic")
         if partition >= len(topic.groups):
             raise NotFound(f"{name} has the partitions 0 to {len(topic.groups) - 1}; nothing was changed")
         numbers = range(len(topic.groups)) if partition < 0 else [partition]
         if shared:
-            question = SeekTo(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
-            asked = [(number, self._routes.ask(topic.groups[number], question)) for number in numbers]
-            return [(number, await each.wait()) for number, each in asked]
+            request = SeekSharedRpc(subscription, self.find(topic, subscription).subscription_id, start, start_ms)
+            pending = [(number, self._rpc.call(topic.groups[number], request)) for number in numbers]
+            return [(number, await each.wait()) for number, each in pending]
         at = start_ms if start_ms is not None else "end" if start == "end" else "start"
-        looked = [(number, self._routes.ask(topic.groups[number], Find(at))) for number in numbers]
-        located = [(number, await each.wait()) for number, each in looked]
+        lookups = [(number, self._rpc.call(topic.groups[number], FindOffsetRpc(at))) for number in numbers]
+        located = [(number, await each.wait()) for number, each in lookups]
         wanted = start if type(start) is int and start_ms is None else None
         positions = [
             (number, each.offset if wanted is None else min(max(wanted, each.start), each.end))
             for number, each in located
         ]
-        await self._set(topic, subscription, positions)
+        await self._set_offsets(topic, subscription, positions)
         return positions
 
-    def _depart(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
+    def _unregister(self, subscription_id: int, consumer: str, cancelled: bool) -> Promise[None]:
         """Remove a consumer from the catalogue in the background."""
-        return spawn_request(self._tasks, "depart", self._tell(Depart(subscription_id, consumer, cancelled, 0)))
+        return spawn_request(
+            self._tasks,
+            "depart",
+            self._submit_with_retry(UnregisterConsumer(subscription_id, consumer, cancelled, 0)),
+        )
 
-    async def _tell(self, command: Depart) -> None:
+    async def _submit_with_retry(self, command: UnregisterConsumer) -> None:
         """Retry the command until it is applied. If the node stops first, its restart invalidates the consumer."""
-        while not self._routes.stopped:
-            if command.cancelled and await self._last_letters.of_subscription(command.subscription_id):
+        while not self._rpc.stopped:
+            if command.cancelled and await self._dead_letter_probe.pending_in_subscription(
+                command.subscription_id
+            ):
                 command = replace(command, cancelled=False)
             try:
-                await self._metadata.ask(command).wait()
+                await self._metadata.submit_nowait(command).wait()
                 return
             except PlaitError as error:
                 if not error.retriable:
                     return
-            await self._clock.sleep_until(self._clock.monotonic_ns() + DEPART_AGAIN_MS * 1_000_000)
+            await self._clock.sleep_until(self._clock.monotonic_ns() + UNREGISTER_RETRY_MS * 1_000_000)
 
 
 def describe_subscription(found: Subscription) -> dict[str, Any]:
@@ -263,5 +274,5 @@ def describe_subscription(found: Subscription) -> dict[str, Any]:
         "subscription": found.name,
         "kind": "shared",
         "durable": found.settings.durable,
-        "settings": settings_as_given(found.settings),
+        "settings": non_default_settings(found.settings),
     }

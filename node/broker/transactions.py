@@ -12,23 +12,30 @@ from typing import Any
 
 from msgspec import convert
 
-from cluster.model.features import DEPTH_FEATURE, check_features
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
 from cluster.model.names import check_subscription_name, check_transaction_name
 from cluster.transactions.fences import LATE_MS
-from cluster.transactions.table import FENCED, TRANSACTION_MS_MAX, TRANSACTION_MS_MIN, Begun, Decision
+from cluster.transactions.table import FENCED, TRANSACTION_MS_MAX, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.broker.results import (
     TransactionInfo,
 )
-from node.coordinator.offsets import ANY_SEEK, known_seek
+from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled
 from node.metadata.service import Metadata
 from node.records.entries import Command
-from node.routing.rpc_client import Routes
-from node.rpc.base import Question
-from node.rpc.transactions import ApplyInTransaction, BeginAt, EndAt, JoinAt, StageAt, TransactionsOf
+from node.routing.rpc_client import RpcClient
+from node.rpc.base import Rpc
+from node.rpc.transactions import (
+    AddParticipantsRpc,
+    BeginTransactionRpc,
+    DescribeTransactionsRpc,
+    EndTransactionRpc,
+    StageOffsetsRpc,
+    TransactionalCommandRpc,
+)
 from plait.wire.errors import NotFound, ProducerFenced, SettingInvalid, TransactionAborted
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
@@ -46,13 +53,13 @@ class TransactionKey:
 class BrokerTransactions:
     """Routes transaction requests to coordinators and partitions (`Broker.transactions`)."""
 
-    def __init__(self, metadata: Metadata, resolver: NameResolver, routes: Routes, tasks: Tasks) -> None:
+    def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
         self._metadata = metadata
         self._resolver = resolver
-        self._routes = routes
+        self._rpc = rpc
         self._tasks = tasks
 
-    def begin(self, name: str, timeout_ms: int) -> Promise[Begun]:
+    def begin(self, name: str, timeout_ms: int) -> Promise[ProducerEpoch]:
         """Begin a transaction that aborts after `timeout_ms`. An open one with the same id is aborted and fenced.
 
         Rejects with NameInvalid, SettingInvalid or LimitReached, or with Overloaded while the previous transaction
@@ -60,13 +67,13 @@ class BrokerTransactions:
         """
         return spawn_request(self._tasks, "begin", self._begin(name, timeout_ms))
 
-    def join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> Promise[None]:
+    def join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> Promise[None]:
         """Add (name, partition) pairs to a transaction. Required before it publishes or acknowledges there.
 
         Rejects with TransactionAborted or ProducerFenced if it has ended, or with NotFound, BadRequest or
         Overloaded.
         """
-        return spawn_request(self._tasks, "join", self._join(key, places))
+        return spawn_request(self._tasks, "join", self._join(key, partitions))
 
     def acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
@@ -88,23 +95,23 @@ class BrokerTransactions:
         generation: int,
         name: str,
         positions: Sequence[tuple[int, int]],
-        sought: int = ANY_SEEK,
+        seek_epoch: int = ANY_SEEK,
     ) -> Promise[None]:
         """Stage offsets that take effect when the transaction commits, unless there was a seek since `seek_epoch`.
 
         `member` is "" outside a consumer group. Rejects like `ConsumerGroups.commit` and `join`.
         """
         return spawn_request(
-            self._tasks, "commit", self._commit(key, subscription, member, generation, name, positions, sought)
+            self._tasks, "commit", self._commit(key, subscription, member, generation, name, positions, seek_epoch)
         )
 
-    def end(self, key: TransactionKey, committed: bool, why: str = "") -> Promise[Decision]:
+    def end(self, key: TransactionKey, committed: bool, reason: str = "") -> Promise[Decision]:
         """Commit or abort a transaction. The first decision is final, so retries are safe.
 
         Rejects with TransactionAborted or ProducerFenced on committing an aborted transaction, and with
         OutcomeUnknown if the decision is no longer recorded.
         """
-        return spawn_request(self._tasks, "end", self._end(key, committed, why))
+        return spawn_request(self._tasks, "end", self._end(key, committed, reason))
 
     def names(self) -> Promise[list[TransactionInfo]]:
         """List the unfinished transactions."""
@@ -114,8 +121,8 @@ class BrokerTransactions:
         """Describe the latest transaction with this id. Rejects with NotFound."""
         return spawn_request(self._tasks, "transaction", self._describe(name))
 
-    async def _begin(self, name: str, timeout_ms: int) -> Begun:
-        check_features(DEPTH_FEATURE, self._metadata.catalogue.features)
+    async def _begin(self, name: str, timeout_ms: int) -> ProducerEpoch:
+        check_features(EXTENDED_OPERATIONS_FEATURE, self._metadata.catalogue.features)
         check_transaction_name(name)
         if not TRANSACTION_MS_MIN <= timeout_ms <= TRANSACTION_MS_MAX:
             raise SettingInvalid(
@@ -123,23 +130,25 @@ class BrokerTransactions:
                 f"ms, not {timeout_ms:,}"
             )
         producer_id, _ = await self._metadata.new_producer()
-        return await self._routes.ask(self._coordinator(name), BeginAt(name, producer_id, timeout_ms)).wait()
+        return await self._rpc.call(
+            self._coordinator(name), BeginTransactionRpc(name, producer_id, timeout_ms)
+        ).wait()
 
-    async def _join(self, key: TransactionKey, places: Sequence[tuple[str, int]]) -> None:
+    async def _join(self, key: TransactionKey, partitions: Sequence[tuple[str, int]]) -> None:
         groups = []
-        for name, number in places:
+        for name, number in partitions:
             topic = await self._resolver.find_or_refresh(name)
             if not 0 <= number < len(topic.groups):
                 raise NotFound(f"{name} has no partition {number}; nothing was done")
             groups.append(topic.groups[number])
 
-        def begin(until_ms: int) -> Question[Any]:
-            return ApplyInTransaction([Command.BEGIN_TRANSACTION, key.producer_id, key.epoch, until_ms])
+        def begin(until_ms: int) -> Rpc[Any]:
+            return TransactionalCommandRpc([Command.BEGIN_TRANSACTION, key.producer_id, key.epoch, until_ms])
 
-        await self._come(key, groups, begin)
+        await self._open_in_groups(key, groups, begin)
 
-    async def _come(
-        self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Question[Any]]
+    async def _open_in_groups(
+        self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]
     ) -> None:
         """Open a transaction in Raft groups. `begin` builds the RPC from a deadline.
 
@@ -148,22 +157,22 @@ class BrokerTransactions:
         """
         until_ms = await self._join_groups(key, groups)
         ahead: dict[int, int] = {}
-        for group, asked in [(group, self._routes.ask(group, begin(until_ms))) for group in groups]:
+        for group, pending in [(group, self._rpc.call(group, begin(until_ms))) for group in groups]:
             try:
-                await asked.wait()
+                await pending.wait()
             except TransactionAborted as refused:
                 if "clock_ms" not in refused.details:
                     raise
                 ahead[group] = refused.details["clock_ms"]
         if ahead:
             await self._join_groups(key, list(ahead))
-            again = [self._routes.ask(group, begin(clock_ms + LATE_MS)) for group, clock_ms in ahead.items()]
-            for asked in again:
-                await asked.wait()
+            retries = [self._rpc.call(group, begin(clock_ms + LATE_MS)) for group, clock_ms in ahead.items()]
+            for pending in retries:
+                await pending.wait()
 
     async def _join_groups(self, key: TransactionKey, groups: Sequence[int]) -> int:
-        question = JoinAt(key.name, key.producer_id, key.epoch, groups)
-        return await self._routes.ask(self._coordinator(key.name), question).wait()
+        request = AddParticipantsRpc(key.name, key.producer_id, key.epoch, groups)
+        return await self._rpc.call(self._coordinator(key.name), request).wait()
 
     async def _acknowledge(
         self, key: TransactionKey, name: str, partition: int, subscription: str, items: Sequence[Sequence[int]]
@@ -172,8 +181,8 @@ class BrokerTransactions:
         if not 0 <= partition < len(topic.groups):
             raise NotFound(f"{name} has no partition {partition}; nothing was done")
         ranges = [list(item) for item in items]
-        command = [Command.TAKE_IN_TRANSACTION, key.producer_id, key.epoch, subscription, ranges]
-        records, lost = await self._routes.ask(topic.groups[partition], ApplyInTransaction(command)).wait()
+        command = [Command.ACK_IN_TRANSACTION, key.producer_id, key.epoch, subscription, ranges]
+        records, lost = await self._rpc.call(topic.groups[partition], TransactionalCommandRpc(command)).wait()
         return Settled(records, [(first, last) for first, last in lost])
 
     async def _commit(
@@ -184,25 +193,27 @@ class BrokerTransactions:
         generation: int,
         name: str,
         positions: Sequence[tuple[int, int]],
-        sought: int,
+        seek_epoch: int,
     ) -> None:
         check_subscription_name(subscription)
         topic = await self._resolver.find_or_refresh(name, "topic")
         if any(not 0 <= number < len(topic.groups) or offset < 0 for number, offset in positions):
             raise NotFound(f"{name} has no such partition or offset; no position was committed")
-        sought = known_seek(sought, topic.topic_id, self._metadata.catalogue.features)
+        seek_epoch = resolve_seek_epoch(seek_epoch, topic.topic_id, self._metadata.catalogue.features)
         if not positions:  # empty commits would escape the limit on staged offsets
             return
 
-        def stage(until_ms: int) -> Question[Any]:
-            whose = (key.producer_id, key.epoch, until_ms)
-            return StageAt(*whose, subscription, member, generation, topic.topic_id, positions, sought)
+        def stage(until_ms: int) -> Rpc[Any]:
+            transaction = (key.producer_id, key.epoch, until_ms)
+            return StageOffsetsRpc(
+                *transaction, subscription, member, generation, topic.topic_id, positions, seek_epoch
+            )
 
-        await self._come(key, [self._coordinator(subscription)], stage)
+        await self._open_in_groups(key, [self._coordinator(subscription)], stage)
 
-    async def _end(self, key: TransactionKey, committed: bool, why: str) -> Decision:
-        question = EndAt(key.name, key.producer_id, key.epoch, committed, why)
-        decision = await self._routes.ask(self._coordinator(key.name), question).wait()
+    async def _end(self, key: TransactionKey, committed: bool, reason: str) -> Decision:
+        request = EndTransactionRpc(key.name, key.producer_id, key.epoch, committed, reason)
+        decision = await self._rpc.call(self._coordinator(key.name), request).wait()
         if committed and not decision.committed:
             kind = ProducerFenced if decision.why == FENCED else TransactionAborted
             raise kind(
@@ -214,13 +225,13 @@ class BrokerTransactions:
 
     async def _names(self) -> list[TransactionInfo]:
         groups = coordinator_groups(self._metadata.catalogue)
-        asked = [self._routes.ask(group, TransactionsOf("")) for group in groups]
-        rows = [self._with_names(row) for each in asked for row in await each.wait()]
+        pending = [self._rpc.call(group, DescribeTransactionsRpc("")) for group in groups]
+        rows = [self._with_names(row) for each in pending for row in await each.wait()]
         return sorted(rows, key=lambda row: row.name)
 
     async def _describe(self, name: str) -> TransactionInfo:
         check_transaction_name(name)
-        found = await self._routes.ask(self._coordinator(name), TransactionsOf(name)).wait()
+        found = await self._rpc.call(self._coordinator(name), DescribeTransactionsRpc(name)).wait()
         if not found:
             raise NotFound(f"there is no recent transaction with the id {name!r}")
         return self._with_names(found[0])
@@ -228,13 +239,13 @@ class BrokerTransactions:
     def _with_names(self, row: dict[str, Any]) -> TransactionInfo:
         """Replace the Raft groups in a coordinator's row with topic names and partition numbers."""
         catalogue = self._metadata.catalogue
-        places = []
+        partitions = []
         for group in row.pop("groups"):
             found = catalogue.partition_of(group)
             if found is not None:
                 topic, number = found
-                places.append({"name": topic.name, "partition": number})
-        return convert({**row, "partitions": places}, TransactionInfo)
+                partitions.append({"name": topic.name, "partition": number})
+        return convert({**row, "partitions": partitions}, TransactionInfo)
 
     def _coordinator(self, name: str) -> int:
         return coordinator_of(self._metadata.catalogue, name)

@@ -18,30 +18,30 @@ from cluster.consumer_groups.commands import (
     CommitAsMember,
     JoinGroup,
     LeaveGroup,
-    TopicGrew,
+    PartitionsAdded,
     decode_group_command,
     encode_group_command,
 )
 from cluster.consumer_groups.deadlines import Deadlines
-from cluster.consumer_groups.membership import Assigned, GroupMembership, Woken
+from cluster.consumer_groups.membership import ChangedMembers, GroupMembership, MemberAssignment
 from cluster.consumer_groups.membership import Group as Members
 from cluster.transactions.commands import TRANSACTION_COMMAND
-from cluster.transactions.table import Begun, Decision
+from cluster.transactions.table import Decision, ProducerEpoch
 from node.coordinator.offsets import (
     ANY_SEEK,
-    CommitPositions,
+    CommitOffsets,
     ForgetTopic,
-    StreamPositions,
+    OffsetStore,
     decode_command,
     encode_command,
 )
 from node.coordinator.pending_offsets import CoordinatedTransactions
-from node.coordinator.seek_watchers import SEEK_WAIT_MS_MAX, Position, SeekWaits
-from node.coordinator.transaction_coordinator import Deciding, Tell
-from node.groups.command_replica import CommandedReplica
+from node.coordinator.seek_watchers import SEEK_WAIT_MS_MAX, Position, SeekWatchers
+from node.coordinator.transaction_coordinator import SendMarker, TransactionCoordinator
+from node.groups.command_replica import CommandReplica
 from plait.wire.errors import NotFound, PlaitError
 from replication.group.driver import Group
-from replication.machine.interface import Become, NewerVersion, Steps, settled
+from replication.machine.interface import NewerVersion, RestoreCallback, Steps, gather_steps
 from replication.runtime.actor import Actor, Host, Promise
 
 MemberKey = tuple[str, str]
@@ -51,55 +51,55 @@ SNAPSHOT_FORMAT = 3
 """Newest snapshot format. Formats 1 (offsets only) and 2 (no transactions) are written while they suffice."""
 HEARTBEAT_WAIT_MS_MAX = 30_000
 """Maximum long-poll time of a heartbeat."""
-EXPIRE_AGAIN_MS = 200
+EXPIRE_RETRY_MS = 200
 """Delay before retrying to remove a member whose session has expired."""
 
 
 class CoordinatorState:
     """A coordinator partition's replicated state: offsets, consumer groups and transactions."""
 
-    def __init__(self, told: Callable[[Woken], None]) -> None:
+    def __init__(self, wake_members: Callable[[ChangedMembers], None]) -> None:
         """`wake_members` is called with the members whose assignment or membership has changed."""
-        self.positions = StreamPositions()
+        self.positions = OffsetStore()
         self.groups = GroupMembership()
         self.transactions = CoordinatedTransactions(self.positions, lambda: self.groups)
-        self._told = told
-        self.sought: Callable[[tuple[str, int]], None] = lambda place: None
+        self._wake_members = wake_members
+        self.on_seek: Callable[[tuple[str, int]], None] = lambda place: None
         """Called with (subscription, topic id) after a seek."""
 
-    def apply_command(self, index: int, command: bytes) -> Assigned | Begun | Decision | None:
+    def apply_command(self, index: int, command: bytes) -> MemberAssignment | ProducerEpoch | Decision | None:
         """Apply a committed transaction, group or offset command."""
         if command[0] == TRANSACTION_COMMAND:
             return self.transactions.apply_command(command)
         if command[0] == GROUP_COMMAND:
             return self._apply_group(index, command)
         decoded = decode_command(command)
-        if isinstance(decoded, CommitPositions) and not decoded.is_seek:
-            self.groups.check_single(decoded.subscription, decoded.topic_id)
+        if isinstance(decoded, CommitOffsets) and not decoded.is_seek:
+            self.groups.check_standalone_commit(decoded.subscription, decoded.topic_id)
         self.positions.apply_command(index, command)
-        if isinstance(decoded, CommitPositions) and decoded.is_seek:
-            self.sought((decoded.subscription, decoded.topic_id))
+        if isinstance(decoded, CommitOffsets) and decoded.is_seek:
+            self.on_seek((decoded.subscription, decoded.topic_id))
         if isinstance(decoded, ForgetTopic):
-            self._told(self.groups.forget_topic(decoded.topic_id))
+            self._wake_members(self.groups.remove_topic(decoded.topic_id))
         return None
 
-    def _apply_group(self, index: int, command: bytes) -> Assigned | None:
+    def _apply_group(self, index: int, command: bytes) -> MemberAssignment | None:
         decoded = decode_group_command(command)
         if isinstance(decoded, CommitAsMember):
             commit = decode_command(decoded.commit)
-            assert isinstance(commit, CommitPositions), "a member commit must wrap an offset commit"
+            assert isinstance(commit, CommitOffsets), "a member commit must wrap an offset commit"
             self.groups.check_commit(decoded, commit.topic_id, [partition for partition, _ in commit.positions])
             self.positions.apply_command(index, decoded.commit)
         elif isinstance(decoded, JoinGroup):
             assigned, woken = self.groups.join(decoded)
-            self._told(woken)
+            self._wake_members(woken)
             return assigned
         elif isinstance(decoded, LeaveGroup):
-            self._told([*self.groups.leave(decoded), (decoded.group, decoded.member)])
+            self._wake_members([*self.groups.leave(decoded), (decoded.group, decoded.member)])
         elif isinstance(decoded, AcknowledgeAssignment):
-            self._told(self.groups.acknowledge(decoded))
+            self._wake_members(self.groups.acknowledge(decoded))
         else:
-            self._told(self.groups.resize(decoded))
+            self._wake_members(self.groups.resize(decoded))
         return None
 
     def snapshot(self) -> Steps[bytes]:
@@ -107,35 +107,35 @@ class CoordinatorState:
         parts: list[Any] = [self.positions.snapshot(), self.groups.snapshot()]
         if self.transactions:
             parts.append(self.transactions.snapshot())
-        elif self.groups.untouched and self.positions.is_plain:
+        elif self.groups.untouched and self.positions.fits_format_1:
             del parts[1]
         return _snapshot(parts)
 
-    def restore(self, state: bytes) -> Steps[Become]:
+    def restore(self, state: bytes) -> Steps[RestoreCallback]:
         """Decode a snapshot in steps and return a function that installs it."""
-        form, *rest = cbor2.loads(state)
-        if form > SNAPSHOT_FORMAT:
+        format_version, *rest = cbor2.loads(state)
+        if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(
-                f"the coordinator snapshot has format {form}; this version reads up to {SNAPSHOT_FORMAT}"
+                f"the coordinator snapshot has format {format_version}; this version reads up to {SNAPSHOT_FORMAT}"
             )
-        positions, groups, transactions = [*rest, b""][:3] if form > 1 else (state, b"", b"")
-        found = yield from StreamPositions.restored(positions)
+        positions, groups, transactions = [*rest, b""][:3] if format_version > 1 else (state, b"", b"")
+        found = yield from OffsetStore.from_snapshot(positions)
         members = GroupMembership()
         if groups:
             members.restore(groups)
-        become = yield from self.transactions.restore(transactions)
+        install_transactions = yield from self.transactions.restore(transactions)
 
-        def all_become() -> None:
-            self.positions.become(found)
+        def install() -> None:
+            self.positions.restore(found)
             self.groups = members
-            become()
+            install_transactions()
 
-        return all_become
+        return install
 
 
 def _snapshot(parts: list[Any]) -> Steps[bytes]:
     """Combine the snapshot parts. An offsets-only snapshot has no wrapper."""
-    found = yield from settled(parts)
+    found = yield from gather_steps(parts)
     return found[0] if len(found) == 1 else cbor2.dumps([len(found), *found])
 
 
@@ -147,32 +147,32 @@ class Coordinator(Actor):
         host: Host,
         name: str,
         refusal: Callable[[str, Group | None], PlaitError],
-        standing: Callable[[Group, bool], None],
+        on_leadership: Callable[[Group, bool], None],
         wall_ms: Callable[[], int],
-        size_of: Callable[[int], int | None],
-        tell: Tell,
+        partition_count: Callable[[int], int | None],
+        send_marker: SendMarker,
     ) -> None:
         """`partition_count` takes a topic id, and returns 0 for a deleted topic and None for an unknown one."""
         super().__init__(host, f"{name}/sessions")
-        self.state = CoordinatorState(self._told)
-        self.replica = CommandedReplica(host, name, self.state, refusal, self._stands)
+        self.state = CoordinatorState(self._wake_members)
+        self.replica = CommandReplica(host, name, self.state, refusal, self._on_role_change)
         transactions = self.state.transactions
-        self.deciding = Deciding(host, self.replica, transactions.table, tell, wall_ms)
-        transactions.told = self.deciding.changed
+        self.transactions = TransactionCoordinator(host, self.replica, transactions.table, send_marker, wall_ms)
+        transactions.on_change = self.transactions.on_change
         self._refusal = refusal
-        self._standing = standing
+        self._on_leadership = on_leadership
         self.wall_ms = wall_ms
-        self._size_of = size_of
+        self._partition_count = partition_count
         self._sessions: Deadlines[MemberKey] = Deadlines()
-        self._ending: dict[MemberKey, Promise[None]] = {}
+        self._expiring: dict[MemberKey, Promise[None]] = {}
         """In-flight removals of members whose session has expired."""
-        self._waiting: dict[MemberKey, Promise[Assigned]] = {}
+        self._waiting: dict[MemberKey, Promise[MemberAssignment]] = {}
         """The latest long-polling heartbeat of each member."""
-        self._wait_ends: Deadlines[MemberKey] = Deadlines()
+        self._poll_deadlines: Deadlines[MemberKey] = Deadlines()
         self._acknowledging: set[tuple[MemberKey, int]] = set()
         self._topics_changing: set[int] = set()
-        self._seek_waits = SeekWaits(self._position)
-        self.state.sought = self._seek_waits.sought
+        self._seek_watchers = SeekWatchers(self._position)
+        self.state.on_seek = self._seek_watchers.notify
 
     @property
     def group(self) -> Group | None:
@@ -187,45 +187,47 @@ class Coordinator(Actor):
         if replica.group is not None:
             replica.group.stop()
         replica.settled.set()
-        self._stands()
-        self.deciding.stop()
+        self._on_role_change()
+        self.transactions.stop()
         self.stop()
 
     # Requests
 
-    def join(self, command: JoinGroup) -> Promise[Assigned]:
+    def join(self, command: JoinGroup) -> Promise[MemberAssignment]:
         """Add a new or returning member to a group and return its assignment."""
-        promise: Promise[Assigned] = self.replica.submit(encode_group_command(command))
-        promise.then(lambda done: self._hear((command.group, command.member)))
+        promise: Promise[MemberAssignment] = self.replica.submit(encode_group_command(command))
+        promise.then(lambda done: self._renew_session((command.group, command.member)))
         return promise
 
     def leave(self, group: str, member: str) -> Promise[None]:
         """Remove a member from a group at its own request."""
         return self.replica.submit(encode_group_command(LeaveGroup(group, member, False, self.wall_ms())))
 
-    def heartbeat(self, group: str, member: str, acknowledged: int, known: int, wait_ms: int) -> Promise[Assigned]:
+    def heartbeat(
+        self, group: str, member: str, acknowledged: int, known_generation: int, wait_ms: int
+    ) -> Promise[MemberAssignment]:
         """Renew a member's session and return its assignment.
 
         Waits up to `wait_ms` while the generation equals `known_generation`; a newer heartbeat ends the wait.
         `acknowledged` is the generation whose assignment the member has adopted. Fails with StaleGeneration if the
         member is not in the group.
         """
-        promise: Promise[Assigned] = Promise()
+        promise: Promise[MemberAssignment] = Promise()
         key = (group, member)
-        self._hear(key)
+        self._renew_session(key)
 
         def confirmed(done: Promise[Any]) -> None:
             if done.error is not None:
                 promise.reject(done.error)
-            elif (ending := self._ending.get(key)) is not None:
-                ending.then(lambda _: self.replica.confirmed().then(confirmed))
+            elif (ending := self._expiring.get(key)) is not None:
+                ending.then(lambda _: self.replica.read_index().then(confirmed))
             else:
-                self._answer(promise, key, acknowledged, known, wait_ms)
+                self._handle_heartbeat(promise, key, acknowledged, known_generation, wait_ms)
 
-        self.replica.confirmed().then(confirmed)
+        self.replica.read_index().then(confirmed)
         return promise
 
-    def position(self, subscription: str, topic_id: int, known: int, wait_ms: int) -> Promise[Position]:
+    def position(self, subscription: str, topic_id: int, known_epoch: int, wait_ms: int) -> Promise[Position]:
         """Return a subscription's offsets, waiting up to `wait_ms` while its seek epoch equals `known_epoch`.
 
         A starting reader passes ANY_SEEK, and gets Overloaded while an open transaction has staged offsets.
@@ -236,7 +238,7 @@ class Coordinator(Actor):
             if done.error is not None:
                 promise.reject(done.error)
                 return
-            if known == ANY_SEEK:
+            if known_epoch == ANY_SEEK:
                 try:
                     self.state.transactions.staged.check_decided(subscription, topic_id)
                 except PlaitError as error:
@@ -244,17 +246,17 @@ class Coordinator(Actor):
                     return
             now_ns = self.host.clock.monotonic_ns()
             until_ns = now_ns + min(wait_ms, SEEK_WAIT_MS_MAX) * 1_000_000
-            self._seek_waits.ask((subscription, topic_id), known, until_ns, now_ns, promise)
+            self._seek_watchers.watch((subscription, topic_id), known_epoch, until_ns, now_ns, promise)
             self._set_alarm()
 
-        self.replica.confirmed().then(confirmed)
+        self.replica.read_index().then(confirmed)
         return promise
 
     def _position(self, subscription: str, topic_id: int) -> Position:
         positions = self.state.positions
-        return Position(positions.sought(subscription, topic_id), positions.positions(subscription, topic_id))
+        return Position(positions.seek_epoch(subscription, topic_id), positions.positions(subscription, topic_id))
 
-    def described(self, name: str) -> list[dict[str, Any]]:
+    def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one consumer group, or summarize all if `name` is empty. Topics and members appear by id."""
         groups = self.state.groups
         if not name:
@@ -266,9 +268,9 @@ class Coordinator(Actor):
                 if group is not None
             ]
         one = groups.group(name)
-        return [self._described(name, one)] if one is not None else []
+        return [self._describe_group(name, one)] if one is not None else []
 
-    def _described(self, name: str, group: Members) -> dict[str, Any]:
+    def _describe_group(self, name: str, group: Members) -> dict[str, Any]:
         members = [
             {
                 "member": member,
@@ -288,7 +290,7 @@ class Coordinator(Actor):
                     [
                         {
                             "partition": number,
-                            "member": group.holders.get((topic_id, number), ""),
+                            "member": group.owners.get((topic_id, number), ""),
                             "meant_for": group.targets.get((topic_id, number), ""),
                             "position": stored.get(number, -1),
                         }
@@ -300,8 +302,13 @@ class Coordinator(Actor):
 
     # Heartbeats
 
-    def _answer(
-        self, promise: Promise[Assigned], key: MemberKey, acknowledged: int, known: int, wait_ms: int
+    def _handle_heartbeat(
+        self,
+        promise: Promise[MemberAssignment],
+        key: MemberKey,
+        acknowledged: int,
+        known_generation: int,
+        wait_ms: int,
     ) -> None:
         try:
             assigned = self.state.groups.assigned(*key)
@@ -312,24 +319,24 @@ class Coordinator(Actor):
         if group is not None and not group.members[key[1]].topics:
             promise.reject(NotFound(f"the topic that group {key[0]} was reading was deleted; subscribe again"))
             return
-        self._hear(key)
-        self._compare_topics(key[0])
+        self._renew_session(key)
+        self._reconcile_topics(key[0])
         if acknowledged == assigned.generation and self.state.groups.owes_acknowledgement(*key):
             self._acknowledge(key, acknowledged)
-        self._answer_waiting(key)
-        if assigned.generation != known or wait_ms <= 0 or not self.replica.ready:
+        self._complete_poll(key)
+        if assigned.generation != known_generation or wait_ms <= 0 or not self.replica.ready:
             promise.resolve(assigned)
             return
         self._waiting[key] = promise
         session_ms = self._session_ms(key)
         wait_ms = min(wait_ms, HEARTBEAT_WAIT_MS_MAX, session_ms // 2)
-        self._wait_ends.set(key, self.host.clock.monotonic_ns() + wait_ms * 1_000_000)
+        self._poll_deadlines.set(key, self.host.clock.monotonic_ns() + wait_ms * 1_000_000)
         self._set_alarm()
 
-    def _answer_waiting(self, key: MemberKey) -> None:
+    def _complete_poll(self, key: MemberKey) -> None:
         """Complete a member's long-polling heartbeat, if any, with its current assignment."""
         promise = self._waiting.pop(key, None)
-        self._wait_ends.drop(key)
+        self._poll_deadlines.drop(key)
         if promise is None:
             return
         try:
@@ -338,18 +345,18 @@ class Coordinator(Actor):
             promise.reject(error)
 
     def _acknowledge(self, key: MemberKey, generation: int) -> None:
-        under_way = (key, generation)
-        if under_way not in self._acknowledging:
-            self._acknowledging.add(under_way)
+        in_flight = (key, generation)
+        if in_flight not in self._acknowledging:
+            self._acknowledging.add(in_flight)
             command = AcknowledgeAssignment(*key, generation, self.wall_ms())
             self.replica.submit(encode_group_command(command)).then(
-                lambda _: self._acknowledging.discard(under_way)
+                lambda _: self._acknowledging.discard(in_flight)
             )
 
-    def _told(self, woken: Woken) -> None:
+    def _wake_members(self, woken: ChangedMembers) -> None:
         for key in woken:
             if key in self._waiting:
-                self._answer_waiting(key)
+                self._complete_poll(key)
 
     # Sessions
 
@@ -358,16 +365,16 @@ class Coordinator(Actor):
         member = group.members.get(key[1]) if group is not None else None
         return member.session_ms if member is not None else 0
 
-    def _hear(self, key: MemberKey) -> None:
+    def _renew_session(self, key: MemberKey) -> None:
         session_ms = self._session_ms(key)
-        if session_ms and self.replica.ready and key not in self._ending:
+        if session_ms and self.replica.ready and key not in self._expiring:
             self._sessions.set(key, self.host.clock.monotonic_ns() + session_ms * 1_000_000)
             self._set_alarm()
 
     def _set_alarm(self) -> None:
         times = [
             at
-            for at in (self._sessions.next_ns, self._wait_ends.next_ns, self._seek_waits.next_ns)
+            for at in (self._sessions.next_ns, self._poll_deadlines.next_ns, self._seek_watchers.next_ns)
             if at is not None
         ]
         if times and (self.alarm_ns is None or min(times) < self.alarm_ns):
@@ -376,49 +383,49 @@ class Coordinator(Actor):
     def handle(self, messages: list[Any]) -> None:
         """Complete long polls that have timed out and remove members whose session has expired."""
         now_ns = self.host.clock.monotonic_ns()
-        for key in self._wait_ends.due(now_ns):
-            self._answer_waiting(key)
+        for key in self._poll_deadlines.due(now_ns):
+            self._complete_poll(key)
         for key in self._sessions.due(now_ns):
-            self._end_session(key)
-        self._seek_waits.due(now_ns)
+            self._expire_session(key)
+        self._seek_watchers.expire(now_ns)
         self._set_alarm()
 
-    def _end_session(self, key: MemberKey) -> None:
+    def _expire_session(self, key: MemberKey) -> None:
         if not self.replica.ready or not self._session_ms(key):
             return
         command = LeaveGroup(*key, True, self.wall_ms())
-        promise = self._ending[key] = self.replica.submit(encode_group_command(command))
+        promise = self._expiring[key] = self.replica.submit(encode_group_command(command))
 
         def ended(done: Promise[None]) -> None:
-            self._ending.pop(key, None)
+            self._expiring.pop(key, None)
             if done.error is not None and self.replica.ready and self._session_ms(key):
-                self._sessions.set(key, self.host.clock.monotonic_ns() + EXPIRE_AGAIN_MS * 1_000_000)
+                self._sessions.set(key, self.host.clock.monotonic_ns() + EXPIRE_RETRY_MS * 1_000_000)
                 self._set_alarm()
 
         promise.then(ended)
 
-    def _stands(self) -> None:
+    def _on_role_change(self) -> None:
         """Restart all session timers on gaining leadership, or fail all long polls on losing it."""
         replica = self.replica
         if replica.group is not None:
-            self._standing(replica.group, replica.ready)
-        self.deciding.stands()
+            self._on_leadership(replica.group, replica.ready)
+        self.transactions.on_role_change()
         self._sessions.clear()
-        self._wait_ends.clear()
+        self._poll_deadlines.clear()
         if replica.ready:
             for group, member, _ in self.state.groups.sessions():
-                self._hear((group, member))
+                self._renew_session((group, member))
             self.forget_deleted()
             return
         waiting, self._waiting = self._waiting, {}
         for promise in waiting.values():
             promise.reject(self._refusal(replica.name, replica.group))
-        self._seek_waits.fail(self._refusal(replica.name, replica.group))
+        self._seek_watchers.fail(self._refusal(replica.name, replica.group))
 
-    def topics_grew(self) -> None:
+    def on_partitions_added(self) -> None:
         """Rebalance the groups with long-polling members after partitions were added."""
         for name in dict.fromkeys(group for group, _ in self._waiting):
-            self._compare_topics(name)
+            self._reconcile_topics(name)
 
     # Topics
 
@@ -426,24 +433,24 @@ class Coordinator(Actor):
         """Remove a deleted topic's state if this node leads. On failure, the next leader removes it."""
         if self.replica.ready:
             self.replica.submit(encode_command(ForgetTopic(topic_id))).then(_ignore)
-            self._seek_waits.topic_deleted(topic_id)
+            self._seek_watchers.topic_deleted(topic_id)
 
     def forget_deleted(self) -> None:
         """Remove the offsets and assignments of all deleted topics."""
         for topic_id in {*self.state.positions.topics(), *self.state.groups.topics()}:
-            if self._size_of(topic_id) == 0:
+            if self._partition_count(topic_id) == 0:
                 self.forget_topic(topic_id)
 
-    def _compare_topics(self, name: str) -> None:
+    def _reconcile_topics(self, name: str) -> None:
         """Propose updates for the group's topics that have gained partitions or been deleted."""
         group = self.state.groups.group(name)
         for topic_id, known in group.partitions.items() if group is not None else ():
-            size = self._size_of(topic_id)
+            size = self._partition_count(topic_id)
             if size is None or size == known or topic_id in self._topics_changing:
                 continue
             self._topics_changing.add(topic_id)
             command = (
-                encode_group_command(TopicGrew(topic_id, size, self.wall_ms()))
+                encode_group_command(PartitionsAdded(topic_id, size, self.wall_ms()))
                 if size
                 else encode_command(ForgetTopic(topic_id))
             )

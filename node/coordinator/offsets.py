@@ -24,11 +24,11 @@ from typing import Any
 import cbor2
 
 from cluster.model.commands import CommandUnknown
-from cluster.model.features import DEPTH_FEATURE
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid, StaleGeneration
 from replication.machine.interface import NewerVersion, Steps
-from replication.machine.snapshot_rows import Moment, Moments, in_order, pack_rows, unpack_rows
+from replication.machine.snapshot_rows import TableView, TableViews, pack_rows, sorted_in_steps, unpack_rows
 
 POSITIONS_MAX = 500_000
 """Maximum offsets (subscriptions x partitions) per coordinator partition. Commits that add more are rejected."""
@@ -43,18 +43,18 @@ EVERY_TOPIC = 0
 
 SNAPSHOT_FORMAT = 3
 """Newest snapshot format. Up to LEGACY_OFFSETS_MAX offsets use format 2, or format 1 if there was no seek."""
-FEW_POSITIONS = 1_000
+LEGACY_OFFSETS_MAX = 1_000
 """Maximum offsets written in the snapshot formats that older nodes can read."""
 ANY_SEEK = -1
 """Seek epoch of a commit that is accepted regardless of seeks."""
 
-NEVER_SOUGHT = 1 << 62
+NO_SEEK_BASE = 1 << 62
 """Readers of a subscription without a seek get this value plus the topic id as their seek epoch.
 
 Their commits carry the epoch, and so cannot apply to a recreated topic with the same name.
 """
 
-_COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _COMMIT_SINCE = 1, 2, 3, 4, 5
+_COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _FENCED_COMMIT = 1, 2, 3, 4, 5
 _HEAD = Struct(">BQ")
 _COMMIT_HEAD = Struct(">BQqHI")
 _NAMED_HEAD = Struct(">BQH")
@@ -62,15 +62,15 @@ _POSITION = Struct(">Iq")
 
 
 @dataclass(frozen=True, slots=True)
-class CommitPositions:
+class CommitOffsets:
     """Command that sets a subscription's offsets in one topic."""
 
     subscription: str
     topic_id: int
     positions: tuple[tuple[int, int], ...]
     """Pairs of (partition, next offset to read)."""
-    stamp_ms: int
-    sought: int = ANY_SEEK
+    log_time_ms: int
+    seek_epoch: int = ANY_SEEK
     """The latest seek epoch that the reader knows."""
     is_seek: bool = False
 
@@ -90,12 +90,12 @@ class ForgetSubscription:
     topic_id: int = EVERY_TOPIC
 
 
-PositionCommand = CommitPositions | ForgetTopic | ForgetSubscription
+OffsetCommand = CommitOffsets | ForgetTopic | ForgetSubscription
 
 
-def encode_command(command: PositionCommand) -> bytes:
+def encode_command(command: OffsetCommand) -> bytes:
     """Encode an offset command for the log. Raises NameInvalid, LimitReached or BadRequest."""
-    if isinstance(command, CommitPositions):
+    if isinstance(command, CommitOffsets):
         return _encode_commit(command)
     if isinstance(command, ForgetTopic):
         return _HEAD.pack(_FORGET_TOPIC, command.topic_id)
@@ -103,20 +103,20 @@ def encode_command(command: PositionCommand) -> bytes:
     return _NAMED_HEAD.pack(_FORGET_SUBSCRIPTION, command.topic_id, len(name)) + name
 
 
-def decode_command(command: bytes) -> PositionCommand:
+def decode_command(command: bytes) -> OffsetCommand:
     """Decode an offset command. Raises CommandUnknown for a kind from a newer version."""
     kind, topic_id = _HEAD.unpack_from(command)
-    if kind == _COMMIT_SINCE:
+    if kind == _FENCED_COMMIT:
         commit = decode_command(command[_HEAD.size :])
-        assert isinstance(commit, CommitPositions), "a fenced commit must wrap an offset commit"
-        return replace(commit, sought=topic_id)
+        assert isinstance(commit, CommitOffsets), "a fenced commit must wrap an offset commit"
+        return replace(commit, seek_epoch=topic_id)
     if kind in (_COMMIT, _SEEK):
-        _, _, stamp_ms, length, count = _COMMIT_HEAD.unpack_from(command)
+        _, _, log_time_ms, length, count = _COMMIT_HEAD.unpack_from(command)
         begin = _COMMIT_HEAD.size + length
         name = command[_COMMIT_HEAD.size : begin].decode()
         packed = command[begin : begin + count * _POSITION.size]
         positions = tuple(_POSITION.iter_unpack(packed))
-        return CommitPositions(name, topic_id, positions, stamp_ms, is_seek=kind == _SEEK)
+        return CommitOffsets(name, topic_id, positions, log_time_ms, is_seek=kind == _SEEK)
     if kind == _FORGET_TOPIC:
         return ForgetTopic(topic_id)
     if kind == _FORGET_SUBSCRIPTION:
@@ -125,7 +125,7 @@ def decode_command(command: bytes) -> PositionCommand:
     raise CommandUnknown(f"an offset command of kind {kind}")
 
 
-def _encode_commit(command: CommitPositions) -> bytes:
+def _encode_commit(command: CommitOffsets) -> bytes:
     positions = command.positions
     if len(positions) > COMMIT_POSITIONS_MAX:
         raise LimitReached(
@@ -138,8 +138,8 @@ def _encode_commit(command: CommitPositions) -> bytes:
             raise BadRequest(f"partition {partition}, offset {offset} is out of range; nothing was committed")
     name = _encode_name(command.subscription)
     kind = _SEEK if command.is_seek else _COMMIT
-    head = _COMMIT_HEAD.pack(kind, command.topic_id, command.stamp_ms, len(name), len(positions))
-    since = _HEAD.pack(_COMMIT_SINCE, command.sought) if command.sought != ANY_SEEK else b""
+    head = _COMMIT_HEAD.pack(kind, command.topic_id, command.log_time_ms, len(name), len(positions))
+    since = _HEAD.pack(_FENCED_COMMIT, command.seek_epoch) if command.seek_epoch != ANY_SEEK else b""
     return b"".join((since, head, name, *(_POSITION.pack(*position) for position in positions)))
 
 
@@ -156,16 +156,16 @@ def _encode_name(subscription: str) -> bytes:
     return name
 
 
-class StreamPositions:
+class OffsetStore:
     """One coordinator partition's offsets, as {subscription: {topic id: {partition: (offset, log time)}}}."""
 
     def __init__(self) -> None:
         self._topics: dict[str, dict[int, dict[int, tuple[int, int]]]] = {}  # empty dicts are removed
         self._count = 0
-        self._sought: dict[str, dict[int, int]] = {}  # by subscription and topic id
-        self.last_stamp_ms = 0
+        self._seek_epochs: dict[str, dict[int, int]] = {}  # by subscription and topic id
+        self.last_log_time_ms = 0
         """The latest commit timestamp. Never decreases."""
-        self._moments: Moments[str] = Moments()
+        self._snapshot_views: TableViews[str] = TableViews()
 
     def __len__(self) -> int:
         """Return the number of stored offsets."""
@@ -176,10 +176,10 @@ class StreamPositions:
     def apply_command(self, index: int, command: bytes) -> None:
         """Apply a command. Raises LimitReached, StaleGeneration or CommandUnknown without changing the state."""
         decoded = decode_command(command)
-        if isinstance(decoded, CommitPositions):
+        if isinstance(decoded, CommitOffsets):
             self._commit(decoded)
             if decoded.is_seek:
-                self._sought.setdefault(decoded.subscription, {})[decoded.topic_id] = index
+                self._seek_epochs.setdefault(decoded.subscription, {})[decoded.topic_id] = index
         elif isinstance(decoded, ForgetTopic):
             for subscription in self.subscriptions(decoded.topic_id):
                 self._forget(subscription, decoded.topic_id)
@@ -189,10 +189,10 @@ class StreamPositions:
         else:
             self._forget(decoded.subscription, decoded.topic_id)
 
-    def check_room(self, command: CommitPositions) -> None:
+    def check_capacity(self, command: CommitOffsets) -> None:
         """Raise LimitReached if the commit would exceed POSITIONS_MAX."""
-        kept = self._topics.get(command.subscription, {}).get(command.topic_id, {})
-        new = len({partition for partition, _ in command.positions if partition not in kept})
+        stored = self._topics.get(command.subscription, {}).get(command.topic_id, {})
+        new = len({partition for partition, _ in command.positions if partition not in stored})
         if self._count + new > POSITIONS_MAX:
             raise LimitReached(
                 f"the coordinator stores {self._count} positions and the limit is {POSITIONS_MAX}; "
@@ -200,36 +200,36 @@ class StreamPositions:
                 limit=POSITIONS_MAX,
             )
 
-    def _commit(self, command: CommitPositions) -> None:
-        if command.sought not in (ANY_SEEK, self.sought(command.subscription, command.topic_id)):
+    def _commit(self, command: CommitOffsets) -> None:
+        if command.seek_epoch not in (ANY_SEEK, self.seek_epoch(command.subscription, command.topic_id)):
             raise StaleGeneration(
                 f"subscription {command.subscription} was moved by a seek; nothing was committed: resume "
                 "from its new position",
                 sought=True,
             )
-        self.check_room(command)
-        self.keep(command)
+        self.check_capacity(command)
+        self.store(command)
 
-    def keep(self, command: CommitPositions) -> None:
+    def store(self, command: CommitOffsets) -> None:
         """Store a commit's offsets. The caller has already checked the capacity and the seek epoch."""
-        self.last_stamp_ms = max(self.last_stamp_ms, command.stamp_ms)
+        self.last_log_time_ms = max(self.last_log_time_ms, command.log_time_ms)
         if command.positions:
-            self._moments.before(command.subscription)
+            self._snapshot_views.before_change(command.subscription)
             target = self._topics.setdefault(command.subscription, {}).setdefault(command.topic_id, {})
             self._count -= len(target)
             for partition, offset in command.positions:
-                target[partition] = (offset, self.last_stamp_ms)
+                target[partition] = (offset, self.last_log_time_ms)
             self._count += len(target)
 
     def _forget(self, subscription: str, topic_id: int) -> None:
-        self._moments.before(subscription)
-        sought = self._sought.get(subscription, {})
-        if sought.pop(topic_id, None) is not None and not sought:
-            del self._sought[subscription]
+        self._snapshot_views.before_change(subscription)
+        seek_epochs = self._seek_epochs.get(subscription, {})
+        if seek_epochs.pop(topic_id, None) is not None and not seek_epochs:
+            del self._seek_epochs[subscription]
         topics = self._topics.get(subscription)
-        gone = topics.pop(topic_id, None) if topics is not None else None
-        if gone is not None:
-            self._count -= len(gone)
+        removed = topics.pop(topic_id, None) if topics is not None else None
+        if removed is not None:
+            self._count -= len(removed)
             if not topics:
                 del self._topics[subscription]
 
@@ -237,12 +237,12 @@ class StreamPositions:
 
     def positions(self, subscription: str, topic_id: int) -> list[tuple[int, int]]:
         """Return a subscription's (partition, offset) pairs in order, omitting partitions without a commit."""
-        kept = self._topics.get(subscription, {}).get(topic_id, {})
-        return [(partition, kept[partition][0]) for partition in sorted(kept)]
+        stored = self._topics.get(subscription, {}).get(topic_id, {})
+        return [(partition, stored[partition][0]) for partition in sorted(stored)]
 
-    def sought(self, subscription: str, topic_id: int) -> int:
+    def seek_epoch(self, subscription: str, topic_id: int) -> int:
         """Return the log index of the subscription's latest seek in a topic, or 0 if there was none."""
-        return self._sought.get(subscription, {}).get(topic_id, 0)
+        return self._seek_epochs.get(subscription, {}).get(topic_id, 0)
 
     def of_topic(self, topic_id: int) -> dict[str, dict[int, int]]:
         """Return a topic's committed offsets as {subscription: {partition: offset}}, with sorted keys."""
@@ -259,31 +259,38 @@ class StreamPositions:
     # Snapshots
 
     @property
-    def is_plain(self) -> bool:
+    def fits_format_1(self) -> bool:
         """Whether the state fits snapshot format 1, which every version can read."""
-        return not self._sought and self._count <= FEW_POSITIONS
+        return not self._seek_epochs and self._count <= LEGACY_OFFSETS_MAX
 
     def snapshot(self) -> Steps[bytes]:
         """Serialize the state as of this call, in steps. Equal states give equal bytes."""
-        sought = [[name, [list(each) for each in sorted(of.items())]] for name, of in sorted(self._sought.items())]
-        moment = self._moments.begin(partial(_row, self._topics))
-        return _snapshot(self.last_stamp_ms, list(self._topics), moment, sought, self._count <= FEW_POSITIONS)
+        seek_epochs = [
+            [name, [list(each) for each in sorted(by_topic.items())]]
+            for name, by_topic in sorted(self._seek_epochs.items())
+        ]
+        view = self._snapshot_views.begin(partial(_row, self._topics))
+        return _snapshot(
+            self.last_log_time_ms, list(self._topics), view, seek_epochs, self._count <= LEGACY_OFFSETS_MAX
+        )
 
-    def become(self, other: StreamPositions) -> None:
+    def restore(self, other: OffsetStore) -> None:
         """Take over the state of `other`, which must not be used afterwards."""
         vars(self).update(vars(other))
 
     @classmethod
-    def restored(cls, state: bytes) -> Steps[StreamPositions]:
+    def from_snapshot(cls, state: bytes) -> Steps[OffsetStore]:
         """Decode a snapshot in steps. Raises NewerVersion for an unknown format."""
-        form, *rest = cbor2.loads(state)
-        if form > SNAPSHOT_FORMAT:
+        format_version, *rest = cbor2.loads(state)
+        if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(
-                f"the offsets snapshot has format {form}; this version reads up to {SNAPSHOT_FORMAT}"
+                f"the offsets snapshot has format {format_version}; this version reads up to {SNAPSHOT_FORMAT}"
             )
         found = cls()
-        found.last_stamp_ms, subscriptions, *sought = rest
-        found._sought = {name: dict(map(tuple, of)) for name, of in sought[0]} if sought else {}
+        found.last_log_time_ms, subscriptions, *seek_epochs = rest
+        found._seek_epochs = (
+            {name: dict(map(tuple, by_topic)) for name, by_topic in seek_epochs[0]} if seek_epochs else {}
+        )
         for name, topics in unpack_rows(subscriptions):
             found._topics[name] = {topic_id: _positions(flat) for topic_id, flat in topics}
             found._count += sum(map(len, found._topics[name].values()))
@@ -291,16 +298,16 @@ class StreamPositions:
         return found
 
 
-def known_seek(told: int, topic_id: int, features: int) -> int:
+def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:
     """Convert a client's seek epoch to the stored form, or to ANY_SEEK if the feature level has no seeks.
 
     Raises StaleGeneration if the epoch was issued for another topic.
     """
-    if features < DEPTH_FEATURE:
+    if features < EXTENDED_OPERATIONS_FEATURE:
         return ANY_SEEK
-    if told < NEVER_SOUGHT:
-        return told
-    if told != NEVER_SOUGHT + topic_id:
+    if client_epoch < NO_SEEK_BASE:
+        return client_epoch
+    if client_epoch != NO_SEEK_BASE + topic_id:
         raise StaleGeneration(
             "the topic was deleted and recreated; nothing was committed: resume from the subscription's position",
             sought=True,
@@ -313,21 +320,25 @@ def _row(topics: dict[str, dict[int, dict[int, tuple[int, int]]]], name: str) ->
     return [
         name,
         [
-            [topic_id, [item for partition in sorted(kept) for item in (partition, *kept[partition])]]
-            for topic_id, kept in sorted(topics.get(name, {}).items())
+            [topic_id, [item for partition in sorted(stored) for item in (partition, *stored[partition])]]
+            for topic_id, stored in sorted(topics.get(name, {}).items())
         ],
     ]
 
 
 def _positions(flat: list[int]) -> dict[int, tuple[int, int]]:
     return {
-        partition: (offset, stamp_ms)
-        for partition, offset, stamp_ms in zip(flat[::3], flat[1::3], flat[2::3], strict=True)
+        partition: (offset, log_time_ms)
+        for partition, offset, log_time_ms in zip(flat[::3], flat[1::3], flat[2::3], strict=True)
     }
 
 
-def _snapshot(stamp_ms: int, names: list[str], moment: Moment[str], sought: list[Any], few: bool) -> Steps[bytes]:
-    rows = moment.rows((yield from in_order(names)))
-    if few:
-        return cbor2.dumps([2, stamp_ms, list(rows), sought] if sought else [1, stamp_ms, list(rows)])
-    return cbor2.dumps([SNAPSHOT_FORMAT, stamp_ms, (yield from pack_rows(rows)), sought])
+def _snapshot(
+    log_time_ms: int, names: list[str], view: TableView[str], seek_epochs: list[Any], legacy_format: bool
+) -> Steps[bytes]:
+    rows = view.rows((yield from sorted_in_steps(names)))
+    if legacy_format:
+        return cbor2.dumps(
+            [2, log_time_ms, list(rows), seek_epochs] if seek_epochs else [1, log_time_ms, list(rows)]
+        )
+    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, (yield from pack_rows(rows)), seek_epochs])

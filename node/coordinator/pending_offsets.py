@@ -15,12 +15,12 @@ import cbor2
 
 from cluster.consumer_groups.commands import CommitAsMember
 from cluster.consumer_groups.membership import GroupMembership
-from cluster.transactions.commands import SettlePositions, StagePositions, decode_transaction_command
+from cluster.transactions.commands import SettleOffsets, StageOffsets, decode_transaction_command
 from cluster.transactions.fences import Fences
-from cluster.transactions.table import Begun, Decision, TransactionTable
-from node.coordinator.offsets import ANY_SEEK, CommitPositions, StreamPositions, decode_command
+from cluster.transactions.table import Decision, ProducerEpoch, TransactionTable
+from node.coordinator.offsets import ANY_SEEK, CommitOffsets, OffsetStore, decode_command
 from plait.wire.errors import LimitReached, Overloaded, TransactionAborted
-from replication.machine.interface import Become, Steps, settled
+from replication.machine.interface import RestoreCallback, Steps, gather_steps
 
 STAGED_MAX = 100_000
 """Maximum staged offsets per coordinator partition."""
@@ -33,61 +33,61 @@ class _Staged:
     """The offset commits staged by one transaction."""
 
     epoch: int
-    commits: dict[bytes, CommitPositions]
+    commits: dict[bytes, CommitOffsets]
     """Commits keyed by their encoded form, which deduplicates retries."""
 
 
-class StagedPositions:
+class StagedOffsets:
     """Offset commits that are waiting for their transactions to end."""
 
-    def __init__(self, positions: StreamPositions) -> None:
+    def __init__(self, positions: OffsetStore) -> None:
         self.positions = positions
         self._open: dict[int, _Staged] = {}  # by producer id
         self._fences = Fences()
         self._count = 0
         self.log_time_ms = 0
 
-    def stage(self, command: StagePositions, commit: CommitPositions) -> None:
+    def stage(self, command: StageOffsets, commit: CommitOffsets) -> None:
         """Stage offsets until their transaction ends. Raises TransactionAborted or LimitReached."""
-        self.log_time_ms = max(self.log_time_ms, command.stamp_ms)
+        self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
         producer_id, epoch = command.producer_id, command.epoch
-        known = self._open.get(producer_id)
-        refused = self._fences.refuse(self.log_time_ms, producer_id, epoch, command.until_ms)
-        if refused is not None:
-            raise refused
-        if known is not None and known.epoch != epoch:
+        staged = self._open.get(producer_id)
+        error = self._fences.check_open(self.log_time_ms, producer_id, epoch, command.until_ms)
+        if error is not None:
+            raise error
+        if staged is not None and staged.epoch != epoch:
             raise TransactionAborted(
-                f"producer {producer_id} has staged offsets in another transaction (epoch {known.epoch}, "
+                f"producer {producer_id} has staged offsets in another transaction (epoch {staged.epoch}, "
                 f"not {epoch}); nothing was committed: begin a new transaction"
             )
-        self.positions.check_room(commit)
+        self.positions.check_capacity(commit)
         if self._count + len(commit.positions) > STAGED_MAX:
             raise LimitReached(
                 f"too many offsets ({self._count:,}) are staged by open transactions; nothing was "
                 "committed: try again",
                 limit=STAGED_MAX,
             )
-        if known is None:
-            known = self._open[producer_id] = _Staged(epoch, {})
-        if command.commit not in known.commits:
-            known.commits[command.commit] = commit
+        if staged is None:
+            staged = self._open[producer_id] = _Staged(epoch, {})
+        if command.commit not in staged.commits:
+            staged.commits[command.commit] = commit
             self._count += len(commit.positions)
 
-    def settle(self, command: SettlePositions) -> None:
+    def settle(self, command: SettleOffsets) -> None:
         """Store a transaction's staged offsets on commit, or discard them on abort. Idempotent."""
-        self.log_time_ms = max(self.log_time_ms, command.stamp_ms)
-        known = self._open.get(command.producer_id)
-        if known is not None and known.epoch <= command.epoch:
+        self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
+        staged = self._open.get(command.producer_id)
+        if staged is not None and staged.epoch <= command.epoch:
             del self._open[command.producer_id]
-            for commit in known.commits.values():
+            for commit in staged.commits.values():
                 self._count -= len(commit.positions)
-                if command.committed and known.epoch == command.epoch and self._counts(commit):
-                    self.positions.keep(replace(commit, stamp_ms=self.log_time_ms))
+                if command.committed and staged.epoch == command.epoch and self._is_current(commit):
+                    self.positions.store(replace(commit, log_time_ms=self.log_time_ms))
         self._fences.end(self.log_time_ms, command.producer_id, command.epoch, command.until_ms)
 
-    def _counts(self, commit: CommitPositions) -> bool:
+    def _is_current(self, commit: CommitOffsets) -> bool:
         """Return whether no later seek has invalidated the commit."""
-        return commit.sought in (ANY_SEEK, self.positions.sought(commit.subscription, commit.topic_id))
+        return commit.seek_epoch in (ANY_SEEK, self.positions.seek_epoch(commit.subscription, commit.topic_id))
 
     def check_decided(self, subscription: str, topic_id: int) -> None:
         """Raise Overloaded if an open transaction has staged offsets for this subscription and topic."""
@@ -103,19 +103,19 @@ class StagedPositions:
     def snapshot(self) -> Steps[list[Any]]:
         """Return the current state as canonical, serializable values."""
         rows = [[producer_id, each.epoch, list(each.commits)] for producer_id, each in sorted(self._open.items())]
-        return settled([self.log_time_ms, rows, self._fences.snapshot()])
+        return gather_steps([self.log_time_ms, rows, self._fences.snapshot()])
 
-    def become(self, other: StagedPositions) -> None:
+    def restore(self, other: StagedOffsets) -> None:
         """Take over the state of `other`, which must not be used afterwards."""
         vars(self).update(vars(other))
 
     @classmethod
-    def restored(cls, snapshot: list[Any], positions: StreamPositions) -> Steps[StagedPositions]:
+    def from_snapshot(cls, snapshot: list[Any], positions: OffsetStore) -> Steps[StagedOffsets]:
         """Decode a snapshot in steps."""
         found = cls(positions)
         found.log_time_ms, rows, fences = snapshot
         for producer_id, epoch, commits in rows:
-            found._open[producer_id] = staged = _Staged(epoch, {each: _read(each) for each in commits})
+            found._open[producer_id] = staged = _Staged(epoch, {each: _decode_commit(each) for each in commits})
             found._count += sum(len(each.positions) for each in staged.commits.values())
             yield
         found._fences = yield from Fences.restored(fences)
@@ -125,10 +125,10 @@ class StagedPositions:
 class CoordinatedTransactions:
     """A coordinator partition's transaction table and staged offsets."""
 
-    def __init__(self, positions: StreamPositions, groups: Callable[[], GroupMembership]) -> None:
+    def __init__(self, positions: OffsetStore, groups: Callable[[], GroupMembership]) -> None:
         self.table = TransactionTable()
-        self.staged = StagedPositions(positions)
-        self.told: Callable[[str], None] = lambda name: None
+        self.staged = StagedOffsets(positions)
+        self.on_change: Callable[[str], None] = lambda name: None
         """Called with the transactional id after each command to the table."""
         self._groups = groups
 
@@ -136,53 +136,53 @@ class CoordinatedTransactions:
         """Return whether there is state to snapshot. The log time alone counts as state."""
         return bool(self.table.log_time_ms or self.staged.log_time_ms)
 
-    def apply_command(self, command: bytes) -> Begun | Decision | None:
+    def apply_command(self, command: bytes) -> ProducerEpoch | Decision | None:
         """Apply a committed command to the staged offsets or the transaction table."""
         decoded = decode_transaction_command(command)
-        if isinstance(decoded, SettlePositions):
+        if isinstance(decoded, SettleOffsets):
             self.staged.settle(decoded)
             return None
-        if isinstance(decoded, StagePositions):
+        if isinstance(decoded, StageOffsets):
             self._stage(decoded)
             return None
         try:
             return self.table.apply(decoded)
         finally:
-            self.told(decoded.name)
+            self.on_change(decoded.name)
 
-    def _stage(self, command: StagePositions) -> None:
-        commit = _read(command.commit)
+    def _stage(self, command: StageOffsets) -> None:
+        commit = _decode_commit(command.commit)
         if command.member:
             member = CommitAsMember(commit.subscription, command.member, command.generation, command.commit)
             self._groups().check_commit(member, commit.topic_id, [number for number, _ in commit.positions])
         else:
-            self._groups().check_single(commit.subscription, commit.topic_id)
+            self._groups().check_standalone_commit(commit.subscription, commit.topic_id)
         self.staged.stage(command, commit)
 
     def snapshot(self) -> Steps[bytes]:
         """Serialize the current state in steps. Equal states give equal bytes."""
         return _snapshot(self.table.snapshot(), self.staged.snapshot())
 
-    def restore(self, state: bytes) -> Steps[Become]:
+    def restore(self, state: bytes) -> Steps[RestoreCallback]:
         """Decode a snapshot and return a function that installs it. Empty bytes give an empty state."""
-        table, staged = TransactionTable(), StagedPositions(self.staged.positions)
+        table, staged = TransactionTable(), StagedOffsets(self.staged.positions)
         if state:
             parts = cbor2.loads(state)
             table = yield from TransactionTable.restored(parts[0])
-            staged = yield from StagedPositions.restored(parts[1], self.staged.positions)
+            staged = yield from StagedOffsets.from_snapshot(parts[1], self.staged.positions)
 
-        def become() -> None:
-            self.table.become(table)
-            self.staged.become(staged)
+        def install() -> None:
+            self.table.restore(table)
+            self.staged.restore(staged)
 
-        return become
+        return install
 
 
 def _snapshot(table: Steps[bytes], staged: Steps[list[Any]]) -> Steps[bytes]:
-    return cbor2.dumps((yield from settled([table, staged])))
+    return cbor2.dumps((yield from gather_steps([table, staged])))
 
 
-def _read(commit: bytes) -> CommitPositions:
+def _decode_commit(commit: bytes) -> CommitOffsets:
     command = decode_command(commit)
-    assert isinstance(command, CommitPositions), "a staged command must be an offset commit"
+    assert isinstance(command, CommitOffsets), "a staged command must be an offset commit"
     return command

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from cluster.catalogue.machine import COORDINATOR_TOPIC, Catalogue
 from cluster.catalogue.topics import Topic
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.transaction_coordinator import Tell
-from node.groups.leader_hints import Whereabouts
-from node.groups.registry import Groups, founding_members
+from node.coordinator.transaction_coordinator import SendMarker
+from node.groups.leader_hints import LeaderHints
+from node.groups.registry import GroupRegistry, initial_membership
 from plait.wire.errors import Unavailable
 from plait.wire.partitioning import partition_for_key
 from replication.group.driver import Group
@@ -23,14 +23,14 @@ from replication.runtime.environment import Clock
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _OpenCoordinator:
     """An open coordinator and its replica id."""
 
     replica: int
     coordinator: Coordinator
 
 
-class Coordinators:
+class CoordinatorRegistry:
     """Opens and closes this node's coordinator replicas, keyed by Raft group id."""
 
     def __init__(
@@ -38,21 +38,21 @@ class Coordinators:
         host: Host,
         clock: Clock,
         catalogue: Catalogue,
-        whereabouts: Whereabouts,
-        groups: Groups,
-        standing: Callable[[Group, bool], None],
+        leader_hints: LeaderHints,
+        groups: GroupRegistry,
+        on_leadership: Callable[[Group, bool], None],
     ) -> None:
         self._host = host
         self._clock = clock
         self._catalogue = catalogue
-        self._whereabouts = whereabouts
+        self._leader_hints = leader_hints
         self._groups = groups
-        self._standing = standing
-        self._held: dict[int, _Held] = {}
-        self.tell: Tell = lambda *_: rejected(Unavailable("this node is still starting; try again"))
+        self._on_leadership = on_leadership
+        self._open: dict[int, _OpenCoordinator] = {}
+        self.send_marker: SendMarker = lambda *_: rejected(Unavailable("this node is still starting; try again"))
         """Sends a transaction's commit or abort marker to a participant. Set during node startup."""
 
-    async def fit(self, topic: Topic, drop_gone: Callable[[int], None]) -> None:
+    async def reconcile(self, topic: Topic, drop_removed: Callable[[int], None]) -> None:
         """Open and close coordinator replicas to match the catalogue.
 
         `drop_removed(group)` deletes the data of the group's unassigned replicas.
@@ -60,52 +60,52 @@ class Coordinators:
         for number, group_id in enumerate(topic.groups):
             assignment = self._catalogue.assignment(group_id)
             replica = assignment.replica_on(self._groups.node_id) if assignment is not None else None
-            former = self._held.get(group_id)
-            if former is not None and (replica is None or replica.replica != former.replica):
-                del self._held[group_id]
-                former.coordinator.close()
-                self._groups.leave(group_id)
-                drop_gone(group_id)
-            if assignment is None or replica is None or group_id in self._held:
+            previous = self._open.get(group_id)
+            if previous is not None and (replica is None or replica.replica != previous.replica):
+                del self._open[group_id]
+                previous.coordinator.close()
+                self._groups.unregister(group_id)
+                drop_removed(group_id)
+            if assignment is None or replica is None or group_id in self._open:
                 continue
-            coordinator = self._made(number)
-            self._held[group_id] = _Held(replica.replica, coordinator)
-            members = founding_members(assignment, replica)
+            coordinator = self._create(number)
+            self._open[group_id] = _OpenCoordinator(replica.replica, coordinator)
+            members = initial_membership(assignment, replica)
             eager = assignment.preferred == self._groups.node_id
             await self._groups.open(group_id, replica.replica, coordinator.replica, members, eager=eager)
 
-    async def settled(self) -> None:
+    async def wait_ready(self) -> None:
         """Wait until every local coordinator is serving or has failed."""
-        for held in list(self._held.values()):
-            await held.coordinator.replica.settled.wait()
+        for entry in list(self._open.values()):
+            await entry.coordinator.replica.settled.wait()
 
     def get(self, group_id: int) -> Coordinator | None:
         """Return this node's replica of a coordinator partition, if any."""
-        held = self._held.get(group_id)
-        return held.coordinator if held is not None else None
+        entry = self._open.get(group_id)
+        return entry.coordinator if entry is not None else None
 
     def forget_topic(self, topic_id: int) -> None:
         """Remove a deleted topic's state from the coordinators that this node leads."""
-        for held in self._held.values():
-            held.coordinator.forget_topic(topic_id)
+        for entry in self._open.values():
+            entry.coordinator.forget_topic(topic_id)
 
-    def topics_grew(self) -> None:
+    def on_partitions_added(self) -> None:
         """Notify the coordinators that partitions were added to a topic."""
-        for held in self._held.values():
-            held.coordinator.topics_grew()
+        for entry in self._open.values():
+            entry.coordinator.on_partitions_added()
 
-    def _made(self, number: int) -> Coordinator:
+    def _create(self, number: int) -> Coordinator:
         return Coordinator(
             self._host,
             f"{COORDINATOR_TOPIC}/{number}",
-            self._whereabouts.refusal,
-            self._standing,
+            self._leader_hints.refusal,
+            self._on_leadership,
             self._clock.wall_ms,
-            self._size_of,
-            lambda *word: self.tell(*word),
+            self._partition_count,
+            lambda *marker: self.send_marker(*marker),
         )
 
-    def _size_of(self, topic_id: int) -> int | None:
+    def _partition_count(self, topic_id: int) -> int | None:
         if self._catalogue.topic_is_deleted(topic_id):
             return 0
         topic = self._catalogue.topic_by_id(topic_id)

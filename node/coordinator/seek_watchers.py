@@ -15,81 +15,83 @@ SEEK_WAITS_MAX = 50_000
 SEEK_WAIT_MS_MAX = 60_000
 """Maximum duration of one long poll."""
 
-Place = tuple[str, int]
+SubscriptionKey = tuple[str, int]
 """(subscription, topic id)."""
 
 
 class Position(NamedTuple):
     """A stream subscription's seek epoch and committed offsets."""
 
-    sought: int
+    seek_epoch: int
     """Increases with each seek; 0 if there was none. For the value sent to clients then, see NO_SEEK_BASE."""
     offsets: list[tuple[int, int]]
     """Pairs of (partition, next offset to read), omitting partitions without a commit."""
 
 
-class SeekWaits:
+class SeekWatchers:
     """The readers that wait for a seek on one coordinator partition."""
 
     def __init__(self, position: Callable[[str, int], Position]) -> None:
         self._position = position
-        self._waiting: dict[int, tuple[Place, Promise[Position]]] = {}
-        self._by_place: dict[Place, dict[int, None]] = {}  # empty dicts are removed
-        self._ends: Deadlines[int] = Deadlines()
+        self._waiting: dict[int, tuple[SubscriptionKey, Promise[Position]]] = {}
+        self._by_subscription: dict[SubscriptionKey, dict[int, None]] = {}  # empty dicts are removed
+        self._deadlines: Deadlines[int] = Deadlines()
         self._number = 0
 
     @property
     def next_ns(self) -> int | None:
         """The earliest long-poll deadline, if any."""
-        return self._ends.next_ns
+        return self._deadlines.next_ns
 
-    def ask(self, place: Place, known: int, until_ns: int, now_ns: int, promise: Promise[Position]) -> None:
+    def watch(
+        self, key: SubscriptionKey, known_epoch: int, until_ns: int, now_ns: int, promise: Promise[Position]
+    ) -> None:
         """Resolve `promise` with the position once the seek epoch differs from `known_epoch`, or at `until_ns`."""
-        found = self._position(*place)
-        if found.sought != known or until_ns <= now_ns:
+        found = self._position(*key)
+        if found.seek_epoch != known_epoch or until_ns <= now_ns:
             promise.resolve(found)
         elif len(self._waiting) >= SEEK_WAITS_MAX:
             promise.reject(LimitReached(f"{SEEK_WAITS_MAX:,} readers are already waiting; try again later"))
         else:
             self._number += 1
-            self._waiting[self._number] = place, promise
-            self._by_place.setdefault(place, {})[self._number] = None
-            self._ends.set(self._number, until_ns)
-            promise.when_abandoned(partial(self._forget, self._number))
+            self._waiting[self._number] = key, promise
+            self._by_subscription.setdefault(key, {})[self._number] = None
+            self._deadlines.set(self._number, until_ns)
+            promise.when_abandoned(partial(self._remove, self._number))
 
-    def sought(self, place: Place) -> None:
+    def notify(self, key: SubscriptionKey) -> None:
         """Send the current position to all watchers of a subscription."""
-        for number in list(self._by_place.get(place, ())):
-            self._answer(number)
+        for number in list(self._by_subscription.get(key, ())):
+            self._complete(number)
 
     def topic_deleted(self, topic_id: int) -> None:
         """Answer all readers of a topic, so that they resolve its name again."""
-        for place in [place for place in self._by_place if place[1] == topic_id]:
-            self.sought(place)
+        for key in [key for key in self._by_subscription if key[1] == topic_id]:
+            self.notify(key)
 
-    def due(self, now_ns: int) -> None:
+    def expire(self, now_ns: int) -> None:
         """Complete the long polls that have timed out."""
-        for number in self._ends.due(now_ns):
-            self._answer(number)
+        for number in self._deadlines.due(now_ns):
+            self._complete(number)
 
     def fail(self, error: PlaitError) -> None:
         """Fail all long polls after leadership is lost, so readers retry on the new leader."""
         waiting, self._waiting = self._waiting, {}
-        self._by_place.clear()
-        self._ends.clear()
+        self._by_subscription.clear()
+        self._deadlines.clear()
         for _, promise in waiting.values():
             promise.reject(error)
 
-    def _answer(self, number: int) -> None:
-        place, promise = self._waiting[number]
-        self._forget(number)
-        promise.resolve(self._position(*place))
+    def _complete(self, number: int) -> None:
+        key, promise = self._waiting[number]
+        self._remove(number)
+        promise.resolve(self._position(*key))
 
-    def _forget(self, number: int) -> None:
-        place, _ = self._waiting.pop(number, (None, None))
-        if place is not None:
-            self._ends.drop(number)
-            numbers = self._by_place[place]
+    def _remove(self, number: int) -> None:
+        key, _ = self._waiting.pop(number, (None, None))
+        if key is not None:
+            self._deadlines.drop(number)
+            numbers = self._by_subscription[key]
             del numbers[number]
             if not numbers:
-                del self._by_place[place]
+                del self._by_subscription[key]

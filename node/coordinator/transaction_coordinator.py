@@ -19,51 +19,51 @@ from cluster.transactions.commands import (
     JoinTransaction,
     encode_transaction_command,
 )
-from cluster.transactions.table import STATES, Begun, Decision, Transaction, TransactionTable
-from node.groups.command_replica import CommandedReplica
+from cluster.transactions.table import STATES, Decision, ProducerEpoch, Transaction, TransactionTable
+from node.groups.command_replica import CommandReplica
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from replication.group.driver import Group
 from replication.runtime.actor import Actor, Host, Promise
 
-FORMER_RETRY_MS = 20
+BEGIN_RETRY_MS = 20
 """Retry delay suggested while the previous transaction with the same id is finishing."""
 FINISH_WAIT_MS = 3_000
 """How long the response to a commit or abort waits for the participants to apply it."""
-TELL_AGAIN_MS = 200
+MARKER_RETRY_MS = 200
 """Delay before a failed marker or abort is retried."""
 NS_PER_MS = 1_000_000
 
-Told = tuple[str, int, int]
+TransactionKey = tuple[str, int, int]
 """(transactional id, producer id, epoch)."""
-Tell = Callable[[int, int, int, bool, int], Promise[None]]
+SendMarker = Callable[[int, int, int, bool, int], Promise[None]]
 """Sends a marker to a participant's leader: (group, producer id, epoch, committed, write deadline in ms)."""
 
 
-class Deciding(Actor):
+class TransactionCoordinator(Actor):
     """Drives the transactions of one coordinator partition while this node leads it."""
 
     def __init__(
         self,
         host: Host,
-        replica: CommandedReplica,
+        replica: CommandReplica,
         table: TransactionTable,
-        tell: Tell,
+        send_marker: SendMarker,
         wall_ms: Callable[[], int],
     ) -> None:
         super().__init__(host, f"{replica.name}/transactions")
         self._replica = replica
         self._table = table
-        self._tell_group = tell
+        self._send_marker = send_marker
         self._wall_ms = wall_ms
-        self._limits: Deadlines[str] = Deadlines()
+        self._timeouts: Deadlines[str] = Deadlines()
         """Timeouts of undecided transactions."""
-        self._untold: dict[Told, set[int]] = {}
+        self._unconfirmed: dict[TransactionKey, set[int]] = {}
         """The participants that have not confirmed each transaction's marker."""
-        self._again: list[tuple[Told, int]] = []
+        self._retries: list[tuple[TransactionKey, int]] = []
         """Markers to resend, as (transaction, group). Group 0 stands for the FinishTransaction command."""
-        self._waiting: dict[Told, list[Promise[Decision]]] = {}
+        self._waiting: dict[TransactionKey, list[Promise[Decision]]] = {}
         """Commit and abort requests that are waiting for the participants."""
-        self._wait_ends: Deadlines[Told] = Deadlines()
+        self._wait_deadlines: Deadlines[TransactionKey] = Deadlines()
 
     @property
     def group(self) -> Group | None:
@@ -72,14 +72,14 @@ class Deciding(Actor):
 
     # Requests
 
-    def begin(self, name: str, producer_id: int, timeout_ms: int) -> Promise[Begun]:
+    def begin(self, name: str, producer_id: int, timeout_ms: int) -> Promise[ProducerEpoch]:
         """Begin a transaction, fencing any open one with the same id. See BeginTransaction for `producer_id`.
 
         Fails with Overloaded while the previous transaction is still finishing.
         """
-        promise: Promise[Begun] = Promise()
+        promise: Promise[ProducerEpoch] = Promise()
 
-        def begun(done: Promise[Begun | None]) -> None:
+        def begun(done: Promise[ProducerEpoch | None]) -> None:
             if done.error is not None:
                 promise.reject(done.error)
             elif done.value is None:
@@ -87,7 +87,7 @@ class Deciding(Actor):
                     Overloaded(
                         f"the previous transaction of {name} is still finishing; try again",
                         reason="transaction",
-                        retry_after_ms=FORMER_RETRY_MS,
+                        retry_after_ms=BEGIN_RETRY_MS,
                     )
                 )
             else:
@@ -114,7 +114,7 @@ class Deciding(Actor):
         self._submit(JoinTransaction(name, producer_id, epoch, groups, self._wall_ms())).then(joined)
         return promise
 
-    def end(self, name: str, producer_id: int, epoch: int, committed: bool, why: str) -> Promise[Decision]:
+    def end(self, name: str, producer_id: int, epoch: int, committed: bool, reason: str) -> Promise[Decision]:
         """Commit or abort a transaction, unless it is already decided, and return the outcome.
 
         Waits up to FINISH_WAIT_MS for the participants. Fails with OutcomeUnknown if the outcome is no longer
@@ -130,35 +130,35 @@ class Deciding(Actor):
                 promise.resolve(done.result())
             else:
                 self._waiting.setdefault(key, []).append(promise)
-                self._wait_ends.set(key, self.host.clock.monotonic_ns() + FINISH_WAIT_MS * NS_PER_MS)
-                self._look_soon()
+                self._wait_deadlines.set(key, self.host.clock.monotonic_ns() + FINISH_WAIT_MS * NS_PER_MS)
+                self._schedule_next()
 
-        self._submit(EndTransaction(name, producer_id, epoch, committed, why, self._wall_ms())).then(decided)
+        self._submit(EndTransaction(name, producer_id, epoch, committed, reason, self._wall_ms())).then(decided)
         return promise
 
-    def described(self, name: str) -> list[dict[str, Any]]:
+    def describe(self, name: str) -> list[dict[str, Any]]:
         """Describe one transaction, or all unfinished ones if `name` is empty."""
-        names = [name] if name else sorted(self._table.unended)
+        names = [name] if name else sorted(self._table.active)
         found = ((each, self._table.get(each)) for each in names)
-        return [_described(each, transaction) for each, transaction in found if transaction is not None]
+        return [_describe(each, transaction) for each, transaction in found if transaction is not None]
 
     # Events
 
-    def changed(self, name: str) -> None:
+    def on_change(self, name: str) -> None:
         """Schedule a check of a transaction whose state may have changed."""
         if self._replica.ready:
             self.post(name, always=True)
 
-    def stands(self) -> None:
+    def on_role_change(self) -> None:
         """Reset the in-memory state and, if this node now leads, resume all unfinished transactions."""
-        self._limits.clear()
-        self._wait_ends.clear()
-        self._untold.clear()
-        self._again.clear()
+        self._timeouts.clear()
+        self._wait_deadlines.clear()
+        self._unconfirmed.clear()
+        self._retries.clear()
         for key in list(self._waiting):
-            self._answer(key)
+            self._respond(key)
         if self._replica.ready:
-            for name in self._table.unended:
+            for name in self._table.active:
                 self.post(name, always=True)
 
     def handle(self, messages: list[str | None]) -> None:
@@ -168,93 +168,95 @@ class Deciding(Actor):
         now_ns = self.host.clock.monotonic_ns()
         for name in dict.fromkeys(messages):
             if name is not None:
-                self._look(name, now_ns)
-        for name in self._limits.due(now_ns):
-            self._time_is_over(name)
-        for key in self._wait_ends.due(now_ns):
-            self._answer(key)
-        again, self._again = self._again, []
-        for key, group in again:
-            self._tell(key, group)
-        self._look_soon()
+                self._reconcile(name, now_ns)
+        for name in self._timeouts.due(now_ns):
+            self._abort_timed_out(name)
+        for key in self._wait_deadlines.due(now_ns):
+            self._respond(key)
+        retries, self._retries = self._retries, []
+        for key, group in retries:
+            self._notify(key, group)
+        self._schedule_next()
 
     # Timeouts and markers
 
     def _submit(self, command: Any) -> Promise[Any]:
         return self._replica.submit(encode_transaction_command(command))
 
-    def _look(self, name: str, now_ns: int) -> None:
+    def _reconcile(self, name: str, now_ns: int) -> None:
         transaction = self._table.get(name)
         if transaction is None:
             return
         key = (name, transaction.producer_id, transaction.epoch)
         if transaction.is_decided:
-            self._limits.drop(name)
-            if key not in self._untold:
-                self._untold[key] = set(transaction.groups)
+            self._timeouts.drop(name)
+            if key not in self._unconfirmed:
+                self._unconfirmed[key] = set(transaction.groups)
                 for group in sorted(transaction.groups):
-                    self._tell(key, group)
+                    self._notify(key, group)
         elif transaction.has_ended:
-            self._limits.drop(name)
-            self._untold.pop(key, None)
-            self._answer(key)
+            self._timeouts.drop(name)
+            self._unconfirmed.pop(key, None)
+            self._respond(key)
         else:
             left_ms = transaction.began_ms + transaction.timeout_ms - self._wall_ms()
             left_ms = min(left_ms, transaction.timeout_ms)  # the previous leader's clock may have been ahead
-            self._limits.set(name, now_ns + max(0, left_ms) * NS_PER_MS)
+            self._timeouts.set(name, now_ns + max(0, left_ms) * NS_PER_MS)
 
-    def _time_is_over(self, name: str) -> None:
+    def _abort_timed_out(self, name: str) -> None:
         transaction = self._table.get(name)
-        if transaction is not None and name in self._table.unended and not transaction.is_decided:
-            why = f"its time limit of {transaction.timeout_ms / 1_000:g} s was over"
+        if transaction is not None and name in self._table.active and not transaction.is_decided:
+            reason = f"its time limit of {transaction.timeout_ms / 1_000:g} s was over"
             self._submit(
-                EndTransaction(name, transaction.producer_id, transaction.epoch, False, why, self._wall_ms())
-            ).then(lambda done: self._look_again(name) if done.error is not None else None)
+                EndTransaction(name, transaction.producer_id, transaction.epoch, False, reason, self._wall_ms())
+            ).then(lambda done: self._retry_abort(name) if done.error is not None else None)
 
-    def _look_again(self, name: str) -> None:
+    def _retry_abort(self, name: str) -> None:
         """Schedule another attempt to abort a transaction that has timed out."""
         if self._replica.ready:
-            self._limits.set(name, self.host.clock.monotonic_ns() + TELL_AGAIN_MS * NS_PER_MS)
-            self._look_soon()
+            self._timeouts.set(name, self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
+            self._schedule_next()
 
-    def _tell(self, key: Told, group: int) -> None:
+    def _notify(self, key: TransactionKey, group: int) -> None:
         """Send the transaction's marker to a participant. For group 0, record the transaction as finished."""
         name, producer_id, epoch = key
         transaction = self._table.get(name)
-        if transaction is None or key not in self._untold or not transaction.is_decided:
+        if transaction is None or key not in self._unconfirmed or not transaction.is_decided:
             return
         if not group:
-            self._submit(FinishTransaction(*key, self._wall_ms())).then(partial(self._heard, key, group))
+            self._submit(FinishTransaction(*key, self._wall_ms())).then(partial(self._on_notified, key, group))
             return
         committed, until_ms = transaction.decision.committed, transaction.until_ms
-        self._tell_group(group, producer_id, epoch, committed, until_ms).then(partial(self._heard, key, group))
+        self._send_marker(group, producer_id, epoch, committed, until_ms).then(
+            partial(self._on_notified, key, group)
+        )
 
-    def _heard(self, key: Told, group: int, done: Promise[Any]) -> None:
-        untold = self._untold.get(key)
-        if untold is None or not self._replica.ready:
+    def _on_notified(self, key: TransactionKey, group: int, done: Promise[Any]) -> None:
+        unconfirmed = self._unconfirmed.get(key)
+        if unconfirmed is None or not self._replica.ready:
             return
         if done.error is not None and not isinstance(done.error, NotFound):  # skip deleted partitions
-            self._again.append((key, group))
-            self._set_alarm(self.host.clock.monotonic_ns() + TELL_AGAIN_MS * NS_PER_MS)
+            self._retries.append((key, group))
+            self._set_alarm(self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
             return
-        untold.discard(group)
+        unconfirmed.discard(group)
         if not group:  # respond now, before a new transaction with this id replaces the outcome
-            del self._untold[key]
-            self._answer(key)
-        elif not untold:
-            self._tell(key, 0)
+            del self._unconfirmed[key]
+            self._respond(key)
+        elif not unconfirmed:
+            self._notify(key, 0)
 
-    def _answer(self, key: Told) -> None:
-        self._wait_ends.drop(key)
+    def _respond(self, key: TransactionKey) -> None:
+        self._wait_deadlines.drop(key)
         transaction = self._table.get(key[0])
         for promise in self._waiting.pop(key, ()):
             if transaction is not None and (transaction.producer_id, transaction.epoch) == key[1:]:
                 promise.resolve(transaction.decision)
             else:
-                promise.reject(_followed(key[0]))
+                promise.reject(_superseded_error(key[0]))
 
-    def _look_soon(self) -> None:
-        times = [at for at in (self._limits.next_ns, self._wait_ends.next_ns) if at is not None]
+    def _schedule_next(self) -> None:
+        times = [at for at in (self._timeouts.next_ns, self._wait_deadlines.next_ns) if at is not None]
         if times:
             self._set_alarm(min(times))
 
@@ -263,15 +265,15 @@ class Deciding(Actor):
             self.host.alarm(at_ns, self, None)
 
 
-def _followed(name: str) -> PlaitError:
+def _superseded_error(name: str) -> PlaitError:
     return Overloaded(
         f"{name} has begun a newer transaction; retry to get the outcome of this one",
         reason="transaction",
-        retry_after_ms=FORMER_RETRY_MS,
+        retry_after_ms=BEGIN_RETRY_MS,
     )
 
 
-def _described(name: str, transaction: Transaction) -> dict[str, Any]:
+def _describe(name: str, transaction: Transaction) -> dict[str, Any]:
     return {
         "name": name,
         "state": STATES[transaction.state],
@@ -279,6 +281,6 @@ def _described(name: str, transaction: Transaction) -> dict[str, Any]:
         "epoch": transaction.epoch,
         "began_ms": transaction.began_ms,
         "timeout_ms": transaction.timeout_ms,
-        "why": transaction.why,
+        "why": transaction.reason,
         "groups": sorted(transaction.groups),
     }

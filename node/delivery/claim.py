@@ -8,7 +8,7 @@ from node.delivery.history import CLAIMED
 from node.delivery.inflight_window import Run
 from node.delivery.record_state import LEASED, NEVER_MS
 from node.delivery.subscription import SharedSubscription
-from node.structures.ranges import Range, subtract, tidy
+from node.structures.ranges import Range, normalize, subtract
 
 CLAIM_RUNS_MAX = 100
 """Maximum runs that one claim takes, to stay well below 5 ms."""
@@ -16,14 +16,14 @@ CLAIM_RUNS_MAX = 100
 
 def claim(
     shared: SharedSubscription,
-    stamp_ms: int,
+    log_time_ms: int,
     lease_id: int,
     consumer: str,
     ranges: Iterable[Sequence[int]],
     lease_ms: int,
     idle_ms: int,
     limit: int,
-    counts: bool,
+    count_delivery: bool,
 ) -> list[tuple[int, int, int]]:
     """Lease to `consumer` up to `limit` records that other consumers have held for at least `idle_ms`.
 
@@ -34,36 +34,38 @@ def claim(
     window = shared.window
     if lease_id in window.leases.by_id:
         return []
-    until_ms = min(stamp_ms + lease_ms, NEVER_MS)
+    until_ms = min(log_time_ms + lease_ms, NEVER_MS)
     granted: list[tuple[int, int, int]] = []
-    for first, last, state in _idle(shared, stamp_ms - idle_ms, consumer, ranges, limit):
-        shared.trail.note(CLAIMED, first, last, state)
-        deliveries = state.deliveries + counts
+    for first, last, state in _idle_runs(shared, log_time_ms - idle_ms, consumer, ranges, limit):
+        shared.history.record(CLAIMED, first, last, state)
+        deliveries = state.deliveries + count_delivery
         if 0 < shared.rules.max_deliveries < deliveries - state.excused:
-            shared.requeue(first, last, state, stamp_ms)
+            shared.requeue(first, last, state, log_time_ms)
             continue
-        leased = state.moved(LEASED, until_ms, lease_id, consumer, stamp_ms)._replace(deliveries=deliveries)
-        can = window.specials.leasable(stamp_ms, first, last) if window.specials else [(first, last)]
-        for low, high in subtract([(first, last)], can):
-            shared.requeue(low, high, state, stamp_ms)
-        for low, high in can:
+        leased = state.with_kind(LEASED, until_ms, lease_id, consumer, log_time_ms)._replace(deliveries=deliveries)
+        leasable = window.attributes.leasable(log_time_ms, first, last) if window.attributes else [(first, last)]
+        for low, high in subtract([(first, last)], leasable):
+            shared.requeue(low, high, state, log_time_ms)
+        for low, high in leasable:
             window.leave(low, high, state)
             window.enter(low, high, leased)
             granted.append((low, high, deliveries))
     granted.sort()
     if granted:
-        held = tidy((first, last) for first, last, _ in granted)
+        held = normalize((first, last) for first, last, _ in granted)
         window.leases.add(lease_id, consumer, held, sum(last - first + 1 for first, last in held))
     return granted
 
 
-def _idle(
+def _idle_runs(
     shared: SharedSubscription, since_ms: int, consumer: str, ranges: Iterable[Sequence[int]], limit: int
 ) -> list[Run]:
     """Find up to `limit` records, in at most CLAIM_RUNS_MAX runs, leased to others at or before `since_ms`."""
     found: list[Run] = []
-    places = tidy((first, last) for first, last in ranges)
-    for first, last, state in _held_within(shared, places) if places else _held_since(shared, since_ms, consumer):
+    requested = normalize((first, last) for first, last in ranges)
+    for first, last, state in (
+        _held_within(shared, requested) if requested else _held_since(shared, since_ms, consumer)
+    ):
         if limit <= 0 or len(found) >= CLAIM_RUNS_MAX:
             break
         if state.consumer != consumer and state.leased_ms <= since_ms:

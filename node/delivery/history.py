@@ -14,15 +14,15 @@ from typing import Any, NamedTuple
 
 from node.delivery.record_state import REASONS, UNDELIVERED, RecordState
 
-TRAIL_EVENTS_MAX = 1_000
+HISTORY_EVENTS_MAX = 1_000
 """Capacity of each of the two event buffers, per subscription and partition."""
-TRAIL_MS = 86_400_000
+HISTORY_MS = 86_400_000
 """How long an event remains visible."""
-TOGETHER_MS = 1_000
+MERGE_MS = 1_000
 """Equal events on adjacent records within this interval are merged and take the latest time."""
 
 ACKED = 101
-SENT_BACK = 102
+REQUEUED = 102
 """The consumer returned the record."""
 LEASE_ENDED = 103
 CONSUMER_GONE = 104
@@ -32,44 +32,44 @@ MOVED = 106
 """The record reached the dead-letter queue or, after REDRIVE_STARTED, the redrive's target."""
 DUPLICATE = 107
 """The record repeated an earlier deduplication id."""
-SOUGHT = 108
+SEEK = 108
 """A seek moved the subscription to another offset."""
 CLAIMED = 109
 """Another consumer claimed the idle lease."""
-TAKEN_BACK = 110
+REDRIVE_STARTED = 110
 """A redrive picked the record to move it."""
 ABORTED = 111
 """The transaction that published the record was aborted."""
-STAYED = 112
+REDRIVE_CANCELLED = 112
 """The record was not moved, because its redrive was stopped or its target was deleted."""
-GONE = 200
+DISCARDED = 200
 """Added to a dead-letter reason code when the record was discarded instead of dead-lettered."""
 
-WORDS = {
+EVENT_NAMES = {
     ACKED: "acked",
-    SENT_BACK: "returned",
+    REQUEUED: "returned",
     LEASE_ENDED: "lease-ended",
     CONSUMER_GONE: "consumer-gone",
     DROPPED: "dropped",
     MOVED: "moved",
     DUPLICATE: "duplicate",
-    SOUGHT: "sought",
+    SEEK: "sought",
     CLAIMED: "claimed",
-    TAKEN_BACK: "taken-back",
+    REDRIVE_STARTED: "taken-back",
     ABORTED: "aborted",
-    STAYED: "stayed",
+    REDRIVE_CANCELLED: "stayed",
     **dict.fromkeys(REASONS, "given-up"),
-    **{GONE + why: "dropped" for why in REASONS},
+    **{DISCARDED + why: "dropped" for why in REASONS},
 }
 """The event names that clients see."""
 
-ENDS = {
+FINAL_STATUSES = {
     ACKED: "acked",
     DROPPED: "dropped",
     MOVED: "moved",
     DUPLICATE: "duplicate",
     ABORTED: "aborted",
-    **{GONE + why: "dropped" for why in REASONS},
+    **{DISCARDED + why: "dropped" for why in REASONS},
 }
 """The events that end a record's life, and the resulting status."""
 
@@ -78,7 +78,7 @@ class Event(NamedTuple):
     """A state change of consecutive records."""
 
     at_ms: int
-    what: int
+    kind: int
     first: int
     last: int
     state: RecordState
@@ -89,12 +89,12 @@ class Event(NamedTuple):
     """The dead-letter queue that received the records, if known."""
 
     @property
-    def why(self) -> str:
+    def reason(self) -> str:
         """The dead-letter reason, or an empty string for other events."""
-        return REASONS.get(self.what % GONE, "")
+        return REASONS.get(self.kind % DISCARDED, "")
 
 
-class Trail:
+class History:
     """The recent events of one subscription in one partition."""
 
     __slots__ = ("_acked", "_began_ms", "_latest", "_others", "now_ms", "since_ms")
@@ -106,24 +106,24 @@ class Trail:
         """The log time of the command being applied."""
         self._latest: list[Any] = [0, 0, -2, None, 0]  # the newest item of `_acked`, initially a placeholder
         # Items are [log time, first, last, prior state, log time at which merging stops].
-        self._acked: deque[list[Any]] = deque(maxlen=TRAIL_EVENTS_MAX)
-        self._others: deque[Event] = deque(maxlen=TRAIL_EVENTS_MAX)
+        self._acked: deque[list[Any]] = deque(maxlen=HISTORY_EVENTS_MAX)
+        self._others: deque[Event] = deque(maxlen=HISTORY_EVENTS_MAX)
         self._began_ms = 0  # when the newest event of `_others` began
 
-    def ack(self, stamp_ms: int, first: int, last: int, state: RecordState) -> None:
+    def ack(self, log_time_ms: int, first: int, last: int, state: RecordState) -> None:
         """Record an ack. This runs for every acked range, so it must stay cheap."""
         latest = self._latest
-        if latest[3] is state and latest[2] == first - 1 and stamp_ms < latest[4]:
-            latest[0], latest[2] = stamp_ms, last
+        if latest[3] is state and latest[2] == first - 1 and log_time_ms < latest[4]:
+            latest[0], latest[2] = log_time_ms, last
         elif state.deliveries == 1:
-            self._latest = latest = [stamp_ms, first, last, state, stamp_ms + TOGETHER_MS]
+            self._latest = latest = [log_time_ms, first, last, state, log_time_ms + MERGE_MS]
             self._acked.append(latest)
         else:
-            self.note(ACKED, first, last, state)
+            self.record(ACKED, first, last, state)
 
-    def note(
+    def record(
         self,
-        what: int,
+        kind: int,
         first: int,
         last: int,
         state: RecordState = UNDELIVERED,
@@ -132,27 +132,27 @@ class Trail:
     ) -> None:
         """Record an event, merging it with an equal recent event on the preceding records."""
         others = self._others
-        if others and self.now_ms < self._began_ms + TOGETHER_MS:
-            _, before, low, high, was, until, moved_to = others[-1]
-            if (before, high, until, moved_to) == (what, first - 1, until_ms, queue) and was is state:
-                others[-1] = Event(self.now_ms, what, low, last, state, until_ms, queue)
+        if others and self.now_ms < self._began_ms + MERGE_MS:
+            _, before, low, high, prior_state, until, moved_to = others[-1]
+            if (before, high, until, moved_to) == (kind, first - 1, until_ms, queue) and prior_state is state:
+                others[-1] = Event(self.now_ms, kind, low, last, state, until_ms, queue)
                 return
         self._began_ms = self.now_ms
-        others.append(Event(self.now_ms, what, first, last, state, until_ms, queue))
+        others.append(Event(self.now_ms, kind, first, last, state, until_ms, queue))
 
-    def of(self, offset: int, now_ms: int) -> list[Event]:
+    def events_of(self, offset: int, now_ms: int) -> list[Event]:
         """Return the known events of one record, oldest first."""
         found = [each for each in self._others if each.first <= offset <= each.last]
         for at_ms, first, last, state, _ in self._acked:
             if first <= offset <= last:
                 found.append(Event(at_ms, ACKED, first, last, state))
-        return sorted((each for each in found if each.at_ms >= now_ms - TRAIL_MS), key=lambda each: each.at_ms)
+        return sorted((each for each in found if each.at_ms >= now_ms - HISTORY_MS), key=lambda each: each.at_ms)
 
     def known_since(self, now_ms: int) -> tuple[int, int]:
         """Return the log times since which (all acks, all other events) are known."""
-        since_ms = max(self.since_ms, now_ms - TRAIL_MS)
+        since_ms = max(self.since_ms, now_ms - HISTORY_MS)
         acked, others = (
-            max(since_ms, events[0][0] + 1) if len(events) == TRAIL_EVENTS_MAX else since_ms
+            max(since_ms, events[0][0] + 1) if len(events) == HISTORY_EVENTS_MAX else since_ms
             for events in (self._acked, self._others)
         )
         return max(acked, others), others

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from node.delivery.attributes import Specials
+from node.delivery.attributes import AttributeIndex
 from node.delivery.lease_index import Lease, LeaseIndex
-from node.delivery.priority_queue import Ready
+from node.delivery.priority_queue import ReadyQueue
 from node.delivery.record_state import (
     DELAYED,
     FREE,
@@ -24,11 +24,11 @@ from node.delivery.record_state import (
     RecordState,
 )
 from node.structures.deadline_index import OFFSET_BITS, OFFSET_MASK
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 from node.structures.ranges import Range, RangeSet, extend
 from node.structures.run_map import HIGHEST_OFFSET, RunMap
-from node.structures.sorted_ints import SortedNumbers
-from replication.machine.interface import STEP_ITEMS, Steps, finished
+from node.structures.sorted_ints import SortedInts
+from replication.machine.interface import STEP_ITEMS, Steps, run_steps
 
 WINDOW_RANGES_MAX = 20_000
 """Run count at which a subscription stops leasing new records. Returned records are still leased, or the window
@@ -48,33 +48,33 @@ class InflightWindow:
     """The per-record states of one shared subscription, and the indexes derived from them."""
 
     __slots__ = (
-        "_due",
+        "_deadlines",
         "_free_from",
+        "attributes",
         "counts",
         "end",
+        "filtered_until",
         "leases",
         "lost_several",
-        "promised",
         "ready",
-        "specials",
+        "reserved",
         "states",
         "suspects",
-        "until",
     )
 
     def __init__(self, start_offset: int = 0) -> None:
         # Every run lies below `end`. `lower_end` removes trailing UNDELIVERED records that have no attributes.
         self.end = start_offset
-        self.until = HIGHEST_OFFSET
+        self.filtered_until = HIGHEST_OFFSET
         """The first offset not yet checked against the subscription's filter. Leasing stops here."""
         self.lost_several: set[str] = set()
         """Consumers that lost one of several leased records and still hold others. The last record they lose must
         not be blamed as if it had been held alone. Replicated in the partition's snapshot.
         """
-        self.specials = Specials()
+        self.attributes = AttributeIndex()
         self.states: RunMap[RecordState] = RunMap()
         # Offsets that the leader's lease selector has reserved for consumers. Not replicated.
-        self.promised = RangeSet()
+        self.reserved = RangeSet()
         self._reset_indexes()
 
     def _reset_indexes(self) -> None:
@@ -82,9 +82,9 @@ class InflightWindow:
         self.suspects = 0  # suspected poison messages, in any state
         self.leases = LeaseIndex()
         self._free_from = 0  # search hint: no record below this offset is returned or delayed
-        self._due = SortedNumbers()  # (deadline, first offset) of each run, packed into one integer
+        self._deadlines = SortedInts()  # (deadline, first offset) of each run, packed into one integer
         # Returned records that are not reserved. Not replicated, so no command's result may depend on this set.
-        self.ready = Ready()
+        self.ready = ReadyQueue()
 
     def rebuild_indexes(self) -> Steps[None]:
         """Rebuild the ready set, lease index, deadlines and counts from `states`, in steps."""
@@ -93,30 +93,30 @@ class InflightWindow:
             self.counts[state.kind] += last - first + 1
             if state.suspicion:
                 self.suspects += last - first + 1
-            for low, high in self._pieces(first, last):
+            for low, high in self._rebuild_chunks(first, last):
                 if state.kind == RETURNED:
                     self.make_ready(low, high)
                 if state.kind not in FREE:  # expiry is suspended until the record is requeued
-                    self.specials.expiry.hide(low, high)
+                    self.attributes.expiry.suspend(low, high)
                 elif low == first:
-                    self.specials.expiry.again(low, low)
+                    self.attributes.expiry.resume(low, low)
                 yield
             if number % STEP_ITEMS == 0:
                 yield
-        self.leases = yield from LeaseIndex.of_runs(
+        self.leases = yield from LeaseIndex.from_runs(
             (first, last, state.lease_id, state.consumer)
             for first, last, state in self.states
             if state.kind == LEASED
         )
         runs = ((first, state.until_ms) for first, _, state in self.states)
-        self._due = yield from SortedNumbers.of(
+        self._deadlines = yield from SortedInts.build(
             until_ms << OFFSET_BITS | first for first, until_ms in runs if until_ms < NEVER_MS
         )
 
-    def _pieces(self, first: int, last: int) -> Iterator[Range]:
+    def _rebuild_chunks(self, first: int, last: int) -> Iterator[Range]:
         """Split a range into chunks that each take one rebuild step."""
         while first <= last:
-            until = min(last, self.specials.stretch(first, STEP_ITEMS) - 1) if self.specials else last
+            until = min(last, self.attributes.chunk_end(first, STEP_ITEMS) - 1) if self.attributes else last
             yield first, until
             first = until + 1
 
@@ -143,28 +143,28 @@ class InflightWindow:
         return len(self.states)
 
     @property
-    def sifted_ranges(self) -> int:
+    def filtered_range_count(self) -> int:
         """The number of runs already checked against the filter. Later runs come from open or aborted
         transactions.
         """
-        return self.states.count_before(self.until)
+        return self.states.count_before(self.filtered_until)
 
     @property
-    def room(self) -> int:
+    def free_capacity(self) -> int:
         """How many more undelivered records may be leased before the window is full."""
-        if self.range_room <= 0:
+        if self.free_range_capacity <= 0:
             return 0
-        return max(0, WINDOW_RECORDS_MAX - sum(self.counts) + self.counts[HELD] + self.specials.waiting)
+        return max(0, WINDOW_RECORDS_MAX - sum(self.counts) + self.counts[HELD] + self.attributes.waiting)
 
     @property
-    def range_room(self) -> int:
+    def free_range_capacity(self) -> int:
         """How many more runs fit in the window. Runs caused by record attributes do not count."""
-        return WINDOW_RANGES_MAX + self.specials.ranges - len(self.states)
+        return WINDOW_RANGES_MAX + self.attributes.ranges - len(self.states)
 
     @property
-    def specials_records(self) -> int:
+    def attributed_records(self) -> int:
         """The number of unsettled records with attributes. A record counts once per table that tracks it."""
-        return self.specials.waiting + self.specials.expiry.records
+        return self.attributes.waiting + self.attributes.expiry.records
 
     def runs(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Run]:
         """Return the in-flight runs, clipped to first..last."""
@@ -174,9 +174,9 @@ class InflightWindow:
         """Iterate over unclipped runs from offset `first`. The window must not change during iteration."""
         return self.states.runs_from(first)
 
-    def behind_runs(self, first: int, runs: int) -> int:
+    def offset_after_runs(self, first: int, runs: int) -> int:
         """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
-        return self.states.stretch(first, runs)
+        return self.states.chunk_end(first, runs)
 
     def returned_within(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Range]:
         """Return the normalized ranges of RETURNED records in first..last."""
@@ -186,7 +186,7 @@ class InflightWindow:
                 extend(found, low, high)
         return found
 
-    def free(self, first: int, last: int) -> list[Range]:
+    def free_ranges(self, first: int, last: int) -> list[Range]:
         """Return the normalized ranges of undelivered, returned and delayed records in first..last.
 
         `last` must be below the partition's next offset.
@@ -199,25 +199,25 @@ class InflightWindow:
             extend(found, max(first, self.end), last)
         return found
 
-    def oldest_free(self, limit: int, next_offset: int, most: int = HIGHEST_OFFSET) -> list[Range]:
+    def oldest_free(self, limit: int, next_offset: int, budget: int = HIGHEST_OFFSET) -> list[Range]:
         """Return up to `limit` of the oldest undelivered, returned or delayed records.
 
         Stops once removing them would cost `budget`. No range crosses `end`.
         """
         chosen: list[Range] = []
-        left = limit
+        remaining = limit
         if self.counts[RETURNED] + self.counts[DELAYED]:
             for low, high, state in self.states.runs_from(self._free_from):
-                if left <= 0 or most <= 0:
+                if remaining <= 0 or budget <= 0:
                     break
                 if state.kind in (RETURNED, DELAYED):
                     if not chosen:
                         self._free_from = low
-                    high, cost = self.chunk(low, min(high, low + left - 1), most)
+                    high, cost = self.chunk(low, min(high, low + remaining - 1), budget)
                     chosen.append((low, high))
-                    left, most = left - (high - low + 1), most - cost
-        if left > 0 and most > 0 and self.end < next_offset:
-            chosen.append((self.end, min(next_offset, self.end + left) - 1))
+                    remaining, budget = remaining - (high - low + 1), budget - cost
+        if remaining > 0 and budget > 0 and self.end < next_offset:
+            chosen.append((self.end, min(next_offset, self.end + remaining) - 1))
         return chosen
 
     def leased_runs(self, lease_id: int, first: int, last: int, lost: list[Range]) -> list[Run]:
@@ -241,7 +241,7 @@ class InflightWindow:
             lost.append((first, last))
         return held
 
-    def runs_of_lease(self, lease: Lease, most: int) -> list[Run]:
+    def runs_of_lease(self, lease: Lease, limit: int) -> list[Run]:
         """Return the first `limit` runs that a lease holds."""
         found: list[Run] = []
         for first, last in lease.ranges:
@@ -250,18 +250,18 @@ class InflightWindow:
                     break
                 if run[2].lease_id == lease.lease_id:
                     found.append(run)
-                    if len(found) == most:
+                    if len(found) == limit:
                         return found
         return found
 
-    def leasable(self, stamp_ms: int, first: int, last: int) -> Iterator[Run]:
+    def leasable(self, log_time_ms: int, first: int, last: int) -> Iterator[Run]:
         """Yield the RETURNED runs in first..last that have not expired and are not blocked by a message group."""
         for low, high, state in self.states.within(first, last):
             if state.kind == RETURNED:
-                if not self.specials:
+                if not self.attributes:
                     yield low, high, state
                 else:
-                    for begin, end in self.specials.leasable(stamp_ms, low, high):
+                    for begin, end in self.attributes.leasable(log_time_ms, low, high):
                         yield begin, end, state
 
     def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
@@ -282,49 +282,53 @@ class InflightWindow:
                     return min(before, limit), 0
         return limit, 0
 
-    def would_lease(self, stamp_ms: int, ranges: Iterable[Range]) -> list[tuple[int, int, int]]:
+    def would_lease(self, log_time_ms: int, ranges: Iterable[Range]) -> list[tuple[int, int, int]]:
         """Preview a lease of `ranges`: return its (first, last, deliveries) runs without changing any state."""
         found: list[tuple[int, int, int]] = []
         for first, last in ranges:
             if first < self.end:
-                runs = self.leasable(stamp_ms, first, min(last, self.end - 1))
+                runs = self.leasable(log_time_ms, first, min(last, self.end - 1))
                 found += [(low, high, state.deliveries + 1) for low, high, state in runs]
             if last >= self.end:
                 found.append((max(first, self.end), last, 1))
         return found
 
     def next_requeue_ms(self) -> int | None:
-        first = self._due.first
+        first = self._deadlines.first
         return None if first is None else first >> OFFSET_BITS
 
-    def first_due(self, stamp_ms: int) -> Run | None:
+    def first_due(self, log_time_ms: int) -> Run | None:
         """Return the run with the earliest deadline, if that is due. The lowest offset breaks ties."""
-        if (entry := self._due.first) is None or entry >> OFFSET_BITS > stamp_ms:
+        if (entry := self._deadlines.first) is None or entry >> OFFSET_BITS > log_time_ms:
             return None
         return self.states.overlapping(entry & OFFSET_MASK, entry & OFFSET_MASK)[0]
 
-    def chunk(self, first: int, last: int, most: int) -> tuple[int, int]:
+    def chunk(self, first: int, last: int, budget: int) -> tuple[int, int]:
         """Return the last offset and the cost of a prefix of the run that costs about `budget` to change.
 
         The cost is at least `budget` unless the prefix is the whole run.
         """
-        if not self.specials:
+        if not self.attributes:
             return last, 1
-        until = min(last, self.specials.stretch(first, most) - 1)
-        return until, 1 + self.specials.changes(first, until) if until == last else most
+        until = min(last, self.attributes.chunk_end(first, budget) - 1)
+        return until, 1 + self.attributes.changes(first, until) if until == last else budget
 
-    def remains(self) -> list[Remains]:
+    def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The window is unusable afterwards."""
-        return [each for table in (self.specials, self.ready, self.states, self._due) for each in table.remains()]
+        return [
+            each
+            for table in (self.attributes, self.ready, self.states, self._deadlines)
+            for each in table.take_garbage()
+        ]
 
     # The ready set
 
     def offer_all(self) -> None:
         """Rebuild `ready` from all leasable records. Call this only when no offsets are reserved."""
         self.ready.clear()
-        returned = self.returned_within(0, self.until - 1)
-        if not self.specials:
-            self.ready.plain.fill(returned)
+        returned = self.returned_within(0, self.filtered_until - 1)
+        if not self.attributes:
+            self.ready.default_level.fill(returned)
             return
         for low, high in returned:
             self.make_ready(low, high)
@@ -334,34 +338,34 @@ class InflightWindow:
         for low, high in self.returned_within(first, last):
             self.make_ready(low, high)
 
-    def sifted_to(self, offset: int) -> None:
+    def advance_filter(self, offset: int) -> None:
         """Record that all offsets below `offset` were filtered, and make the matching records leasable."""
-        before, self.until = self.until, offset
+        before, self.filtered_until = self.filtered_until, offset
         self.offer(before, offset - 1)
 
     def put_back(self, first: int, last: int) -> None:
         """Put back records of one priority that were taken from `ready` but not leased."""
         last = min(last, self.end - 1)
         if first <= last:
-            priority = next(self.specials.lanes(first, first))[2] if self.specials else 0
+            priority = next(self.attributes.priority_runs(first, first))[2] if self.attributes else 0
             self.ready.add(first, last, priority)
 
     def make_ready(self, first: int, last: int) -> None:
         """Add returned records to `ready`, unless they are unfiltered, reserved or blocked by a message group."""
-        last = min(last, self.until - 1)
+        last = min(last, self.filtered_until - 1)
         if first > last:
             return
-        if not self.specials:
+        if not self.attributes:
             self.ready.add(first, last)
         else:
-            for low, high, priority in self.specials.lanes(first, last):
+            for low, high, priority in self.attributes.priority_runs(first, last):
                 self.ready.add(low, high, priority)
-        self._keep_promises(first, last)
+        self._exclude_reserved(first, last)
 
-    def _keep_promises(self, first: int, last: int) -> None:
+    def _exclude_reserved(self, first: int, last: int) -> None:
         """Remove records that were reserved before they became ready, or two consumers could get them."""
-        if self.promised:
-            for low, high in self.promised.within(first, last):
+        if self.reserved:
+            for low, high in self.reserved.within(first, last):
                 self.ready.remove(low, high)
 
     # State transitions
@@ -371,22 +375,22 @@ class InflightWindow:
         self.counts[state.kind] -= last - first + 1
         if state.suspicion:
             self.suspects -= last - first + 1
-        self._expect_no_more(first, last, state.until_ms)
-        if state.kind in FREE and self.specials.expiry.records:
-            self.specials.expiry.hide(first, last)
-            behind = self.states.get(last + 1)
-            if behind is not None and behind.kind in FREE:
-                self.specials.expiry.again(last + 1, last + 1)
+        self._remove_deadline(first, last, state.until_ms)
+        if state.kind in FREE and self.attributes.expiry.records:
+            self.attributes.expiry.suspend(first, last)
+            following = self.states.get(last + 1)
+            if following is not None and following.kind in FREE:
+                self.attributes.expiry.resume(last + 1, last + 1)
         if state.kind == LEASED:
             self.leases.settle(state.lease_id, last - first + 1)
             if self.lost_several and not self.leases.records(state.consumer):
                 self.lost_several.discard(state.consumer)
         elif state.kind == RETURNED:
-            if not self.specials:
+            if not self.attributes:
                 self.ready.remove(first, last)
                 return
-            for low, high, priority in self.specials.lanes(first, last):
-                self.ready.remove_of(priority, low, high)
+            for low, high, priority in self.attributes.priority_runs(first, last):
+                self.ready.remove_at_priority(priority, low, high)
 
     def enter(self, first: int, last: int, state: RecordState) -> None:
         """Put records into a state. For LEASED records, the caller must also add the lease to `leases`."""
@@ -396,12 +400,12 @@ class InflightWindow:
         self.states.assign(first, last, state)
         if state.kind in FREE:
             self._free_from = min(self._free_from, first)
-            if self.specials.expiry.records:  # the TTL may have passed while they were leased
-                self.specials.expiry.again(first, last)
+            if self.attributes.expiry.records:  # the TTL may have passed while they were leased
+                self.attributes.expiry.resume(first, last)
         if state.kind == RETURNED:
             self.make_ready(first, last)
         else:
-            self._expect(first, state.until_ms)
+            self._add_deadline(first, state.until_ms)
 
     def enter_ready(self, first: int, last: int, priority: int) -> None:
         """Fast path of `enter` for new ungrouped records, whose priority the caller already knows."""
@@ -409,7 +413,7 @@ class InflightWindow:
         self._free_from = min(self._free_from, first)
         self.states.assign(first, last, UNDELIVERED)
         self.ready.add(first, last, priority)
-        self._keep_promises(first, last)
+        self._exclude_reserved(first, last)
 
     def finish(self, first: int, last: int) -> None:
         """Mark records as done, after `leave`."""
@@ -417,30 +421,30 @@ class InflightWindow:
         self.advance_groups(first, last)
 
     def advance_groups(self, first: int, last: int) -> None:
-        for head in self.specials.done(first, last) if self.specials else ():
+        for head in self.attributes.remove(first, last) if self.attributes else ():
             state = self.states.get(head)
             if state is not None and state.kind == RETURNED:
                 self.make_ready(head, head)
 
     def set_deadline(self, first: int, last: int, state: RecordState, until_ms: int) -> None:
-        self._expect_no_more(first, last, state.until_ms)
+        self._remove_deadline(first, last, state.until_ms)
         self.states.assign(first, last, state._replace(until_ms=until_ms))
-        self._expect(first, until_ms)
+        self._add_deadline(first, until_ms)
 
-    def _expect(self, first: int, until_ms: int) -> None:
+    def _add_deadline(self, first: int, until_ms: int) -> None:
         """Index the deadline of the run that starts at `first`."""
         if until_ms < NEVER_MS:
-            self._due.add(until_ms << OFFSET_BITS | first)
+            self._deadlines.add(until_ms << OFFSET_BITS | first)
 
-    def _expect_no_more(self, first: int, last: int, until_ms: int) -> None:
+    def _remove_deadline(self, first: int, last: int, until_ms: int) -> None:
         """Unindex the deadline of first..last, keeping it for the rest of the run."""
         if until_ms == NEVER_MS:
             return
         when = until_ms << OFFSET_BITS
-        self._due.remove(when | first, when | last)
-        behind = self.states.get(last + 1)
-        if behind is not None and behind.until_ms == until_ms:
-            self._due.add(when | last + 1)
+        self._deadlines.remove(when | first, when | last)
+        following = self.states.get(last + 1)
+        if following is not None and following.until_ms == until_ms:
+            self._deadlines.add(when | last + 1)
 
     def fill_to(self, offset: int) -> None:
         """Track the records from `end` up to `offset` as UNDELIVERED, before the caller moves `end` past them."""
@@ -452,25 +456,25 @@ class InflightWindow:
         state = self.states.get(self.end - 1) if self.end else None
         if state == UNDELIVERED:
             first, last, _ = self.states.overlapping(self.end - 1, self.end - 1)[0]
-            if self.specials:
-                first = self.specials.plain_from(first, last)
+            if self.attributes:
+                first = self.attributes.plain_from(first, last)
             if first > last:
                 return
             self.leave(first, last, state)
             self.states.assign(first, last, None)
             self.end = first
 
-    def replace(self, runs: list[Run], specials: Specials, end: int) -> None:
+    def replace(self, runs: list[Run], attributes: AttributeIndex, end: int) -> None:
         """Replace the contents of the window and rebuild its indexes."""
-        self.specials, self.end = specials, end
+        self.attributes, self.end = attributes, end
         self.states.fill(runs)
-        finished(self.rebuild_indexes())
+        run_steps(self.rebuild_indexes())
         self.lost_several.intersection_update(self.leases.consumers())
 
     def reset(self, offset: int) -> None:
         """Empty the window and move its end to `offset`."""
         self.end = offset
         self.states.clear()
-        self.specials.clear()
+        self.attributes.clear()
         self.lost_several.clear()
         self._reset_indexes()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice
 
-from node.structures.ranges import Range, subtract, tidy
+from node.structures.ranges import Range, normalize, subtract
 from replication.machine.interface import STEP_ITEMS, Steps
 
 
@@ -23,7 +23,7 @@ class Lease:
         self.ranges = ranges  # normalized; a superset of the records still held
         self.records = records  # > 0
 
-    def begins_at(self, offset: int) -> None:
+    def trim(self, offset: int) -> None:
         """Drop the ranges below `offset`, where the lease holds nothing, to shorten later searches."""
         self.ranges = subtract(self.ranges, [(0, offset - 1)])
 
@@ -58,9 +58,9 @@ class LeaseIndex:
                 del self._by_consumer[consumer]
                 del self._records[consumer]
 
-    def of(self, consumer: str, most: int | None = None) -> list[int]:
+    def lease_ids(self, consumer: str, limit: int | None = None) -> list[int]:
         """Return a consumer's lease ids in ascending order, up to `limit` of them."""
-        return list(islice(self._by_consumer.get(consumer, ()), most))
+        return list(islice(self._by_consumer.get(consumer, ()), limit))
 
     def records(self, consumer: str) -> int:
         """Count the records leased to a consumer."""
@@ -75,18 +75,18 @@ class LeaseIndex:
         lease = self.by_id.get(lease_id)
         if lease is None:
             self.add(lease_id, consumer, ranges, records)
-            whose = self._by_consumer[consumer]
+            consumer_leases = self._by_consumer[consumer]
             for higher in _higher(reversed(self.by_id)):
                 self.by_id[higher] = self.by_id.pop(higher)
-            for higher in _higher(reversed(whose)):
-                whose[higher] = whose.pop(higher)
+            for higher in _higher(reversed(consumer_leases)):
+                consumer_leases[higher] = consumer_leases.pop(higher)
         else:
-            lease.ranges = tidy([*lease.ranges, *ranges])
+            lease.ranges = normalize([*lease.ranges, *ranges])
             lease.records += records
             self._records[consumer] += records
 
     @classmethod
-    def of_runs(cls, runs: Iterable[tuple[int, int, int, str]]) -> Steps[LeaseIndex]:
+    def from_runs(cls, runs: Iterable[tuple[int, int, int, str]]) -> Steps[LeaseIndex]:
         """Build the index in steps from (first, last, lease id, consumer) runs."""
         held: dict[int, tuple[str, list[Range]]] = {}
         for number, (first, last, lease_id, consumer) in enumerate(runs):
@@ -95,15 +95,15 @@ class LeaseIndex:
                 yield
         index = cls()
         for number, (lease_id, (consumer, ranges)) in enumerate(sorted(held.items())):
-            index.add(lease_id, consumer, tidy(ranges), sum(last - first + 1 for first, last in ranges))
+            index.add(lease_id, consumer, normalize(ranges), sum(last - first + 1 for first, last in ranges))
             if number % STEP_ITEMS == 0:
                 yield
         return index
 
 
-def _higher(downwards: Iterable[int]) -> list[int]:
+def _higher(newest_first: Iterable[int]) -> list[int]:
     """Return the ids greater than the first id, ascending. The ids after the first must be descending."""
-    ids, found = iter(downwards), list[int]()
+    ids, found = iter(newest_first), list[int]()
     last = next(ids)
     for lease_id in ids:
         if lease_id < last:

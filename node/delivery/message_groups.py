@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 
 
 class MessageGroups:
@@ -27,12 +27,12 @@ class MessageGroups:
         """Append records to a group."""
         self._waiting.setdefault(group, deque()).extend(range(first, last + 1))
 
-    def first(self, group: str) -> int | None:
+    def head(self, group: str) -> int | None:
         """Return the only offset of a group that may be leased, or None if the group is empty."""
         waiting = self._waiting.get(group)
         return waiting[0] if waiting else None
 
-    def done(self, group: str, first: int, last: int) -> int | None:
+    def remove(self, group: str, first: int, last: int) -> int | None:
         """Mark a group's records as done, and return the new head if it changed."""
         waiting = self._waiting[group]
         if waiting[0] < first:
@@ -45,7 +45,7 @@ class MessageGroups:
             return None
         return waiting[0]
 
-    def remains(self) -> list[Remains]:
+    def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""
         return [self._waiting]
 

@@ -5,16 +5,18 @@ from __future__ import annotations
 from node.delivery.record_state import DELAYED, OVERFLOW, UNDELIVERED
 from node.delivery.subscription import SharedSubscription
 
-OLDEST_RUNS_MAX = 100
+EVICT_RUNS_MAX = 100
 """Maximum runs that one command evicts, to bound its duration. Later publishes evict any remaining excess."""
 
 
-def drop_oldest(shared: SharedSubscription, stamp_ms: int, limit: int, next_offset: int) -> int:
+def drop_oldest(shared: SharedSubscription, log_time_ms: int, limit: int, next_offset: int) -> int:
     """Drop up to `limit` of the oldest unleased records, and return their number."""
-    return sum(shared.drop(stamp_ms, last, first) for first, last in shared.window.oldest_free(limit, next_offset))
+    return sum(
+        shared.drop(log_time_ms, last, first) for first, last in shared.window.oldest_free(limit, next_offset)
+    )
 
 
-def give_up_oldest(shared: SharedSubscription, stamp_ms: int, limit: int, next_offset: int) -> int:
+def dead_letter_oldest(shared: SharedSubscription, log_time_ms: int, limit: int, next_offset: int) -> int:
     """Dead-letter up to `limit` of the oldest unleased records, and return their number."""
     window = shared.window
     chosen = window.oldest_free(limit, next_offset)
@@ -30,7 +32,7 @@ def give_up_oldest(shared: SharedSubscription, stamp_ms: int, limit: int, next_o
     return sum(last - first + 1 for first, last in chosen)
 
 
-def older(shared: SharedSubscription, limit: int, before: int) -> int:
+def count_evictable(shared: SharedSubscription, limit: int, before: int) -> int:
     """Count the unleased records below offset `before` that one command can evict, up to `limit`."""
-    chosen = shared.window.oldest_free(limit, before, OLDEST_RUNS_MAX)
+    chosen = shared.window.oldest_free(limit, before, EVICT_RUNS_MAX)
     return sum(min(last, before - 1) - first + 1 for first, last in chosen if first < before)

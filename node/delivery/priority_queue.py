@@ -7,84 +7,88 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 from node.structures.ranges import Range, RangeSet
 
 
-class Ready:
+class ReadyQueue:
     """One offset set per priority. Derived from the window minus reserved offsets, and not replicated."""
 
-    __slots__ = ("_above", "plain")
+    __slots__ = ("_higher_levels", "default_level")
 
     def __init__(self) -> None:
-        self.plain = RangeSet()
+        self.default_level = RangeSet()
         """The offsets with priority 0."""
-        self._above: dict[int, RangeSet] = {}  # non-empty sets for priorities above 0, highest first
+        self._higher_levels: dict[int, RangeSet] = {}  # non-empty sets for priorities above 0, highest first
 
     def __iter__(self) -> Iterator[Range]:
         """Iterate over the ranges in delivery order."""
-        for lane in self._above.values():
-            yield from lane
-        yield from self.plain
+        for level in self._higher_levels.values():
+            yield from level
+        yield from self.default_level
 
-    def lanes(self) -> Iterator[tuple[int, RangeSet]]:
+    def levels(self) -> Iterator[tuple[int, RangeSet]]:
         """Yield (priority, offsets), highest priority first. Callers must not modify the sets."""
-        yield from self._above.items()
-        yield 0, self.plain
+        yield from self._higher_levels.items()
+        yield 0, self.default_level
 
     @property
     def count(self) -> int:
         """The number of ready offsets."""
-        above = self._above
-        return self.plain.count + (sum(lane.count for lane in above.values()) if above else 0)
+        above = self._higher_levels
+        return self.default_level.count + (sum(level.count for level in above.values()) if above else 0)
 
     def add(self, first: int, last: int, priority: int = 0) -> None:
         if priority == 0:
-            self.plain.add(first, last)
+            self.default_level.add(first, last)
             return
-        if priority not in self._above:
-            self._above[priority] = RangeSet()
-            self._above = dict(sorted(self._above.items(), reverse=True))
-        self._above[priority].add(first, last)
+        if priority not in self._higher_levels:
+            self._higher_levels[priority] = RangeSet()
+            self._higher_levels = dict(sorted(self._higher_levels.items(), reverse=True))
+        self._higher_levels[priority].add(first, last)
 
     def remove(self, first: int, last: int) -> None:
         """Remove a range from every priority level."""
-        left = last - first + 1 - self.plain.remove(first, last)
-        for priority, lane in list(self._above.items()) if left and self._above else ():
-            gone = lane.remove(first, last)
-            if gone and not lane:
-                del self._above[priority]
-            left -= gone
-            if not left:
+        remaining = last - first + 1 - self.default_level.remove(first, last)
+        for priority, level in list(self._higher_levels.items()) if remaining and self._higher_levels else ():
+            removed = level.remove(first, last)
+            if removed and not level:
+                del self._higher_levels[priority]
+            remaining -= removed
+            if not remaining:
                 return
 
-    def remove_of(self, priority: int, first: int, last: int) -> None:
+    def remove_at_priority(self, priority: int, first: int, last: int) -> None:
         """Remove a range whose priority is known."""
         if priority == 0:
-            self.plain.remove(first, last)
-        elif (lane := self._above.get(priority)) is not None:
-            lane.remove(first, last)
-            if not lane:
-                del self._above[priority]
+            self.default_level.remove(first, last)
+        elif (level := self._higher_levels.get(priority)) is not None:
+            level.remove(first, last)
+            if not level:
+                del self._higher_levels[priority]
 
     def take(self, limit: int, ranges_max: int) -> list[Range]:
         """Remove and return the next offsets of the highest priority: up to `limit`, in `ranges_max` ranges."""
-        for priority, lane in list(self._above.items()) if self._above else ():
-            taken = lane.take(limit, ranges_max)
-            if not lane:
-                del self._above[priority]
+        for priority, level in list(self._higher_levels.items()) if self._higher_levels else ():
+            taken = level.take(limit, ranges_max)
+            if not level:
+                del self._higher_levels[priority]
             return taken
-        return self.plain.take(limit, ranges_max)
+        return self.default_level.take(limit, ranges_max)
 
-    def remains(self) -> list[Remains]:
+    def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The queue is unusable afterwards."""
-        return [remains for lane in (self.plain, *self._above.values()) for remains in lane.remains()]
+        return [
+            garbage
+            for level in (self.default_level, *self._higher_levels.values())
+            for garbage in level.take_garbage()
+        ]
 
     @property
-    def is_plain(self) -> bool:
+    def has_default_priority_only(self) -> bool:
         """Whether every ready record has priority 0."""
-        return not self._above
+        return not self._higher_levels
 
     def clear(self) -> None:
-        self.plain.clear()
-        self._above.clear()
+        self.default_level.clear()
+        self._higher_levels.clear()

@@ -15,7 +15,7 @@ SWEEP_RUNS_MAX = 400
 """A window with at most this many runs can be purged in one step, whatever its record count."""
 
 
-def purge(shared: SharedSubscription, stamp_ms: int, first: int, before: int, leased: bool) -> tuple[int, int]:
+def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int, leased: bool) -> tuple[int, int]:
     """Run one step of dropping the records from `first` up to, but excluding, `before`.
 
     Returns the number dropped and the offset to resume at, which is `before` once the purge is complete. One step
@@ -29,9 +29,9 @@ def purge(shared: SharedSubscription, stamp_ms: int, first: int, before: int, le
         swept = _sweep(shared, before, leased)
         if swept is not None:
             return swept, before
-    until = min(before, shared.stretch(first, PURGE_RUNS_MAX)) if first < window.end else before
+    until = min(before, shared.chunk_end(first, PURGE_RUNS_MAX)) if first < window.end else before
     window.ready.remove(first, until - 1)  # cheaper than removing run by run
-    return shared.drop(stamp_ms, until - 1, first, leased), until
+    return shared.drop(log_time_ms, until - 1, first, leased), until
 
 
 def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
@@ -42,22 +42,22 @@ def _sweep(shared: SharedSubscription, before: int, leased: bool) -> int | None:
     window = shared.window
     spared = (DEAD_LETTER_PENDING, HELD) if leased else (DEAD_LETTER_PENDING, HELD, LEASED)
     kept: list[Run] = []
-    gone: list[Range] = []
+    dropped: list[Range] = []
     for first, last, state in window.states:
         if state.kind not in spared:
             if first < before:
-                extend(gone, first, min(last, before - 1))
+                extend(dropped, first, min(last, before - 1))
             first = max(first, before)
         if first <= last:
             kept.append((first, last, state))
-    specials = window.specials.of(((first, last) for first, last, _ in kept), PURGE_RUNS_MAX)
-    if specials is None:
+    attributes = window.attributes.subset(((first, last) for first, last, _ in kept), PURGE_RUNS_MAX)
+    if attributes is None:
         return None
     if window.end < before:
-        extend(gone, window.end, before - 1)
-    for first, last in gone:
-        shared.trail.note(DROPPED, first, last)
+        extend(dropped, window.end, before - 1)
+    for first, last in dropped:
+        shared.history.record(DROPPED, first, last)
     count = shared.backlog_records(max(before, window.end))
-    shared.discarded += [*window.specials.remains(), *window.ready.remains()]
-    window.replace(kept, specials, max(before, window.end))
+    shared.garbage += [*window.attributes.take_garbage(), *window.ready.take_garbage()]
+    window.replace(kept, attributes, max(before, window.end))
     return count - shared.backlog_records(window.end)

@@ -41,7 +41,7 @@ class RecordState(NamedTuple):
     suspicion: int = 0
     """Consecutive leases lost to a crash or timeout. Above 0, the record is a suspected poison message."""
 
-    def moved(
+    def with_kind(
         self, kind: int, until_ms: int = NEVER_MS, lease_id: int = -1, consumer: str = "", leased_ms: int = 0
     ) -> RecordState:
         """Return a new state with the same delivery history."""
@@ -108,7 +108,7 @@ REJECTED = 4
 REASONS = {OVERFLOW: "overflow", EXPIRED: "expired", DELIVERIES: "max-deliveries", REJECTED: "rejected"}
 """The reason texts that dead letters carry."""
 
-GivenUp = tuple[int, int, int]
+DeadLetterRange = tuple[int, int, int]
 """(first, last, reason code) of records to move to the dead-letter queue."""
 
 
@@ -139,25 +139,25 @@ class Summary(NamedTuple):
     consumers: int
 
 
-def returned(state: RecordState, stamp_ms: int, delay_ms: int = 0, count_delivery: bool = True) -> RecordState:
+def returned(state: RecordState, log_time_ms: int, delay_ms: int = 0, count_delivery: bool = True) -> RecordState:
     """Return the state of a record after it is requeued."""
     deliveries = state.deliveries if count_delivery else state.deliveries - 1
     since_ms = state.first_delivery_ms if deliveries else 0
-    kind, until_ms = (DELAYED, min(stamp_ms + delay_ms, NEVER_MS)) if delay_ms > 0 else (RETURNED, NEVER_MS)
+    kind, until_ms = (DELAYED, min(log_time_ms + delay_ms, NEVER_MS)) if delay_ms > 0 else (RETURNED, NEVER_MS)
     return RecordState(kind, deliveries, since_ms, until_ms, excused=state.excused, suspicion=state.suspicion)
 
 
-def leaving(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
+def moving_state(state: RecordState, until_ms: int = NEVER_MS) -> RecordState:
     """Return the state of a record being moved to another queue, saving the end of its delay, `until_ms`."""
-    return state.moved(DEAD_LETTER_PENDING, leased_ms=until_ms if until_ms < NEVER_MS else 0)
+    return state.with_kind(DEAD_LETTER_PENDING, leased_ms=until_ms if until_ms < NEVER_MS else 0)
 
 
-def staying(state: RecordState) -> RecordState:
+def unmoved_state(state: RecordState) -> RecordState:
     """Return the state of a record whose move was cancelled, restoring any delay."""
-    return state.moved(DELAYED, state.leased_ms) if state.leased_ms else state.moved(RETURNED)
+    return state.with_kind(DELAYED, state.leased_ms) if state.leased_ms else state.with_kind(RETURNED)
 
 
-def pending(first: int, last: int, state: RecordState, stamp_ms: int) -> Pending:
+def pending(first: int, last: int, state: RecordState, log_time_ms: int) -> Pending:
     """Describe a leased run for a listing of pending records."""
     return Pending(
         first,
@@ -165,7 +165,7 @@ def pending(first: int, last: int, state: RecordState, stamp_ms: int) -> Pending
         state.consumer,
         state.lease_id,
         state.deliveries,
-        max(0, stamp_ms - state.leased_ms),
+        max(0, log_time_ms - state.leased_ms),
         state.first_delivery_ms,
         state.until_ms,
     )

@@ -2,46 +2,46 @@
 
 from __future__ import annotations
 
-from node.delivery.history import STAYED, TAKEN_BACK
-from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, FREE, UNDELIVERED, leaving, staying
+from node.delivery.history import REDRIVE_CANCELLED, REDRIVE_STARTED
+from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, FREE, UNDELIVERED, moving_state, unmoved_state
 from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, extend
 
 
-def take_out(shared: SharedSubscription, first: int, last: int) -> list[Range]:
+def lock_for_redrive(shared: SharedSubscription, first: int, last: int) -> list[Range]:
     """Mark the unleased records in first..last as dead-letter pending, and return their normalized ranges.
 
     They block their message groups until `finish_dead_letters`. `last` must be below the partition's next offset.
     """
     window = shared.window
-    taken: list[Range] = []
+    locked: list[Range] = []
     for low, high, state in window.states.within(first, last) if first <= last else ():
         if state.kind in FREE:
             if state.kind == DELAYED:  # `anticipate_due` may have made it ready
                 window.ready.remove(low, high)
-            times = window.specials.schedule.within(low, high) or [(low, high, state.until_ms)]
+            times = window.attributes.schedule.within(low, high) or [(low, high, state.until_ms)]
             window.leave(low, high, state)
-            window.specials.schedule.remove(low, high)
+            window.attributes.schedule.remove(low, high)
             for begin, end, until_ms in times:
-                window.enter(begin, end, leaving(state, until_ms))
-            extend(taken, low, high)
+                window.enter(begin, end, moving_state(state, until_ms))
+            extend(locked, low, high)
     first = max(first, window.end)
     if first <= last:
         window.fill_to(first)
         window.end = last + 1
-        window.enter(first, last, leaving(UNDELIVERED))
-        extend(taken, first, last)
-    for first, last in taken:
-        shared.trail.note(TAKEN_BACK, first, last)
-    return taken
+        window.enter(first, last, moving_state(UNDELIVERED))
+        extend(locked, first, last)
+    for first, last in locked:
+        shared.history.record(REDRIVE_STARTED, first, last)
+    return locked
 
 
-def take_back(shared: SharedSubscription, first: int, last: int) -> None:
+def unlock_from_redrive(shared: SharedSubscription, first: int, last: int) -> None:
     """Put records locked for a redrive back in their place, because they will not be moved."""
     window = shared.window
     for low, high, state in window.states.within(first, last):
         if state.kind == DEAD_LETTER_PENDING:
-            shared.trail.note(STAYED, low, high)
+            shared.history.record(REDRIVE_CANCELLED, low, high)
             window.leave(low, high, state)
-            window.enter(low, high, staying(state))
+            window.enter(low, high, unmoved_state(state))
     window.lower_end()

@@ -6,12 +6,12 @@ from array import array
 from collections.abc import Sequence
 from typing import Any
 
-from node.delivery.attributes import Specials
+from node.delivery.attributes import AttributeIndex
 from node.delivery.inflight_window import WINDOW_RANGES_MAX
 from node.delivery.record_state import RecordState, Rules
 from node.delivery.subscription import SharedSubscription
 from node.structures.int_codec import pack, unpack
-from node.structures.run_map import HIGHEST_OFFSET, FrozenRuns, unpacked
+from node.structures.run_map import HIGHEST_OFFSET, FrozenRuns, unpack_runs
 from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps
 from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
@@ -32,42 +32,54 @@ def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
     Format 3 also packs the runs as bytes. Equal states give equal snapshots.
     """
     window = shared.window
-    more = [window.specials.snapshot(), list(shared.rules)] if window.specials or shared.rules != Rules() else []
-    return _snapshot(window.end, window.states.freeze(), more)
+    extras = (
+        [window.attributes.snapshot(), list(shared.rules)] if window.attributes or shared.rules != Rules() else []
+    )
+    return _snapshot(window.end, window.states.freeze(), extras)
 
 
-def _snapshot(end: int, runs: FrozenRuns[RecordState], more: list[Any]) -> Steps[list[Any]]:
+def _snapshot(end: int, runs: FrozenRuns[RecordState], extras: list[Any]) -> Steps[list[Any]]:
     """Encode frozen runs. `extras` is empty or holds [steps that encode the attributes, rules]."""
     states = yield from runs.values()
     numbers = {state: number for number, state in enumerate(states)}
     packed = yield from runs.packed(numbers.__getitem__)
-    if more:
-        specials, rules = more
-        more = [(yield from specials), rules]
+    if extras:
+        attributes, rules = extras
+        extras = [(yield from attributes), rules]
     if runs.count > SNAPSHOT_RUNS_MAX:
-        return [SNAPSHOT_FORMAT, end, (yield from pack_rows(map(RecordState.to_snapshot, states))), packed, *more]
-    return [2 if more else 1, end, [state.to_snapshot() for state in states], unpack(packed).tolist(), *more]
+        return [
+            SNAPSHOT_FORMAT,
+            end,
+            (yield from pack_rows(map(RecordState.to_snapshot, states))),
+            packed,
+            *extras,
+        ]
+    return [2 if extras else 1, end, [state.to_snapshot() for state in states], unpack(packed).tolist(), *extras]
 
 
-def restore_subscription(snapshot: Sequence[Any], until: int = HIGHEST_OFFSET) -> Steps[SharedSubscription]:
+def restore_subscription(
+    snapshot: Sequence[Any], filtered_until: int = HIGHEST_OFFSET
+) -> Steps[SharedSubscription]:
     """Rebuild a subscription from a snapshot, in steps. Raises NewerVersion for an unknown format."""
-    form, end, states, flat, *more = snapshot
-    if form > SNAPSHOT_FORMAT:
+    version, end, states, flat, *extras = snapshot
+    if version > SNAPSHOT_FORMAT:
         raise NewerVersion(
-            f"subscription snapshot has format {form}, but this version reads up to {SNAPSHOT_FORMAT}; "
+            f"subscription snapshot has format {version}, but this version reads up to {SNAPSHOT_FORMAT}; "
             "upgrade this node"
         )
     subscription = SharedSubscription(end)
-    subscription.window.until = until
-    if more:
-        subscription.window.specials = yield from Specials.restored(more[0])
-        subscription.rules = Rules(*more[1])
+    subscription.window.filtered_until = filtered_until
+    if extras:
+        subscription.window.attributes = yield from AttributeIndex.restored(extras[0])
+        subscription.rules = Rules(*extras[1])
     table: list[RecordState] = []
     for state in unpack_rows(states):
         table.append(RecordState(*state))
         if len(table) % STEP_ITEMS == 0:
             yield
     packed = flat if isinstance(flat, bytes) else pack(array("q", flat))
-    yield from subscription.window.states.filled((first, last, table[at]) for first, last, at in unpacked(packed))
+    yield from subscription.window.states.fill_in_steps(
+        (first, last, table[at]) for first, last, at in unpack_runs(packed)
+    )
     yield from subscription.window.rebuild_indexes()
     return subscription

@@ -25,18 +25,18 @@ from itertools import islice
 from typing import NamedTuple, Protocol
 
 from node.delivery import record_state
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.history import (
     ABORTED,
     CONSUMER_GONE,
+    DISCARDED,
     DROPPED,
     DUPLICATE,
-    GONE,
     LEASE_ENDED,
     MOVED,
-    SENT_BACK,
-    SOUGHT,
-    Trail,
+    REQUEUED,
+    SEEK,
+    History,
 )
 from node.delivery.inflight_window import InflightWindow
 from node.delivery.record_state import (
@@ -55,24 +55,24 @@ from node.delivery.record_state import (
     SUSPICION_MAX,
     UNDELIVERED,
     Blame,
-    GivenUp,
+    DeadLetterRange,
     Loss,
     Pending,
     RecordState,
     Rules,
     Summary,
-    leaving,
+    moving_state,
     returned,
 )
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 from node.structures.packed_ranges import PackedRanges
-from node.structures.ranges import Range, Ranges, extend, subtract, tidy
+from node.structures.ranges import Range, Ranges, extend, normalize, subtract
 from node.structures.run_map import HIGHEST_OFFSET
 
 DUE_RUNS_MAX = 400
 """Maximum runs that one call of `due` processes, to stay well below 5 ms. The rest stays due."""
 
-PLAIN_RANGES_MAX = 1_000
+LIST_RANGES_MAX = 1_000
 """Maximum live ranges returned as a list, which is faster to query than `Ranges` but ten times as large."""
 
 PENDING_RUNS_MAX = 1_000
@@ -91,8 +91,8 @@ Leased = tuple[int, int, int]
 class Gaps(Protocol):
     """The offset gaps that compaction left in a topic (node/state/compaction.py)."""
 
-    def pieces(self, first: int, last: int) -> int: ...
-    def stretch(self, first: int, gaps: int) -> int: ...
+    def count_overlapping(self, first: int, last: int) -> int: ...
+    def chunk_end(self, first: int, gaps: int) -> int: ...
 
 
 class Settled(NamedTuple):
@@ -110,15 +110,15 @@ class SharedSubscription:
     def __init__(self, start_offset: int = 0) -> None:
         self.window = InflightWindow(start_offset)
         self.rules = Rules()
-        self.unseen: tuple[PackedRanges, PackedRanges] | None = None
+        self.uncommitted: tuple[PackedRanges, PackedRanges] | None = None
         """For a topic: the offsets of (aborted, open) transactions, which must not be delivered."""
-        self.given_up_now: list[GivenUp] = []
+        self.new_dead_letters: list[DeadLetterRange] = []
         """Records that the current command dead-lettered. The partition state moves them to the outbox."""
         self.dropped_now: Counter[str] = Counter()
         """Records that the current log entry discarded, by reason (node/delivery/discard_counts.py)."""
-        self.discarded: list[Remains] = []
+        self.garbage: list[Garbage] = []
         """Containers left by a purge, waiting to be freed incrementally. Not replicated."""
-        self.trail = Trail()
+        self.history = History()
         """Recent events, for message tracing. Not replicated."""
         self.gaps: Gaps | None = None
         """For a topic: the compaction gaps that a lease must skip. Only the leader's lease selector reads them."""
@@ -127,31 +127,31 @@ class SharedSubscription:
 
     # Storing and leasing
 
-    def place(self, stamp_ms: int, special: Special) -> None:
+    def add_records(self, log_time_ms: int, attrs: RecordAttributes) -> None:
         """Track records with delivery attributes that were just appended to the log."""
         window = self.window
-        first, last = special.first, special.last
-        later = special.deliver_at_ms > stamp_ms
-        if later or special.priority or special.group or special.expires_at_ms:
+        first, last = attrs.first, attrs.last
+        delayed = attrs.deliver_at_ms > log_time_ms
+        if delayed or attrs.priority or attrs.group or attrs.expires_at_ms:
             window.fill_to(first)
             window.end = last + 1
-            window.specials.place(special)
-            if later:
-                window.specials.schedule.add(first, last, special.deliver_at_ms)
-            if later or special.group or last >= window.until:
-                window.enter(first, last, SCHEDULED if later else UNDELIVERED)
+            window.attributes.add(attrs)
+            if delayed:
+                window.attributes.schedule.add(first, last, attrs.deliver_at_ms)
+            if delayed or attrs.group or last >= window.filtered_until:
+                window.enter(first, last, SCHEDULED if delayed else UNDELIVERED)
             else:
-                window.enter_ready(first, last, special.priority)
+                window.enter_ready(first, last, attrs.priority)
 
-    def skip(self, first: int, last: int, why: int = DUPLICATE) -> None:
+    def skip(self, first: int, last: int, reason: int = DUPLICATE) -> None:
         """Mark just-appended records as done without delivering them. `reason` is the history event."""
-        self.trail.note(why, first, last)
+        self.history.record(reason, first, last)
         self.window.fill_to(first)
         self.window.end = last + 1
 
     def lease(
         self,
-        stamp_ms: int,
+        log_time_ms: int,
         lease_id: int,
         consumer: str,
         ranges: Iterable[Sequence[int]],
@@ -167,25 +167,27 @@ class SharedSubscription:
         window = self.window
         if lease_id in window.leases.by_id and not late:
             return []
-        until_ms = min(stamp_ms + lease_ms, NEVER_MS)
+        until_ms = min(log_time_ms + lease_ms, NEVER_MS)
         granted: list[tuple[int, int, int]] = []
         before: RecordState | None = None
-        terms = until_ms, lease_id, consumer, stamp_ms
-        for first, last in tidy((first, last) for first, last in ranges):
+        lease_fields = until_ms, lease_id, consumer, log_time_ms
+        for first, last in normalize((first, last) for first, last in ranges):
             if first < window.end:
-                for low, high, state in window.leasable(stamp_ms, first, min(last, window.end - 1)):
+                for low, high, state in window.leasable(log_time_ms, first, min(last, window.end - 1)):
                     if state is not before:  # adjacent runs usually share one state object
                         deliveries, before = state.deliveries + 1, state
-                        since_ms = state.first_delivery_ms if state.deliveries else stamp_ms
-                        leased = RecordState(LEASED, deliveries, since_ms, *terms, state.excused, state.suspicion)
+                        since_ms = state.first_delivery_ms if state.deliveries else log_time_ms
+                        leased = RecordState(
+                            LEASED, deliveries, since_ms, *lease_fields, state.excused, state.suspicion
+                        )
                     window.leave(low, high, state)
                     window.enter(low, high, leased)
                     granted.append((low, high, leased.deliveries))
             first = max(first, window.end)
-            if first <= last and (last := min(last, first + window.room - 1)) >= first:
+            if first <= last and (last := min(last, first + window.free_capacity - 1)) >= first:
                 window.fill_to(first)
                 window.end = last + 1
-                leased = RecordState(LEASED, 1, stamp_ms, until_ms, lease_id, consumer, stamp_ms)
+                leased = RecordState(LEASED, 1, log_time_ms, until_ms, lease_id, consumer, log_time_ms)
                 window.enter(first, last, leased)
                 granted.append((first, last, 1))
         if granted:
@@ -195,7 +197,7 @@ class SharedSubscription:
                 extend(held, first, last)
                 records += last - first + 1
             (window.leases.add_late if late else window.leases.add)(lease_id, consumer, held, records)
-        return granted if self.unseen is None else self._without_unseen(granted)
+        return granted if self.uncommitted is None else self._without_uncommitted(granted)
 
     def make_durable(
         self, leased_ms: int, lease_id: int, consumer: str, ranges: Iterable[Sequence[int]], lease_ms: int
@@ -204,30 +206,32 @@ class SharedSubscription:
 
         Records that are already done are skipped. The window's limits do not apply.
         """
-        wanted = tidy((first, last) for first, last in ranges)
+        wanted = normalize((first, last) for first, last in ranges)
         if wanted[-1][1] >= self.window.end:
             self.window.fill_to(wanted[-1][1] + 1)
             self.window.end = wanted[-1][1] + 1
         self.lease(leased_ms, lease_id, consumer, wanted, lease_ms, late=True)
 
-    def _without_unseen(self, granted: list[Leased]) -> list[Leased]:
+    def _without_uncommitted(self, granted: list[Leased]) -> list[Leased]:
         """Remove uncommitted records from a new lease: aborted ones become done, and open ones become HELD.
 
         A topic's subscription finds these records only on reaching them, which keeps creating one cheap.
         """
-        assert self.unseen is not None, "only a topic's subscription tracks uncommitted ranges"
-        aborted, open_ = self.unseen
+        assert self.uncommitted is not None, "only a topic's subscription tracks uncommitted ranges"
+        aborted, open_ = self.uncommitted
         if not aborted and not open_:
             return granted
-        left: list[Leased] = []
+        visible: list[Leased] = []
         for first, last, deliveries in granted:
-            gone, held = aborted.overlapping(first, last), open_.overlapping(first, last)
-            for piece in gone:
+            aborted_ranges, held = aborted.overlapping(first, last), open_.overlapping(first, last)
+            for piece in aborted_ranges:
                 self._withhold(*piece, is_open=False)
             for piece in held:
                 self._withhold(*piece, is_open=True)
-            left += [(*each, deliveries) for each in subtract([(first, last)], tidy((*gone, *held)))]
-        return left
+            visible += [
+                (*each, deliveries) for each in subtract([(first, last)], normalize((*aborted_ranges, *held)))
+            ]
+        return visible
 
     def _withhold(self, first: int, last: int, *, is_open: bool) -> None:
         """Lock (if open) or finish (if aborted) a transaction's whole range, once a lease has touched it."""
@@ -245,82 +249,82 @@ class SharedSubscription:
             if is_open:
                 window.enter(low, high, PUBLISHING)
             else:
-                self.trail.note(ABORTED, low, high)
+                self.history.record(ABORTED, low, high)
                 window.finish(low, high)
 
     # Settling
 
-    def ack(self, stamp_ms: int, items: Iterable[LeaseItem]) -> Settled:
+    def ack(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
         """Acknowledge leased records, so that they are never redelivered."""
 
-        def done(first: int, last: int, state: RecordState) -> None:
-            self.trail.ack(stamp_ms, first, last, state)
+        def ack_run(first: int, last: int, state: RecordState) -> None:
+            self.history.ack(log_time_ms, first, last, state)
             self.window.leave(first, last, state)
             self.window.finish(first, last)
 
-        return self._settle(items, done)
+        return self._settle(items, ack_run)
 
-    def ack_soft(self, stamp_ms: int, items: Iterable[LeaseItem]) -> Settled:
+    def ack_soft(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
         """Acknowledge records delivered under soft leases. The replicated state shows them as not leased."""
         window = self.window
         count = 0
         lost: list[Range] = []
         for _, first, last in items:
-            done: list[Range] = []
+            acked: list[Range] = []
             for low, high, state in window.states.within(first, last) if first < window.end else ():
                 if state.kind == RETURNED:
-                    self.trail.ack(stamp_ms, low, high, state if state.deliveries else SOFTLY_DELIVERED)
+                    self.history.ack(log_time_ms, low, high, state if state.deliveries else SOFTLY_DELIVERED)
                     window.leave(low, high, state)
                     window.finish(low, high)
-                    extend(done, low, high)
+                    extend(acked, low, high)
             if last >= window.end:
                 low = max(first, window.end)
-                self.trail.ack(stamp_ms, low, last, SOFTLY_DELIVERED)
+                self.history.ack(log_time_ms, low, last, SOFTLY_DELIVERED)
                 window.fill_to(low)
                 window.end = last + 1
-                extend(done, low, last)
-            count += sum(high - low + 1 for low, high in done)
-            if done != [(first, last)]:
-                lost += subtract([(first, last)], done)
-        return Settled(count, tidy(lost) if lost else lost)
+                extend(acked, low, last)
+            count += sum(high - low + 1 for low, high in acked)
+            if acked != [(first, last)]:
+                lost += subtract([(first, last)], acked)
+        return Settled(count, normalize(lost) if lost else lost)
 
-    def reject(self, stamp_ms: int, items: Iterable[LeaseItem]) -> Settled:
+    def reject(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
         """Reject leased records: dead-letter them, or discard them if there is no dead-letter queue."""
 
-        def given_up(first: int, last: int, state: RecordState) -> None:
+        def reject_run(first: int, last: int, state: RecordState) -> None:
             self.window.leave(first, last, state)
-            self._give_up(first, last, state, REJECTED)
+            self._dead_letter_or_discard(first, last, state, REJECTED)
 
-        return self._settle(items, given_up)
+        return self._settle(items, reject_run)
 
     def return_(
-        self, stamp_ms: int, items: Iterable[LeaseItem], delay_ms: int = 0, count_delivery: bool = True
+        self, log_time_ms: int, items: Iterable[LeaseItem], delay_ms: int = 0, count_delivery: bool = True
     ) -> Settled:
         """Requeue leased records in their original place, immediately or after `delay_ms`.
 
         Pass `count_delivery=False` to undo a delivery that the consumer never saw.
         """
 
-        def back(first: int, last: int, state: RecordState) -> None:
-            self.trail.note(SENT_BACK, first, last, state, stamp_ms + delay_ms if delay_ms else 0)
+        def return_run(first: int, last: int, state: RecordState) -> None:
+            self.history.record(REQUEUED, first, last, state, log_time_ms + delay_ms if delay_ms else 0)
             if state.suspicion and count_delivery:  # the record did not crash its consumer
                 self.window.suspects -= last - first + 1
                 state = state._replace(suspicion=0)
-            self.requeue(first, last, state, stamp_ms, delay_ms, count_delivery)
+            self.requeue(first, last, state, log_time_ms, delay_ms, count_delivery)
 
-        settled = self._settle(items, back)
+        settled = self._settle(items, return_run)
         if not count_delivery:
             self.window.lower_end()
         return settled
 
-    def extend(self, stamp_ms: int, items: Iterable[LeaseItem], lease_ms: int) -> Settled:
+    def extend(self, log_time_ms: int, items: Iterable[LeaseItem], lease_ms: int) -> Settled:
         """Set the lease deadline to `lease_ms` from now. This can shorten a lease, and 0 makes it due at once."""
-        until_ms = min(stamp_ms + lease_ms, NEVER_MS)
+        until_ms = min(log_time_ms + lease_ms, NEVER_MS)
 
-        def longer(first: int, last: int, state: RecordState) -> None:
+        def extend_run(first: int, last: int, state: RecordState) -> None:
             self.window.set_deadline(first, last, state, until_ms)
 
-        return self._settle(items, longer)
+        return self._settle(items, extend_run)
 
     def _settle(self, items: Iterable[LeaseItem], change: Callable[[int, int, RecordState], None]) -> Settled:
         """Call `change` for each run of `items` that its lease still holds."""
@@ -330,169 +334,182 @@ class SharedSubscription:
             for low, high, state in self.window.leased_runs(lease_id, first, last, lost):
                 change(low, high, state)
                 count += high - low + 1
-        return Settled(count, tidy(lost) if lost else lost)
+        return Settled(count, normalize(lost) if lost else lost)
 
     # Lost consumers and deadlines
 
-    def consumer_gone(self, stamp_ms: int, consumer: str) -> int:
+    def consumer_gone(self, log_time_ms: int, consumer: str) -> int:
         """Requeue all records leased to a consumer, and return their number."""
         count = self.leased_by(consumer)
-        while self.give_up_leases(stamp_ms, consumer, count):
+        while self.requeue_consumer(log_time_ms, consumer, count):
             pass  # records with attributes can cost more than 1 each
         return count
 
-    def give_up_leases(self, stamp_ms: int, consumer: str, most: int, loss: Loss = COUNTED) -> int:
+    def requeue_consumer(self, log_time_ms: int, consumer: str, budget: int, loss: Loss = COUNTED) -> int:
         """Requeue a consumer's records in lease and offset order until `budget` is spent. Return the cost."""
         window = self.window
-        done = 0
-        for lease_id in window.leases.of(consumer, max(0, most)):  # each lease costs at least 1
+        spent = 0
+        for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
             lease = window.leases.by_id[lease_id]
-            for low, high, state in window.runs_of_lease(lease, most - done):
-                high, cost = window.chunk(low, high, most - done)
-                self.trail.note(CONSUMER_GONE, low, high, state)
-                self._lose(low, high, state, stamp_ms, loss)
-                done += cost
-                if done >= most:
-                    lease.begins_at(high + 1)
-                    return done
-        return done
+            for low, high, state in window.runs_of_lease(lease, budget - spent):
+                high, cost = window.chunk(low, high, budget - spent)
+                self.history.record(CONSUMER_GONE, low, high, state)
+                self._requeue_lost(low, high, state, log_time_ms, loss)
+                spent += cost
+                if spent >= budget:
+                    lease.trim(high + 1)
+                    return spent
+        return spent
 
     def next_deadline_ms(self) -> int | None:
         """Return the earliest log time at which `due` has work, or None if there is no deadline."""
         window = self.window
         own = window.next_requeue_ms()
-        if not window.specials:
+        if not window.attributes:
             return own
-        times = (own, window.specials.schedule.next_ms(), window.specials.expiry.next_ms())
+        times = (own, window.attributes.schedule.next_ms(), window.attributes.expiry.next_ms())
         return min((when_ms for when_ms in times if when_ms is not None), default=None)
 
-    def due(self, stamp_ms: int) -> int:
+    def due(self, log_time_ms: int) -> int:
         """Process lease timeouts, ended delays and expired TTLs, and return the number of records affected.
 
         A consumer may still settle an overdue lease until this runs. One call handles at most DUE_RUNS_MAX runs,
         earliest first. If more are due, `next_deadline_ms` stays at or before `log_time_ms`.
         """
-        return self.due_runs(stamp_ms, DUE_RUNS_MAX)[0]
+        return self.due_runs(log_time_ms, DUE_RUNS_MAX)[0]
 
-    def due_runs(self, stamp_ms: int, most: int, loss: Loss = COUNTED) -> tuple[int, int]:
+    def due_runs(self, log_time_ms: int, budget: int, loss: Loss = COUNTED) -> tuple[int, int]:
         """Process deadlines until `budget` is spent. Return (records, cost), which is equal on all replicas."""
-        records, done = self._bring_back(stamp_ms, most, loss)
-        if self.window.specials:
-            for bring in (self._bring_scheduled, self._bring_expired):
-                more, cost = bring(stamp_ms, most - done)
-                records, done = records + more, done + cost
+        records, spent = self._requeue_due(log_time_ms, budget, loss)
+        if self.window.attributes:
+            for process in (self._release_scheduled, self._expire_due):
+                more, cost = process(log_time_ms, budget - spent)
+                records, spent = records + more, spent + cost
         self.window.lower_end()
-        return records, done
+        return records, spent
 
-    def first_timeout(self, stamp_ms: int) -> RecordState | None:
+    def first_timeout(self, log_time_ms: int) -> RecordState | None:
         """Return the state of the run that `due` would requeue first, if that run is leased."""
-        run = self.window.first_due(stamp_ms)
+        run = self.window.first_due(log_time_ms)
         return run[2] if run is not None and run[2].kind == LEASED else None
 
-    def foresee(self, stamp_ms: int, most: int) -> None:
+    def anticipate_due(self, log_time_ms: int, budget: int) -> None:
         """Add scheduled records to the ready set while the leader proposes the DUE command that releases them.
 
         A lease can then directly follow that command in the log. It skips any records that were not released.
         """
-        for first, last in islice(self.window.specials.schedule.coming(stamp_ms), most):
+        for first, last in islice(self.window.attributes.schedule.peek_due(log_time_ms), budget):
             self.window.make_ready(first, last)
 
-    def _bring_back(self, stamp_ms: int, most: int, loss: Loss) -> tuple[int, int]:
+    def _requeue_due(self, log_time_ms: int, budget: int, loss: Loss) -> tuple[int, int]:
         """Requeue timed-out leases and delayed returns. Return (records, cost)."""
-        records = done = 0
-        while done < most and (run := self.window.first_due(stamp_ms)) is not None:
+        records = spent = 0
+        while spent < budget and (run := self.window.first_due(log_time_ms)) is not None:
             first, last, state = run
-            last, cost = self.window.chunk(first, last, most - done)
+            last, cost = self.window.chunk(first, last, budget - spent)
             if state.kind == LEASED:
-                self.trail.note(LEASE_ENDED, first, last, state)
-                self._lose(first, last, state, stamp_ms, loss)
+                self.history.record(LEASE_ENDED, first, last, state)
+                self._requeue_lost(first, last, state, log_time_ms, loss)
                 if self.on_timeout is not None:
                     self.on_timeout(state.consumer)
             else:
-                self.requeue(first, last, state, stamp_ms)
-            records, done = records + last - first + 1, done + cost
-        return records, done
+                self.requeue(first, last, state, log_time_ms)
+            records, spent = records + last - first + 1, spent + cost
+        return records, spent
 
-    def _bring_scheduled(self, stamp_ms: int, most: int) -> tuple[int, int]:
+    def _release_scheduled(self, log_time_ms: int, budget: int) -> tuple[int, int]:
         """Release scheduled records whose delivery time has come. Return (records, cost)."""
         window = self.window
-        records = done = 0
-        schedule = window.specials.schedule
-        for first, last in schedule.due(stamp_ms):
-            if done >= most:
-                schedule.again(first, last)
+        records = spent = 0
+        schedule = window.attributes.schedule
+        for first, last in schedule.pop_due(log_time_ms):
+            if spent >= budget:
+                schedule.resume(first, last)
                 break
-            last, cost = window.chunk(first, last, most - done)
+            last, cost = window.chunk(first, last, budget - spent)
             window.leave(first, last, SCHEDULED)
             schedule.remove(first, last)
             window.enter(first, last, UNDELIVERED)
-            records, done = records + last - first + 1, done + cost
-        return records, done
+            records, spent = records + last - first + 1, spent + cost
+        return records, spent
 
-    def _bring_expired(self, stamp_ms: int, most: int) -> tuple[int, int]:
+    def _expire_due(self, log_time_ms: int, budget: int) -> tuple[int, int]:
         """Dead-letter or discard unleased records whose TTL has passed. Return (records, cost)."""
         window = self.window
-        records = done = 0
-        while done < most and (late := next(window.specials.expiry.coming(stamp_ms), None)) is not None:
-            ((_, last, state),) = window.states.overlapping(late[0], late[0])
-            last, cost = window.chunk(late[0], min(last, late[1]), most - done)
-            window.leave(late[0], last, state)
-            self._give_up(late[0], last, state, EXPIRED)
-            records, done = records + last - late[0] + 1, done + cost
-        return records, done
+        records = spent = 0
+        while (
+            spent < budget and (expired := next(window.attributes.expiry.peek_due(log_time_ms), None)) is not None
+        ):
+            ((_, last, state),) = window.states.overlapping(expired[0], expired[0])
+            last, cost = window.chunk(expired[0], min(last, expired[1]), budget - spent)
+            window.leave(expired[0], last, state)
+            self._dead_letter_or_discard(expired[0], last, state, EXPIRED)
+            records, spent = records + last - expired[0] + 1, spent + cost
+        return records, spent
 
     # Requeueing, dead-lettering and dropping
 
     def requeue(
-        self, first: int, last: int, state: RecordState, stamp_ms: int, delay_ms: int = 0, counts: bool = True
+        self,
+        first: int,
+        last: int,
+        state: RecordState,
+        log_time_ms: int,
+        delay_ms: int = 0,
+        count_delivery: bool = True,
     ) -> None:
         """Make records leasable again after `delay_ms`, unless they have reached `max_deliveries`."""
         self.window.leave(first, last, state)
-        most = self.rules.max_deliveries
-        if most and counts and state.kind != DELAYED and state.deliveries - state.excused >= most:
-            self._give_up(first, last, state, DELIVERIES)
+        max_deliveries = self.rules.max_deliveries
+        if (
+            max_deliveries
+            and count_delivery
+            and state.kind != DELAYED
+            and state.deliveries - state.excused >= max_deliveries
+        ):
+            self._dead_letter_or_discard(first, last, state, DELIVERIES)
             return
-        self.window.enter(first, last, returned(state, stamp_ms, delay_ms, counts))
+        self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
 
-    def _lose(self, first: int, last: int, state: RecordState, stamp_ms: int, loss: Loss) -> None:
+    def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:
         """Requeue leased records that were not settled. Only those to blame move toward `max_deliveries`."""
         window = self.window
         if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
             unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
-            self.requeue(unseen, last, state, stamp_ms, counts=False)
+            self.requeue(unseen, last, state, log_time_ms, count_delivery=False)
             window.lower_end()
             if unseen == first:
                 return
             last = unseen - 1
         if loss.blame == Blame.ALL or not self.rules.max_deliveries:
-            self.requeue(first, last, state, stamp_ms)
+            self.requeue(first, last, state, log_time_ms)
             return
         if self.leased_by(state.consumer) > 1:
             window.lost_several.add(state.consumer)
         alone = state.consumer not in window.lost_several and (loss.blame == Blame.SOLE or state.suspicion > 0)
         suspected = loss.blame != Blame.NONE
-        counts = suspected and (alone or state.suspicion >= SUSPICION_MAX)
+        count_delivery = suspected and (alone or state.suspicion >= SUSPICION_MAX)
         if suspected and not state.suspicion:
             window.suspects += last - first + 1
-        state = state._replace(excused=state.excused + (not counts), suspicion=state.suspicion + suspected)
-        self.requeue(first, last, state, stamp_ms)
+        state = state._replace(excused=state.excused + (not count_delivery), suspicion=state.suspicion + suspected)
+        self.requeue(first, last, state, log_time_ms)
 
-    def _give_up(self, first: int, last: int, state: RecordState, why: int) -> None:
+    def _dead_letter_or_discard(self, first: int, last: int, state: RecordState, reason: int) -> None:
         """Dead-letter or discard records according to the rules. Call `window.leave` first."""
-        if self.rules.dead_letters if why != EXPIRED else self.rules.expired_dead_letters:
-            self.dead_letter(first, last, state, why)
+        if self.rules.dead_letters if reason != EXPIRED else self.rules.expired_dead_letters:
+            self.dead_letter(first, last, state, reason)
         else:
-            self.trail.note(GONE + why, first, last, state)
-            self.dropped_now[record_state.REASONS[why]] += last - first + 1
+            self.history.record(DISCARDED + reason, first, last, state)
+            self.dropped_now[record_state.REASONS[reason]] += last - first + 1
             self.window.finish(first, last)
 
-    def dead_letter(self, first: int, last: int, state: RecordState, why: int) -> None:
-        self.given_up_now.append((first, last, why))
-        self.trail.note(why, first, last, state)
-        self.window.enter(first, last, leaving(state))
+    def dead_letter(self, first: int, last: int, state: RecordState, reason: int) -> None:
+        self.new_dead_letters.append((first, last, reason))
+        self.history.record(reason, first, last, state)
+        self.window.enter(first, last, moving_state(state))
         self.window.advance_groups(first, last)
 
-    def given_up(self, first: int, last: int, what: int = MOVED, queue: str = "") -> int:
+    def finish_dead_letters(self, first: int, last: int, event: int = MOVED, queue: str = "") -> int:
         """Finish the dead-letter-pending records in first..last, and return their number.
 
         `event` and the name of the target `queue` go into the history.
@@ -500,13 +517,13 @@ class SharedSubscription:
         count = 0
         for low, high, state in self.window.states.within(first, last):
             if state.kind == DEAD_LETTER_PENDING:
-                self.trail.note(what, low, high, state, queue=queue)
+                self.history.record(event, low, high, state, queue=queue)
                 self.window.leave(low, high, state)
                 self.window.finish(low, high)
                 count += high - low + 1
         return count
 
-    def drop(self, stamp_ms: int, last: int, first: int = 0, leased: bool = False) -> int:
+    def drop(self, log_time_ms: int, last: int, first: int = 0, leased: bool = False) -> int:
         """Discard the records in first..last without an ack, and return their number.
 
         Leased records are kept unless `leased` is set. Dead-letter-pending and HELD records are always kept.
@@ -519,13 +536,13 @@ class SharedSubscription:
             if state.kind in kinds:
                 if state.kind == DELAYED:  # `anticipate_due` may have made it ready
                     window.ready.remove(low, high)
-                self.trail.note(DROPPED, low, high, state)
+                self.history.record(DROPPED, low, high, state)
                 window.leave(low, high, state)
                 window.finish(low, high)
                 count += high - low + 1
         first = max(first, window.end)
         if first <= last:
-            self.trail.note(DROPPED, first, last)
+            self.history.record(DROPPED, first, last)
             window.fill_to(first)
             window.end = last + 1
             count += last - first + 1
@@ -546,7 +563,7 @@ class SharedSubscription:
 
     def seek(self, offset: int) -> None:
         """Restart at `offset`: earlier records are done, later ones are undelivered, and all leases are lost."""
-        self.trail.note(SOUGHT, 0, HIGHEST_OFFSET)
+        self.history.record(SEEK, 0, HIGHEST_OFFSET)
         self.window.reset(offset)
 
     # Queries
@@ -570,7 +587,7 @@ class SharedSubscription:
         Each run is (lease id, first, last, deliveries).
         """
         found: list[tuple[int, int, int, int]] = []
-        for held in self.window.leases.of(consumer):
+        for held in self.window.leases.lease_ids(consumer):
             if held >= lease_id:
                 ranges = self.window.leases.by_id[held].ranges
                 low = offset + 1 if held == lease_id else ranges[0][0]
@@ -581,14 +598,14 @@ class SharedSubscription:
                         found.append((held, first, last, state.deliveries))
         return found
 
-    def taken_from_others(self, consumer: str) -> bool:
+    def others_have_uncommitted_acks(self, consumer: str) -> bool:
         """Return whether an open transaction holds records that another consumer acknowledged."""
         return self.window.counts[HELD] > 0 and any(
             state.kind == HELD and state.consumer not in ("", consumer) for _, _, state in self.window.states
         )
 
     def pending(
-        self, stamp_ms: int, first: int = 0, consumer: str | None = None, limit: int = PENDING_RUNS_MAX
+        self, log_time_ms: int, first: int = 0, consumer: str | None = None, limit: int = PENDING_RUNS_MAX
     ) -> list[Pending]:
         """List up to `limit` leased runs from offset `first`, optionally only those of one consumer."""
         found: list[Pending] = []
@@ -596,7 +613,7 @@ class SharedSubscription:
             if len(found) >= min(limit, PENDING_RUNS_MAX):
                 break
             if state.kind == LEASED and consumer in (None, state.consumer):
-                found.append(record_state.pending(max(low, first), high, state, stamp_ms))
+                found.append(record_state.pending(max(low, first), high, state, log_time_ms))
         return found
 
     def backlog_records(self, next_offset: int) -> int:
@@ -613,7 +630,7 @@ class SharedSubscription:
             else:
                 edges.extend((window.end, next_offset))
         live = Ranges(edges)
-        return live if len(live) > PLAIN_RANGES_MAX else list(live)
+        return live if len(live) > LIST_RANGES_MAX else list(live)
 
     def summary(self) -> Summary:
         window = self.window
@@ -629,31 +646,31 @@ class SharedSubscription:
             len(window.leases.consumers()),
         )
 
-    def costs(self, first: int, last: int) -> int:
+    def cost(self, first: int, last: int) -> int:
         """Estimate the work of changing first..last: the runs, attributes and transactions it touches."""
         if first == last:
             return 1
         found = (
             1
             + self.window.states.changes(first, last)
-            + (self.window.specials.changes(first, last) if self.window.specials else 0)
+            + (self.window.attributes.changes(first, last) if self.window.attributes else 0)
         )
-        return found + sum(each.pieces(first, last) for each in self.unseen or ())
+        return found + sum(each.count_overlapping(first, last) for each in self.uncommitted or ())
 
-    def stretch(self, first: int, most: int) -> int:
+    def chunk_end(self, first: int, budget: int) -> int:
         """Return the exclusive end of a range that starts at `first` and costs about `budget` to change."""
-        until = self.window.states.stretch(first, most)
-        if self.window.specials:
-            until = min(until, self.window.specials.stretch(first, most))
-        return min([until, *(each.stretch(first, most) for each in self.unseen or ())])
+        until = self.window.states.chunk_end(first, budget)
+        if self.window.attributes:
+            until = min(until, self.window.attributes.chunk_end(first, budget))
+        return min([until, *(each.chunk_end(first, budget) for each in self.uncommitted or ())])
 
-    def cut(self, lease_id: int, first: int, last: int, most: int) -> list[tuple[int, int, int]]:
+    def split_item(self, lease_id: int, first: int, last: int, budget: int) -> list[tuple[int, int, int]]:
         """Split a lease item into items that each cost about `budget` to settle."""
         found: list[tuple[int, int, int]] = []
         lease = self.window.leases.by_id.get(lease_id)
         for low, high in lease.ranges if lease is not None else ():
             at = max(low, first)
-            while at <= min(high, last) and (until := self.stretch(at, most)) <= min(high, last):
+            while at <= min(high, last) and (until := self.chunk_end(at, budget)) <= min(high, last):
                 found.append((lease_id, first, until - 1))
                 first = at = until
         return [*found, (lease_id, first, last)]

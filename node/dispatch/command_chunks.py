@@ -13,36 +13,36 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from cluster.model.features import DEPTH_FEATURE
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.delivery.subscription import Settled
 from node.records.entries import Command
-from node.structures.ranges import Range, tidy
+from node.structures.ranges import Range, normalize
 from plait.wire.errors import PlaitError
 
 ENTRY_RANGES_MAX = 100
 """Work budget of one log entry, in record ranges, chosen so that the entry is applied in less than 5 ms."""
 
-SETTLING = frozenset(
+SETTLE_COMMANDS = frozenset(
     {Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.RELEASE, Command.EXTEND, Command.REJECT}
 )
 """Commands whose third element lists lease items, and which can be split without changing their effect."""
 
-STEPS = frozenset(
+STEP_COMMANDS = frozenset(
     {Command.DUE_STEP, Command.CONSUMER_GONE_STEP, Command.NODE_RESTARTED_STEP, Command.END_TRANSACTION}
 )
 """Commands whose last element is the maximum number of runs to process."""
 
-WHOLE = frozenset(
-    {Command.CLAIM, Command.PURGE, Command.REDRIVE_STEP, Command.SIFT, Command.TRIM, Command.TRIM_LETTERS}
+FULL_ENTRY_COMMANDS = frozenset(
+    {Command.CLAIM, Command.PURGE, Command.REDRIVE_STEP, Command.FILTER, Command.TRIM, Command.TRIM_DEAD_LETTERS}
 )
 """Commands that may use a full work budget, and so get a log entry each."""
 
-FIRST_RUNS = 10
+FIRST_STEP_RUNS = 10
 """Runs that the first step of a command processes: usually enough, and few enough to share a log entry."""
-STEPS_TOGETHER = 16
+STEPS_PER_ROUND_MAX = 16
 """Maximum steps of one command that are proposed together."""
 
-IN_STEPS = {
+STEP_COMMAND_OF = {
     Command.DUE: Command.DUE_STEP,
     Command.CONSUMER_GONE: Command.CONSUMER_GONE_STEP,
     Command.NODE_RESTARTED: Command.NODE_RESTARTED_STEP,
@@ -52,7 +52,7 @@ IN_STEPS = {
 
 Waiter = Callable[[Any], None]
 """A callback that receives the result of a proposed batch or command, or a PlaitError."""
-Waiting = tuple[list[Any], Waiter]
+QueuedCommand = tuple[list[Any], Waiter]
 """A command and the callback for its result."""
 Costs = Callable[[str, int, int], int]
 """Returns the cost of updating a range, given (subscription, first offset, last offset)."""
@@ -60,86 +60,88 @@ Cut = Callable[[str, Sequence[int], int], Iterable[Sequence[int]]]
 """Splits a lease item into parts of bounded cost, given (subscription, item, maximum cost)."""
 
 
-def together(commands: int, waiter: Waiter) -> Waiter:
+def combine_results(commands: int, waiter: Waiter) -> Waiter:
     """Return a waiter for `commands` settle commands that calls `waiter` once, with their combined result."""
-    return _Together(commands, waiter).told
+    return _CombinedResult(commands, waiter).on_result
 
 
-def in_entries(
-    commands: Iterable[Waiting], costs: Costs, cut: Cut = lambda subscription, item, budget: (item,)
-) -> Iterator[list[Waiting]]:
+def pack_entries(
+    commands: Iterable[QueuedCommand], costs: Costs, cut: Cut = lambda subscription, item, budget: (item,)
+) -> Iterator[list[QueuedCommand]]:
     """Pack commands, in order, into log entries that fit the work budget, splitting large settle commands."""
-    part: list[Waiting] = []
+    part: list[QueuedCommand] = []
     left = ENTRY_RANGES_MAX
     for command, waiter in commands:
-        for cost, portion in _in_portions(command, waiter, costs, cut):
+        for cost, chunk in _split_command(command, waiter, costs, cut):
             if cost > left and part:
                 yield part
                 part, left = [], ENTRY_RANGES_MAX
-            part.append(portion)
+            part.append(chunk)
             left -= cost
     if part:
         yield part
 
 
-def _in_portions(command: list[Any], waiter: Waiter, costs: Costs, cut: Cut) -> Iterable[tuple[int, Waiting]]:
+def _split_command(
+    command: list[Any], waiter: Waiter, costs: Costs, cut: Cut
+) -> Iterable[tuple[int, QueuedCommand]]:
     """Return (cost, command) chunks equivalent to `command`. `waiter` is called once for all of them."""
-    if command[0] not in SETTLING:
+    if command[0] not in SETTLE_COMMANDS:
         return ((_cost_of(command, costs), (command, waiter)),)
     kind, subscription, items, *more = command
     if any(costs(subscription, first, last) > ENTRY_RANGES_MAX for _, first, last in items):
-        items = [each for item in _apart(items) for each in cut(subscription, item, ENTRY_RANGES_MAX)]
+        items = [each for item in _merge_items(items) for each in cut(subscription, item, ENTRY_RANGES_MAX)]
         command = [kind, subscription, items, *more]
-    portions: list[tuple[int, list[Any]]] = [(0, [])]
+    chunks: list[tuple[int, list[Any]]] = [(0, [])]
     for item in items:
-        cost, (so_far, portion) = costs(subscription, item[1], item[2]), portions[-1]
-        if portion and so_far + cost > ENTRY_RANGES_MAX:
-            portions.append((cost, [item]))
+        cost, (so_far, chunk) = costs(subscription, item[1], item[2]), chunks[-1]
+        if chunk and so_far + cost > ENTRY_RANGES_MAX:
+            chunks.append((cost, [item]))
         else:
-            portion.append(item)
-            portions[-1] = so_far + cost, portion
-    if len(portions) == 1:
-        return ((max(1, portions[0][0]), (command, waiter)),)
-    told = together(len(portions), waiter)
-    return [(cost, ([kind, subscription, portion, *more], told)) for cost, portion in portions]
+            chunk.append(item)
+            chunks[-1] = so_far + cost, chunk
+    if len(chunks) == 1:
+        return ((max(1, chunks[0][0]), (command, waiter)),)
+    on_result = combine_results(len(chunks), waiter)
+    return [(cost, ([kind, subscription, chunk, *more], on_result)) for cost, chunk in chunks]
 
 
-def _apart(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
+def _merge_items(items: Iterable[Sequence[int]]) -> Iterator[list[int]]:
     """Merge the overlapping ranges of each lease, since a client may name a record more than once."""
     leases: dict[int, list[Range]] = {}
     for lease_id, first, last in items:
         leases.setdefault(lease_id, []).append((first, last))
     for lease_id, ranges in leases.items():
-        yield from ([lease_id, *each] for each in tidy(ranges))
+        yield from ([lease_id, *each] for each in normalize(ranges))
 
 
 def _cost_of(command: list[Any], costs: Costs) -> int:
     match command:
         case [Command.LEASE | Command.MAKE_DURABLE, subscription, _, _, ranges, *_]:
             return max(1, sum(costs(subscription, first, last) for first, last in ranges))
-        case [Command.TAKE_IN_TRANSACTION, _, _, subscription, items]:
+        case [Command.ACK_IN_TRANSACTION, _, _, subscription, items]:
             # Never split, because it must be atomic.
             return max(1, sum(costs(subscription, first, last) for _, first, last in items))
         case [Command.DROP | Command.DEAD_LETTER, _, records, *_]:
             return max(1, min(int(records), ENTRY_RANGES_MAX))  # each record may be a separate range
-    if command[0] in WHOLE:
+    if command[0] in FULL_ENTRY_COMMANDS:
         return ENTRY_RANGES_MAX
-    return int(command[-1]) if command[0] in STEPS else 1
+    return int(command[-1]) if command[0] in STEP_COMMANDS else 1
 
 
-class _Together:
+class _CombinedResult:
     """Combines the results of the chunks of one settle command."""
 
     __slots__ = ("_error", "_left", "_lost", "_records", "_waiter")
 
-    def __init__(self, portions: int, waiter: Waiter) -> None:
-        self._left = portions
+    def __init__(self, chunks: int, waiter: Waiter) -> None:
+        self._left = chunks
         self._waiter = waiter
         self._records = 0
         self._lost: list[Range] = []
         self._error: PlaitError | None = None
 
-    def told(self, result: Settled | PlaitError) -> None:
+    def on_result(self, result: Settled | PlaitError) -> None:
         """Add one chunk's result. One failed chunk fails the command, which may be partly applied."""
         if isinstance(result, PlaitError):
             self._error = result
@@ -148,27 +150,29 @@ class _Together:
             self._lost += result.lost
         self._left -= 1
         if not self._left:
-            self._waiter(self._error or Settled(self._records, tidy(self._lost)))
+            self._waiter(self._error or Settled(self._records, normalize(self._lost)))
 
 
-def have(commands: list[Waiting], command: list[Any], waiter: Waiter, features: int) -> None:
+def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter, features: int) -> None:
     """Append a command to `commands`, as steps if its work is unbounded and the feature level allows it.
 
     Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
-    step = IN_STEPS.get(command[0])
-    if step is None or features < DEPTH_FEATURE:
+    step = STEP_COMMAND_OF.get(command[0])
+    if step is None or features < EXTENDED_OPERATIONS_FEATURE:
         commands.append((command, waiter))
     else:
-        _go_on(commands, [step, *command[1:]], waiter, FIRST_RUNS, 1)
+        _enqueue_steps(commands, [step, *command[1:]], waiter, FIRST_STEP_RUNS, 1)
 
 
-def have_all(commands: list[Waiting], some: Sequence[list[Any]], waiter: Waiter, features: int) -> None:
+def enqueue_all(
+    commands: list[QueuedCommand], new_commands: Sequence[list[Any]], waiter: Waiter, features: int
+) -> None:
     """Enqueue several commands. `waiter` is called after the last one, with None or a PlaitError."""
-    left = len(some)
+    left = len(new_commands)
     error: PlaitError | None = None
 
-    def told(result: Any) -> None:
+    def on_result(result: Any) -> None:
         nonlocal left, error
         left -= 1
         if isinstance(result, PlaitError):
@@ -176,24 +180,28 @@ def have_all(commands: list[Waiting], some: Sequence[list[Any]], waiter: Waiter,
         if not left:
             waiter(error)
 
-    for command in some:
-        have(commands, command, told, features)
-    if not some:
+    for command in new_commands:
+        enqueue(commands, command, on_result, features)
+    if not new_commands:
         waiter(None)
 
 
-def _go_on(commands: list[Waiting], step: list[Any], waiter: Waiter, runs: int, together: int) -> None:
-    def told(is_more: bool | PlaitError) -> None:
-        if isinstance(is_more, PlaitError):
-            waiter(is_more)
-        elif is_more:
-            _go_on(commands, step, waiter, ENTRY_RANGES_MAX, 1 if runs == FIRST_RUNS else 2 * together)
+def _enqueue_steps(
+    commands: list[QueuedCommand], step: list[Any], waiter: Waiter, runs: int, step_count: int
+) -> None:
+    def on_result(has_more: bool | PlaitError) -> None:
+        if isinstance(has_more, PlaitError):
+            waiter(has_more)
+        elif has_more:
+            _enqueue_steps(
+                commands, step, waiter, ENTRY_RANGES_MAX, 1 if runs == FIRST_STEP_RUNS else 2 * step_count
+            )
         else:
             waiter(None)
 
-    together = min(together, STEPS_TOGETHER)
-    commands.extend(([*step, runs], ignore_result) for _ in range(together - 1))
-    commands.append(([*step, runs], told))  # applied last, so its result says whether work remains
+    step_count = min(step_count, STEPS_PER_ROUND_MAX)
+    commands.extend(([*step, runs], ignore_result) for _ in range(step_count - 1))
+    commands.append(([*step, runs], on_result))  # applied last, so its result says whether work remains
 
 
 def ignore_result(_: Any) -> None:

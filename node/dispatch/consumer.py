@@ -23,11 +23,11 @@ class LeasedRun(NamedTuple):
     """
 
 
-UNPLACED = -1
+UNRANKED = -1
 """The `since_ms` of a new consumer, which the leader replaces with the current log time."""
 
 
-class Terms(NamedTuple):
+class DispatchOptions(NamedTuple):
     """Options that determine how a consumer competes with the queue's other consumers."""
 
     priority: int = 0
@@ -40,7 +40,7 @@ class Terms(NamedTuple):
     """Whether this must be the queue's only consumer."""
 
 
-PLAIN_TERMS = Terms()
+DEFAULT_DISPATCH_OPTIONS = DispatchOptions()
 
 
 @dataclass(slots=True)
@@ -55,8 +55,8 @@ class Consumer:
     lease_ms: int
     deliver: Callable[[list[LeasedRun]], None]
     """Receives leased records, or an empty list when one of this consumer's leases has timed out."""
-    gone: Callable[[PlaitError], None]
-    terms: Terms = PLAIN_TERMS
+    on_closed: Callable[[PlaitError], None]
+    options: DispatchOptions = DEFAULT_DISPATCH_OPTIONS
     reserved: int = 0
     """Records in soft leases, or in lease commands that have not been applied yet."""
     paused: bool = False
@@ -68,7 +68,7 @@ class Consumer:
     @property
     def rank(self) -> tuple[int, int, list[int]]:
         """The sort key whose minimum is the single active consumer. It is the same in all partitions."""
-        return -self.terms.priority, self.terms.since_ms, [int(part) for part in self.consumer_id.split(".")]
+        return -self.options.priority, self.options.since_ms, [int(part) for part in self.consumer_id.split(".")]
 
 
 Delivered = tuple[int, int]

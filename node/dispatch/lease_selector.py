@@ -14,7 +14,7 @@ from node.dispatch.command_chunks import ENTRY_RANGES_MAX
 from node.structures.ranges import Range
 
 
-class LeaseChooser:
+class LeaseSelector:
     """Selects and reserves one subscription's records. A subscription has at most one selector at a time."""
 
     __slots__ = ("_shared",)
@@ -24,21 +24,21 @@ class LeaseChooser:
         self.reset()
 
     @property
-    def promised_count(self) -> int:
+    def reserved_count(self) -> int:
         """The number of reserved records."""
-        return self._shared.window.promised.count
+        return self._shared.window.reserved.count
 
     def reset(self) -> None:
         """Release all reservations, because leadership changed and pending proposals will not report back."""
-        self.release(list(self._shared.window.promised))  # avoids scanning the whole backlog
+        self.release(list(self._shared.window.reserved))  # avoids scanning the whole backlog
 
     def available(self, next_offset: int) -> int:
         """Return how many records below `next_offset` can be selected now."""
         shared = self._shared
-        next_offset = min(next_offset, shared.window.until)
-        promised = sum(last - first + 1 for first, last in shared.window.promised.ranges_from(shared.window.end))
-        undelivered = max(0, next_offset - shared.window.end - promised)
-        return shared.window.ready.count + min(undelivered, self._room())
+        next_offset = min(next_offset, shared.window.filtered_until)
+        reserved = sum(last - first + 1 for first, last in shared.window.reserved.ranges_from(shared.window.end))
+        undelivered = max(0, next_offset - shared.window.end - reserved)
+        return shared.window.ready.count + min(undelivered, self._capacity())
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """Reserve up to `limit` records below `next_offset`, as at most `ranges_max` normalized ranges.
@@ -47,29 +47,29 @@ class LeaseChooser:
         include uncommitted batches, because the lease follows them in the log.
         """
         shared = self._shared
-        next_offset = min(next_offset, shared.window.until)
-        plain = shared.window.ready.is_plain
+        next_offset = min(next_offset, shared.window.filtered_until)
+        plain = shared.window.ready.has_default_priority_only
         chosen = shared.window.ready.take(limit, ranges_max)
         if not plain:
-            return self._promise(chosen, ranges_max)
-        left = min(limit - sum(last - first + 1 for first, last in chosen), self._room())
-        at = shared.window.end
-        while left > 0 and at < next_offset and len(chosen) < ranges_max:
-            taken = next(shared.window.promised.ranges_from(at), (next_offset, next_offset))
-            last = min(taken[0], next_offset, at + left) - 1
-            if at <= last:
-                left -= last - at + 1
-                if chosen and chosen[-1][1] + 1 == at:
+            return self._reserve(chosen, ranges_max)
+        left = min(limit - sum(last - first + 1 for first, last in chosen), self._capacity())
+        offset = shared.window.end
+        while left > 0 and offset < next_offset and len(chosen) < ranges_max:
+            taken = next(shared.window.reserved.ranges_from(offset), (next_offset, next_offset))
+            last = min(taken[0], next_offset, offset + left) - 1
+            if offset <= last:
+                left -= last - offset + 1
+                if chosen and chosen[-1][1] + 1 == offset:
                     chosen[-1] = (chosen[-1][0], last)
                 else:
-                    chosen.append((at, last))
-            at = taken[1] + 1
-        return self._promise(chosen, ranges_max)
+                    chosen.append((offset, last))
+            offset = taken[1] + 1
+        return self._reserve(chosen, ranges_max)
 
-    def _promise(self, chosen: list[Range], most: int) -> list[Range]:
-        chosen = self._bearable(chosen, most)
+    def _reserve(self, chosen: list[Range], budget: int) -> list[Range]:
+        chosen = self._within_budget(chosen, budget)
         for first, last in chosen:
-            self._shared.window.promised.add(first, last)
+            self._shared.window.reserved.add(first, last)
         return chosen
 
     def release(self, ranges: Iterable[Range], *, all_leased: bool = False) -> None:
@@ -79,29 +79,29 @@ class LeaseChooser:
         """
         shared = self._shared
         for first, last in ranges:
-            shared.window.promised.remove(first, last)
+            shared.window.reserved.remove(first, last)
             if first < shared.window.end and not all_leased:
                 shared.window.offer(first, last)
 
-    def _bearable(self, chosen: list[Range], most: int) -> list[Range]:
+    def _within_budget(self, chosen: list[Range], budget: int) -> list[Range]:
         """Return the prefix of `chosen` that costs about `budget` to lease, and put the rest back."""
         shared = self._shared
-        for place, (first, last) in enumerate(chosen):
-            cost = shared.costs(first, last) + (shared.gaps.pieces(first, last) if shared.gaps else 0)
-            if cost > most and (until := self._stretch(first, max(1, most))) <= last:
-                for rest in [(until, last), *chosen[place + 1 :]]:
+        for index, (first, last) in enumerate(chosen):
+            cost = shared.cost(first, last) + (shared.gaps.count_overlapping(first, last) if shared.gaps else 0)
+            if cost > budget and (until := self._budget_end(first, max(1, budget))) <= last:
+                for rest in [(until, last), *chosen[index + 1 :]]:
                     shared.window.put_back(*rest)
-                return [*chosen[:place], (first, until - 1)]
-            most = max(0, most - cost)
+                return [*chosen[:index], (first, until - 1)]
+            budget = max(0, budget - cost)
         return chosen
 
-    def _stretch(self, first: int, most: int) -> int:
-        until = self._shared.stretch(first, most)
-        return min(until, self._shared.gaps.stretch(first, most)) if self._shared.gaps else until
+    def _budget_end(self, first: int, budget: int) -> int:
+        until = self._shared.chunk_end(first, budget)
+        return min(until, self._shared.gaps.chunk_end(first, budget)) if self._shared.gaps else until
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
         """Return how many undelivered records fit in the in-flight window once all reservations are leased."""
         shared = self._shared
-        if shared.window.range_room <= len(shared.window.promised):
+        if shared.window.free_range_capacity <= len(shared.window.reserved):
             return 0
-        return max(0, shared.window.room - shared.window.promised.count)
+        return max(0, shared.window.free_capacity - shared.window.reserved.count)

@@ -22,7 +22,14 @@ from itertools import chain
 from typing import Any
 
 from node.delivery.subscription import LeaseItem, Settled, SharedSubscription
-from node.dispatch.command_chunks import ENTRY_RANGES_MAX, SETTLING, Waiter, Waiting, ignore_result, together
+from node.dispatch.command_chunks import (
+    ENTRY_RANGES_MAX,
+    SETTLE_COMMANDS,
+    QueuedCommand,
+    Waiter,
+    combine_results,
+    ignore_result,
+)
 from node.dispatch.consumer import Grant
 from node.records.entries import LEASE_POSITIONS, Command
 from node.structures.ranges import Range
@@ -33,7 +40,7 @@ SOFT_MS = 1_000
 SOFT_RANGES_MAX = 1_000
 """Maximum ranges in a partition's soft leases, all of which may have to be written to the log in one turn."""
 
-HandOut = Callable[[str, str, int, list[tuple[int, int, int]]], None]
+DeliverLease = Callable[[str, str, int, list[tuple[int, int, int]]], None]
 """Delivers leased records, given (consumer id, subscription, lease id, runs)."""
 
 
@@ -45,7 +52,7 @@ class SoftLease:
     shared: SharedSubscription
     lease_ms: int
     leased_ms: int
-    left: int
+    unacked: int
     """The number of unacknowledged records."""
     lease_id: int = 0
     """0 until leadership is confirmed and the lease begins."""
@@ -59,12 +66,12 @@ class SoftLease:
 class SoftLeases:
     """Tracks the soft leases of one partition."""
 
-    def __init__(self, hand_out: HandOut) -> None:
-        self._hand_out = hand_out
+    def __init__(self, deliver_lease: DeliverLease) -> None:
+        self._deliver_lease = deliver_lease
         self._held: dict[int, SoftLease] = {}  # by lease id
         self._writing: dict[int, SoftLease] = {}  # by lease id; MAKE_DURABLE is in flight
-        self._asked: dict[int, list[SoftLease]] = {}  # by the id of the leadership check they wait for
-        self._questions = 0
+        self._unconfirmed: dict[int, list[SoftLease]] = {}  # by the id of the leadership check they wait for
+        self._last_check_id = 0
         self.clear()
 
     def clear(self) -> None:
@@ -75,7 +82,7 @@ class SoftLeases:
         """The log time at which the next lease must be made durable."""
         self._held.clear()
         self._writing.clear()
-        self._asked.clear()
+        self._unconfirmed.clear()
         self._ranges = 0  # total ranges in `_held`
         self._last_id = 0
         self._others = 0  # commands in flight other than leases and settlements
@@ -98,21 +105,21 @@ class SoftLeases:
     def records(self, subscription: str) -> int:
         """Return the number of a subscription's records in soft leases."""
         leases = (*self._held.values(), *self._writing.values())
-        return sum(lease.left for lease in leases if lease.grant.consumer.subscription == subscription)
+        return sum(lease.unacked for lease in leases if lease.grant.consumer.subscription == subscription)
 
     def holds(self, lease_id: int) -> bool:
         """Return whether `lease_id` is a soft lease that has not become durable yet."""
         return lease_id in self._held or lease_id in self._writing
 
-    def ask(self, leases: list[SoftLease]) -> int:
+    def add_unconfirmed(self, leases: list[SoftLease]) -> int:
         """Hold leases until a leadership check completes. Return an id for `pop_unconfirmed`."""
-        self._questions += 1
-        self._asked[self._questions] = leases
-        return self._questions
+        self._last_check_id += 1
+        self._unconfirmed[self._last_check_id] = leases
+        return self._last_check_id
 
-    def answered(self, question: int) -> list[SoftLease]:
+    def pop_unconfirmed(self, check_id: int) -> list[SoftLease]:
         """Remove and return the leases that waited for a leadership check, unless the term has ended."""
-        return self._asked.pop(question, [])
+        return self._unconfirmed.pop(check_id, [])
 
     def begin(self, lease: SoftLease) -> bool:
         """Start and deliver a soft lease. Return False, changing nothing, if it needs a LEASE command."""
@@ -124,56 +131,56 @@ class SoftLeases:
         lease.lease_id = self._last_id = max(self._last_id + 1, self.entry * LEASE_POSITIONS + ENTRY_RANGES_MAX)
         self._hold(lease)
         self.due_ms = lease.due_ms if self.due_ms is None else min(lease.due_ms, self.due_ms)
-        self._hand_out(grant.consumer.consumer_id, grant.consumer.subscription, lease.lease_id, runs)
+        self._deliver_lease(grant.consumer.consumer_id, grant.consumer.subscription, lease.lease_id, runs)
         return True
 
-    def settling(self, command: list[Any], waiter: Waiter) -> Iterable[Waiting]:
+    def split_ack(self, command: list[Any], waiter: Waiter) -> Iterable[QueuedCommand]:
         """Split an ACK into ACK_SOFT for soft leases and ACK for the rest. Other commands pass through."""
         if command[0] != Command.ACK or not self._held:
             return ((command, waiter),)
         kind, subscription, items = command
-        softly: list[LeaseItem] = []
+        soft_items: list[LeaseItem] = []
         others: list[LeaseItem] = []
         for item in items:
-            (softly if self._has(subscription, *item) else others).append(item)
-        if not softly:
+            (soft_items if self._covers(subscription, *item) else others).append(item)
+        if not soft_items:
             return ((command, waiter),)
-        told = together(2, waiter) if others else waiter
-        acked = [Command.ACK_SOFT, subscription, softly], partial(self._acked, softly, told)
-        return (acked, ([kind, subscription, others], told)) if others else (acked,)
+        on_result = combine_results(2, waiter) if others else waiter
+        acked = [Command.ACK_SOFT, subscription, soft_items], partial(self._on_acked, soft_items, on_result)
+        return (acked, ([kind, subscription, others], on_result)) if others else (acked,)
 
-    def in_order(self, commands: list[Waiting], stamp_ms: int) -> list[Waiting]:
+    def order_commands(self, commands: list[QueuedCommand], log_time_ms: int) -> list[QueuedCommand]:
         """Return a turn's commands, with MAKE_DURABLE inserted for soft leases that are due or may be affected."""
-        self._now_ms = stamp_ms
-        last = self._due(stamp_ms)
+        self._now_ms = log_time_ms
+        last = self._due(log_time_ms)
         for at, (command, waiter) in enumerate(commands):
-            if command[0] in SETTLING:
+            if command[0] in SETTLE_COMMANDS:
                 if self._held and command[0] != Command.ACK_SOFT:
                     last = max(last, *(item[0] for item in command[2] if item[0] in self._held), 0)
                 continue
             last = self._last_id
             if command[0] != Command.LEASE:
                 self._others += 1
-                commands[at] = command, partial(self._applied, waiter)
+                commands[at] = command, partial(self._on_applied, waiter)
         leases = sorted(lease_id for lease_id in self._held if lease_id <= last)
         if not leases:
             return commands
         acks = [each for each in commands if each[0][0] == Command.ACK_SOFT]
         others = [each for each in commands if each[0][0] != Command.ACK_SOFT]
-        return [*acks, *chain.from_iterable(map(self._write_down, leases)), *others]
+        return [*acks, *chain.from_iterable(map(self._make_durable, leases)), *others]
 
-    def _due(self, stamp_ms: int) -> int:
+    def _due(self, log_time_ms: int) -> int:
         """Return the highest lease id to make durable, or 0. Includes leases due soon, to batch writes."""
-        if self.due_ms is None or stamp_ms < self.due_ms:
+        if self.due_ms is None or log_time_ms < self.due_ms:
             return 0
-        soon_ms = stamp_ms + SOFT_MS // 2
+        soon_ms = log_time_ms + SOFT_MS // 2
         last = max((lease_id for lease_id, lease in self._held.items() if lease.due_ms <= soon_ms), default=0)
         self.due_ms = min(
             (lease.due_ms for lease_id, lease in self._held.items() if lease_id > last), default=None
         )
         return last
 
-    def _has(self, subscription: str, lease_id: int, first: int, last: int) -> bool:
+    def _covers(self, subscription: str, lease_id: int, first: int, last: int) -> bool:
         lease = self._held.get(lease_id)
         if lease is None or lease.grant.consumer.subscription != subscription:
             return False
@@ -184,63 +191,63 @@ class SoftLeases:
         self._held[lease.lease_id] = lease
         self._ranges += len(lease.grant.ranges)
 
-    def _let_go(self, lease_id: int) -> SoftLease:
+    def _remove(self, lease_id: int) -> SoftLease:
         lease = self._held.pop(lease_id)
         self._ranges -= len(lease.grant.ranges)
         if not self._held:
             self.due_ms = None
         return lease
 
-    def _acked(self, items: Iterable[LeaseItem], waiter: Waiter, result: Settled | PlaitError) -> None:
+    def _on_acked(self, items: Iterable[LeaseItem], waiter: Waiter, result: Settled | PlaitError) -> None:
         for lease_id, first, last in items if isinstance(result, Settled) else ():
             lease = self._held.get(lease_id)
             if lease is not None:  # otherwise MAKE_DURABLE is in flight and will release the reservation
-                settled = lease.shared.window.promised.remove(first, last)
+                settled = lease.shared.window.reserved.remove(first, last)
                 lease.grant.consumer.reserved -= settled
-                lease.left -= settled
-                if not lease.left:
-                    self._let_go(lease_id)
+                lease.unacked -= settled
+                if not lease.unacked:
+                    self._remove(lease_id)
         waiter(result)
 
-    def _write_down(self, lease_id: int) -> list[Waiting]:
-        lease = self._writing[lease_id] = self._let_go(lease_id)
+    def _make_durable(self, lease_id: int) -> list[QueuedCommand]:
+        lease = self._writing[lease_id] = self._remove(lease_id)
         consumer = lease.grant.consumer
-        whose = [Command.MAKE_DURABLE, consumer.subscription, consumer.consumer_id, lease.lease_ms]
-        commands = [[*whose, ranges, lease_id, lease.leased_ms] for ranges in _in_portions(lease)]
+        prefix = [Command.MAKE_DURABLE, consumer.subscription, consumer.consumer_id, lease.lease_ms]
+        commands = [[*prefix, ranges, lease_id, lease.leased_ms] for ranges in _split_ranges(lease)]
         last = commands.pop()  # the chunks are proposed together, so one result covers all
-        return [*((command, ignore_result) for command in commands), (last, partial(self._written, lease))]
+        return [*((command, ignore_result) for command in commands), (last, partial(self._on_durable, lease))]
 
-    def _written(self, lease: SoftLease, result: Any) -> None:
+    def _on_durable(self, lease: SoftLease, result: Any) -> None:
         """Release a lease's reservation once it is durable, or keep it soft if the proposal failed."""
         self._writing.pop(lease.lease_id, None)
         if isinstance(result, PlaitError):  # not proposed, or the term ended
             self._hold(lease)
             self.due_ms = self._now_ms + SOFT_MS
             return
-        consumer, promised = lease.grant.consumer, lease.shared.window.promised
-        consumer.reserved -= sum(promised.remove(first, last) for first, last in lease.grant.ranges)
+        consumer, reserved = lease.grant.consumer, lease.shared.window.reserved
+        consumer.reserved -= sum(reserved.remove(first, last) for first, last in lease.grant.ranges)
         for first, last in lease.grant.ranges:
             lease.shared.window.offer(first, last)
 
-    def _applied(self, waiter: Waiter, result: Any) -> None:
+    def _on_applied(self, waiter: Waiter, result: Any) -> None:
         self._others -= 1
         waiter(result)
 
 
-def _in_portions(lease: SoftLease) -> Iterator[list[Range]]:
+def _split_ranges(lease: SoftLease) -> Iterator[list[Range]]:
     """Split a lease's ranges, which acknowledgements may have fragmented, into chunks that fit one log entry."""
     shared, left = lease.shared, ENTRY_RANGES_MAX
-    portion: list[Range] = []
+    chunk: list[Range] = []
     for first, last in lease.grant.ranges:
-        while (cost := shared.costs(first, last)) > left:
-            if portion:
-                yield portion
-                portion, left = [], ENTRY_RANGES_MAX
-            elif (until := shared.stretch(first, left)) <= last:
+        while (cost := shared.cost(first, last)) > left:
+            if chunk:
+                yield chunk
+                chunk, left = [], ENTRY_RANGES_MAX
+            elif (until := shared.chunk_end(first, left)) <= last:
                 yield [(first, until - 1)]
                 first = until
             else:
                 break
-        portion.append((first, last))
+        chunk.append((first, last))
         left -= cost
-    yield portion
+    yield chunk

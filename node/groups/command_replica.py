@@ -14,7 +14,7 @@ import trio
 from node.records.entries import KIND_COMMANDS
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.group.driver import Group
-from replication.machine.interface import Become, Entry, Proposal, Range, Role, RoleChange, Steps
+from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange, Steps
 from replication.runtime.actor import Actor, Host, Promise
 
 COMMANDS_IN_FLIGHT = 4_096
@@ -23,7 +23,7 @@ COMMANDS_RETRY_AFTER_MS = 50
 """Retry delay suggested when too many commands are in flight."""
 
 
-class Commanded(Protocol):
+class CommandMachine(Protocol):
     """The state machine that a CommandReplica drives."""
 
     def apply_command(self, index: int, command: bytes) -> Any:
@@ -36,27 +36,27 @@ class Commanded(Protocol):
     def snapshot(self) -> bytes | Steps[bytes]:
         """Serialize the current state, optionally in steps."""
 
-    def restore(self, state: bytes) -> Become | Steps[Become]:
+    def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:
         """Decode a snapshot and return a function that installs it."""
 
 
-class CommandedReplica(Actor):
+class CommandReplica(Actor):
     """Proposes commands to a Raft group and applies the committed ones to a CommandMachine."""
 
     def __init__(
         self,
         host: Host,
         name: str,
-        machine: Commanded,
+        machine: CommandMachine,
         refusal: Callable[[str, Group | None], PlaitError],
-        standing_changed: Callable[[], None],
+        on_role_change: Callable[[], None],
     ) -> None:
         """`refusal(name, group)` builds the error for requests that arrive while this replica is not leading."""
         super().__init__(host, name)
         self.machine = machine
         self.group: Group | None = None
         self._refusal = refusal
-        self._standing_changed = standing_changed
+        self._on_role_change = on_role_change
         self.settled = trio.Event()  # set once the replica leads or is fenced
         self.failure = ""
         self.ready = False
@@ -72,7 +72,7 @@ class CommandedReplica(Actor):
         """Replicate and apply a command. The promise gets its result or its PlaitError."""
         promise: Promise[Any] = Promise()
         if not self.ready:
-            promise.reject(self._not_served())
+            promise.reject(self._not_leader_error())
         elif len(self._waiting) + len(self._mailbox) >= COMMANDS_IN_FLIGHT:
             promise.reject(
                 Overloaded(
@@ -86,19 +86,19 @@ class CommandedReplica(Actor):
         return promise
 
     @property
-    def under_way(self) -> list[bytes]:
+    def in_flight(self) -> list[bytes]:
         """The commands submitted to this replica that are not applied yet."""
         return [*(command for _, _, command in self._waiting), *(command for command, _ in self._mailbox)]
 
-    def confirmed(self) -> Promise[int]:
+    def read_index(self) -> Promise[int]:
         """Resolve once everything committed before this call is applied. Fails with NotLeader on a follower."""
         if not self.ready or self.group is None:
             promise: Promise[int] = Promise()
-            promise.reject(self._not_served())
+            promise.reject(self._not_leader_error())
             return promise
         return self.group.read_index()
 
-    def _not_served(self) -> PlaitError:
+    def _not_leader_error(self) -> PlaitError:
         return self._refusal(self.name, self.group)
 
     def handle(self, messages: list[tuple[bytes, Promise[Any]]]) -> None:
@@ -122,12 +122,12 @@ class CommandedReplica(Actor):
             except PlaitError as error:
                 result = error
             if self._waiting and self._waiting[0][0] == entry.index and entry.term == self._term:
-                self._waiting.popleft()[1].answer(result)
+                self._waiting.popleft()[1].complete(result)
 
     def snapshot(self) -> bytes | Steps[bytes]:
         return self.machine.snapshot()
 
-    def restore(self, state: bytes) -> Become | Steps[Become]:
+    def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:
         return self.machine.restore(state)
 
     def live_entries(self) -> Sequence[Range]:
@@ -142,7 +142,7 @@ class CommandedReplica(Actor):
             self._fail_waiting()
         if change.ready or change.role is Role.FENCED:
             self.settled.set()
-        self._standing_changed()
+        self._on_role_change()
 
     def stop(self) -> None:
         """Stop the actor. Queued commands fail with Unavailable and proposed ones with OutcomeUnknown."""

@@ -16,9 +16,9 @@ import trio
 from plait.wire.errors import PlaitError
 from replication.group.driver import Group
 from replication.machine.interface import Role
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.raft.follower_lag import Follower
+from replication.raft.follower_lag import FollowerStatus
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock
 
@@ -26,18 +26,18 @@ CHANNEL = "ending"
 """Peer channel for shutdown announcements."""
 HANDOVER_MS = 5_000
 """Time limit for transferring all leaderships at shutdown."""
-TELL_MS = 500
+ANNOUNCE_TIMEOUT_MS = 500
 """Time for peers to acknowledge the shutdown announcement."""
 TRANSFERS = 64
 """Maximum concurrent leadership transfers."""
-AGAIN_MS = 50
+RETRY_MS = 50
 """Delay after a round in which every transfer failed."""
 NS_PER_MS = 1_000_000
 
 _logger = structlog.get_logger("plait.node")
 
 
-class Handover:
+class ControlledShutdown:
     """Transfers leaderships at shutdown and tracks which peers are shutting down."""
 
     def __init__(self, clock: Clock, peers: Peers, groups: Callable[[], Iterable[Group]]) -> None:
@@ -45,79 +45,83 @@ class Handover:
         self._clock = clock
         self._peers = peers
         self._groups = groups
-        self._ending: dict[int, None] = {}
-        self._given: dict[int, int] = {}  # transfers offered, by node
-        self._tries: dict[int, int] = {}  # transfer attempts, by group
-        peers.serve(CHANNEL, self._told)
+        self._stopping_peers: dict[int, None] = {}
+        self._offers: dict[int, int] = {}  # transfers offered, by node
+        self._attempts: dict[int, int] = {}  # transfer attempts, by group
+        peers.serve(CHANNEL, self._on_announcement)
 
     def may_lead(self, node: int) -> bool:
         """Return whether a peer can take over leadership: it is up and not shutting down."""
-        return node not in self._ending and self._peers.is_up(node)
+        return node not in self._stopping_peers and self._peers.is_up(node)
 
     def node_changed(self, node: int) -> None:
         """Clear a peer's shutdown announcement when the peer goes down or comes back."""
-        self._ending.pop(node, None)
+        self._stopping_peers.pop(node, None)
 
-    def _told(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         _logger.info("node is about to end", node=node)
-        self._ending[node] = None
-        answer: Promise[Answer] = Promise()
-        answer.resolve(([], []))
-        return answer
+        self._stopping_peers[node] = None
+        response: Promise[Response] = Promise()
+        response.resolve(([], []))
+        return response
 
     async def run(self) -> None:
         """Transfer as many leaderships as possible within HANDOVER_MS."""
         for group in self._groups():
             group.retire()
-        led = len(self._led())
+        led = len(self._led_groups())
         if not led:
             return
-        began_ns = self._clock.monotonic_ns()
+        started_ns = self._clock.monotonic_ns()
         with trio.move_on_after(HANDOVER_MS / 1_000):
-            await self._tell()
-            while await self._hand_over_some():
+            await self._announce()
+            while await self._transfer_round():
                 pass
-        took_ms = (self._clock.monotonic_ns() - began_ns) // NS_PER_MS
-        _logger.info("leadership handed over", groups=led, left=len(self._led()), ms=took_ms)
+        took_ms = (self._clock.monotonic_ns() - started_ns) // NS_PER_MS
+        _logger.info("leadership handed over", groups=led, left=len(self._led_groups()), ms=took_ms)
 
-    async def _tell(self) -> None:
-        told = [self._peers.ask(node, CHANNEL, [], timeout_ms=TELL_MS) for node in self._peers.nodes_up()]
-        await _settled(told)
-
-    async def _hand_over_some(self) -> bool:
-        """Run one round of transfers and return whether another round may help."""
-        heirs = [
-            (group, heir)
-            for group in self._led()
-            if (heir := choose_heir(group, self.may_lead, self._given)) is not None
+    async def _announce(self) -> None:
+        announcements = [
+            self._peers.call(node, CHANNEL, [], timeout_ms=ANNOUNCE_TIMEOUT_MS) for node in self._peers.nodes_up()
         ]
-        if not heirs:
+        await _wait_all(announcements)
+
+    async def _transfer_round(self) -> bool:
+        """Run one round of transfers and return whether another round may help."""
+        successors = [
+            (group, successor)
+            for group in self._led_groups()
+            if (successor := choose_successor(group, self.may_lead, self._offers)) is not None
+        ]
+        if not successors:
             return False
-        heirs.sort(key=lambda pair: self._tries.get(pair[0].group, 0))
-        asked: list[Promise[None]] = []
-        for group, heir in heirs[:TRANSFERS]:
-            self._tries[group.group] = self._tries.get(group.group, 0) + 1
-            self._given[heir.node] = self._given.get(heir.node, 0) + 1
-            asked.append(group.transfer(heir.replica))
-        await _settled(asked)
-        if all(promise.error is not None for promise in asked):
-            await self._clock.sleep_until(self._clock.monotonic_ns() + AGAIN_MS * NS_PER_MS)
+        successors.sort(key=lambda pair: self._attempts.get(pair[0].group, 0))
+        transfers: list[Promise[None]] = []
+        for group, successor in successors[:TRANSFERS]:
+            self._attempts[group.group] = self._attempts.get(group.group, 0) + 1
+            self._offers[successor.node] = self._offers.get(successor.node, 0) + 1
+            transfers.append(group.transfer(successor.replica))
+        await _wait_all(transfers)
+        if all(promise.error is not None for promise in transfers):
+            await self._clock.sleep_until(self._clock.monotonic_ns() + RETRY_MS * NS_PER_MS)
         return True
 
-    def _led(self) -> list[Group]:
+    def _led_groups(self) -> list[Group]:
         """Return the groups that this node leads and that have another voter."""
         return [
             group for group in self._groups() if group.role is Role.LEADER and len(group.membership.voters) > 1
         ]
 
 
-def choose_heir(group: Group, may_lead: Callable[[int], bool], given: Mapping[int, int]) -> Follower | None:
+def choose_successor(
+    group: Group, may_lead: Callable[[int], bool], offers: Mapping[int, int]
+) -> FollowerStatus | None:
     """Choose a group's next leader, preferring caught-up voters and then the node with the fewest `offers`."""
-    able = [each for each in group.followers() if each.voter and may_lead(each.node)]
-    return min(able, key=lambda each: (not each.caught_up, given.get(each.node, 0), each.node), default=None)
+    eligible = [each for each in group.followers() if each.voter and may_lead(each.node)]
+    return min(eligible, key=lambda each: (not each.caught_up, offers.get(each.node, 0), each.node), default=None)
 
 
-async def _settled(promises: Iterable[Promise[Any]]) -> None:
+async def _wait_all(promises: Iterable[Promise[Any]]) -> None:
     for promise in promises:
         with suppress(PlaitError):
             await promise.wait()

@@ -12,24 +12,24 @@ from typing import Any
 
 import structlog
 
-from cluster.admission.disk_pressure import Scarcity, at_least
+from cluster.admission.disk_pressure import DiskPressure, at_least
 from cluster.admission.limits import NodePressure, Storage
 from cluster.admission.rates import NS_PER_MS
 from plait.wire.errors import BadRequest
 from replication.group.driver import Group
-from replication.peers.channels import Answer, Heard
+from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 
 CHANNEL = "space"
 """Peer channel for disk pressure reports."""
-TELL_MS = 1_000
+REPORT_TIMEOUT_MS = 1_000
 """Timeout and retry interval of a disk pressure report."""
 
 _logger = structlog.get_logger("plait.node")
 
 
-class Spaces:
+class DiskAlarms:
     """Broadcasts this node's disk pressure and records that of its peers."""
 
     def __init__(self, peers: Peers, pressure: NodePressure, changed: Callable[[], None]) -> None:
@@ -37,81 +37,81 @@ class Spaces:
         self._peers = peers
         self._pressure = pressure
         self._changed = changed
-        self._own = Scarcity()
-        self._told: dict[int, Storage] = {}
+        self._local = DiskPressure()
+        self._acknowledged: dict[int, Storage] = {}
         """The level that each peer last acknowledged."""
-        self._asked_ns: dict[int, int] = {}
+        self._sent_ns: dict[int, int] = {}
         """Send time of the unacknowledged report to each peer."""
-        peers.serve(CHANNEL, self._hear)
+        peers.serve(CHANNEL, self._on_report)
         peers.on_node.append(self._node_changed)
 
     @property
-    def is_short(self) -> bool:
+    def is_low(self) -> bool:
         """Whether this node is low on disk space."""
-        return self._own.degree != "none"
+        return self._local.level != "none"
 
-    def may_take(self, node: int) -> bool:
+    def has_space(self, node: int) -> bool:
         """Return whether a peer has no disk alarm."""
-        return node not in self._pressure.scarce
+        return node not in self._pressure.peer_disk_pressure
 
-    def look(self, now_ns: int, storage: Storage) -> None:
+    def update(self, now_ns: int, storage: Storage) -> None:
         """Record the local disk pressure and report it to peers that are out of date. Called periodically."""
-        if self._own.look(now_ns, storage):
-            _logger.info("disk space of this node changed", space=self._own.degree)
+        if self._local.update(now_ns, storage):
+            _logger.info("disk space of this node changed", space=self._local.level)
             self._changed()
-        if self._pressure.scarce:
+        if self._pressure.peer_disk_pressure:
             self._forget_removed()
         for node in self._peers.nodes_up():
-            asked_ns = self._asked_ns.get(node)
-            rested = asked_ns is None or now_ns - asked_ns >= TELL_MS * NS_PER_MS
-            if rested and self._told.get(node) != self._own.degree:
-                self._tell(node, now_ns)
+            sent_ns = self._sent_ns.get(node)
+            due = sent_ns is None or now_ns - sent_ns >= REPORT_TIMEOUT_MS * NS_PER_MS
+            if due and self._acknowledged.get(node) != self._local.level:
+                self._report(node, now_ns)
 
     def _forget_removed(self) -> None:
         known = self._peers.nodes_known()
-        for node in [node for node in self._pressure.scarce if node not in known]:
-            del self._pressure.scarce[node]
+        for node in [node for node in self._pressure.peer_disk_pressure if node not in known]:
+            del self._pressure.peer_disk_pressure[node]
             self._changed()
 
-    def _tell(self, node: int, now_ns: int) -> None:
-        self._asked_ns[node] = now_ns
-        degree = self._own.degree
-        asked = self._peers.ask(node, CHANNEL, [degree], timeout_ms=TELL_MS)
-        asked.then(partial(self._heard, node, degree))
+    def _report(self, node: int, now_ns: int) -> None:
+        self._sent_ns[node] = now_ns
+        level = self._local.level
+        pending = self._peers.call(node, CHANNEL, [level], timeout_ms=REPORT_TIMEOUT_MS)
+        pending.then(partial(self._on_acknowledged, node, level))
 
-    def _heard(self, node: int, degree: Storage, done: Promise[Heard]) -> None:
+    def _on_acknowledged(self, node: int, level: Storage, done: Promise[ReceivedResponse]) -> None:
         if done.error is None:  # otherwise `update` sends the report again
-            self._told[node] = degree
-            self._asked_ns.pop(node, None)
+            self._acknowledged[node] = level
+            self._sent_ns.pop(node, None)
 
-    def _hear(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        before = self._pressure.scarce.get(node, "none")
+    def _on_report(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        before = self._pressure.peer_disk_pressure.get(node, "none")
         match head:
             case ["none"]:
-                self._pressure.scarce.pop(node, None)
-            case ["low" | "critical" as degree]:
-                self._pressure.scarce[node] = degree
+                self._pressure.peer_disk_pressure.pop(node, None)
+            case ["low" | "critical" as level]:
+                self._pressure.peer_disk_pressure[node] = level
             case _:
                 raise BadRequest(f"unknown disk pressure level {head!r:.60} on channel {CHANNEL}")
         if head[0] != before:
             _logger.info("disk space of a node changed", node=node, space=head[0])
             self._changed()
-        answer: Promise[Answer] = Promise()
-        answer.resolve(([], ()))
-        return answer
+        response: Promise[Response] = Promise()
+        response.resolve(([], ()))
+        return response
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Schedule a new report to a peer that may have restarted. The peer's own last report stays valid."""
-        self._told.pop(node, None)
-        self._asked_ns.pop(node, None)
+        self._acknowledged.pop(node, None)
+        self._sent_ns.pop(node, None)
 
 
-def replicas_storage(group: Group, pressure: NodePressure) -> Storage:
+def quorum_disk_pressure(group: Group, pressure: NodePressure) -> Storage:
     """Return the lowest disk pressure level that a majority of the group's replicas do not exceed."""
     own = group.membership.members().get(group.replica, 0)
 
     def storage(node: int) -> Storage:
-        return pressure.storage if node == own else pressure.scarce.get(node, "none")
+        return pressure.storage if node == own else pressure.peer_disk_pressure.get(node, "none")
 
     if not group.has_quorum(lambda node: not at_least(storage(node), "critical")):
         return "critical"

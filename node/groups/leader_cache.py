@@ -9,7 +9,7 @@ from plait.wire.errors import NotLeader
 from replication.group.driver import Group
 
 
-class Leaders:
+class LeaderCache:
     """Tracks the last known leader of each Raft group, including groups with no local replica."""
 
     def __init__(
@@ -25,7 +25,7 @@ class Leaders:
         """Return a group's last known leader and term."""
         own = self._group_of(group)
         if own is not None and own.leader_node:
-            self._table.heard(group, Leader(own.leader_node, own.term))
+            self._table.record_hint(group, Leader(own.leader_node, own.term))
         return self._table.leader(group)
 
     def node(self, group: int) -> int:
@@ -37,20 +37,20 @@ class Leaders:
         """Return the other nodes that have a replica of the group, preferred leader first."""
         return [node for node in self._replicas_of(group) if node != self.node_id]
 
-    def refused(self, group: int, node: int, error: NotLeader) -> None:
+    def on_not_leader(self, group: int, node: int, error: NotLeader) -> None:
         """Update the cache from a NotLeader error and its leader hint."""
         term, leader = error.details.get("term", 0), error.details.get("leader", 0)
-        self.failed(group, node)
+        self.invalidate(group, node)
         if isinstance(term, int) and isinstance(leader, int) and leader and leader != node:
-            self._table.heard(group, Leader(leader, term))
+            self._table.record_hint(group, Leader(leader, term))
         elif leader == node:
-            self._table.proved(group, node, term)  # the node leads, but in a later term than requested
+            self._table.confirm(group, node, term)  # the node leads, but in a later term than requested
 
-    def failed(self, group: int, node: int) -> None:
+    def invalidate(self, group: int, node: int) -> None:
         """Invalidate the cached leader if it is `node`."""
         known = self._table.leader(group)
         if known is not None and known.node_id == node:
-            self._table.lost(group, known.term)
+            self._table.invalidate(group, known.term)
 
     def forget(self, group: int) -> None:
         """Remove a deleted group from the cache."""

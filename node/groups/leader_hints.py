@@ -6,11 +6,11 @@ from cluster.catalogue.machine import Catalogue
 from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
 
-NEVER_STARTS = 1 << 62
+REMOVED_INCARNATION = 1 << 62
 """Incarnation reported for a removed node, higher than any real one."""
 
 
-class Whereabouts:
+class LeaderHints:
     """Looks up leader addresses, replica nodes and node incarnations in the catalogue."""
 
     def __init__(self, catalogue: Catalogue) -> None:
@@ -32,7 +32,7 @@ class Whereabouts:
         if group is None or not group.failure:
             return self.not_leader(name, group)
         if len(self.nodes_of(group.group)) <= 1:
-            if group.ending:
+            if group.disk_failed:
                 return Unavailable(
                     f"{name} is unavailable until this node restarts: {group.failure}; nothing was done"
                 )
@@ -46,10 +46,10 @@ class Whereabouts:
         assignment = self._catalogue.assignment(group)
         if assignment is None:
             return []
-        voters = [each.node for each in assignment.wanted if each.votes]
+        voters = [each.node for each in assignment.target if each.votes]
         return list(dict.fromkeys([*voters, *(each.node for each in assignment.leaving)]))
 
-    def newest_start(self, node_id: int) -> int:
+    def min_live_incarnation(self, node_id: int) -> int:
         """Return the lowest incarnation of a node that can still have clients, or 0 for an unknown node.
 
         This is the current incarnation of a live node and the next incarnation of a dead one.
@@ -57,4 +57,4 @@ class Whereabouts:
         node = self._catalogue.node(node_id)
         if node is not None:
             return node.incarnation + node.dead
-        return NEVER_STARTS if self._catalogue.node_was_removed(node_id) else 0
+        return REMOVED_INCARNATION if self._catalogue.node_was_removed(node_id) else 0

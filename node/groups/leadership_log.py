@@ -20,7 +20,7 @@ NS_PER_MS = 1_000_000
 _logger = structlog.get_logger("plait.node")
 
 
-class Standings:
+class LeadershipLog:
     """Counts leadership changes for metrics and periodic log summaries."""
 
     def __init__(self, alone: Callable[[], bool]) -> None:
@@ -33,15 +33,15 @@ class Standings:
         self.fenced = 0
         """Total replicas taken out of service after a failure."""
         self._leads: dict[int, None] = {}
-        self._told = (0, 0)
-        self._told_ns = 0
+        self._reported = (0, 0)
+        self._reported_ns = 0
 
     @property
     def leads(self) -> int:
         """The number of groups that this node currently leads."""
         return len(self._leads)
 
-    def changed(self, group: Group, change: RoleChange) -> None:
+    def on_role_change(self, group: Group, change: RoleChange) -> None:
         """Record a replica's role change."""
         led, leads = group.group in self._leads, change.role is Role.LEADER and change.ready
         if change.role is Role.FENCED:
@@ -61,9 +61,9 @@ class Standings:
 
     def report(self, now_ns: int) -> None:
         """Log a summary of leadership changes, at most once per REPORT_MS."""
-        told = (self.gained, self.lost)
-        if self._alone() or told == self._told or now_ns - self._told_ns < REPORT_MS * NS_PER_MS:
+        totals = (self.gained, self.lost)
+        if self._alone() or totals == self._reported or now_ns - self._reported_ns < REPORT_MS * NS_PER_MS:
             return
-        gained, lost = self.gained - self._told[0], self.lost - self._told[1]
-        self._told, self._told_ns = told, now_ns
+        gained, lost = self.gained - self._reported[0], self.lost - self._reported[1]
+        self._reported, self._reported_ns = totals, now_ns
         _logger.info("leaderships changed", gained=gained, lost=lost, leads=self.leads)

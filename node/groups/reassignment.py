@@ -15,25 +15,25 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
-from cluster.model.commands import Command, Reassign, WentOver
+from cluster.model.commands import Command, CompleteReassignment, Reassign
 from cluster.placement.assignment import Assignment
 from replication.group.driver import Group
-from replication.raft.follower_lag import Follower
+from replication.raft.follower_lag import FollowerStatus
 from replication.runtime.actor import Actor, Host, Promise
 
 _logger = structlog.get_logger("plait.node")
 
-LOOK_AGAIN_MS = 100
+CHECK_INTERVAL_MS = 100
 """Interval between checks of unfinished reassignments."""
-RENEW_AGAIN_MS = 1_000
+REPLACE_RETRY_MS = 1_000
 """Interval between requests to replace a lost replica."""
-STEPS = 32
+GROUPS_PER_ROUND = 32
 """Maximum groups advanced per round."""
-NEARLY_ALL_ENTRIES = 1_024
+CAUGHT_UP_LAG_ENTRIES = 1_024
 """Maximum lag at which a learner that has reached its target index counts as caught up."""
 
 
-class Moving(Actor):
+class Reassigner(Actor):
     """Drives the membership changes of the groups this node leads. Idle while none are pending."""
 
     def __init__(
@@ -45,89 +45,89 @@ class Moving(Actor):
         self._node_id = node_id
         self._submit = submit
         self._led: dict[int, Group] = {}
-        self._open: dict[int, None] = {}  # groups whose membership may differ from their assignment
-        self._asked: dict[int, None] = {}  # groups with a step in flight
+        self._pending: dict[int, None] = {}  # groups whose membership may differ from their assignment
+        self._in_flight: dict[int, None] = {}  # groups with a step in flight
         self._lost: dict[int, int] = {}  # local replicas to replace, by group
-        self._newcomers: dict[int, Newcomers] = {}  # by group
+        self._learners: dict[int, LearnerTracker] = {}  # by group
 
-    def standing(self, group: Group, leads: bool) -> None:
+    def on_leadership(self, group: Group, leads: bool) -> None:
         """Record whether this node leads `group`, and request a replacement if its replica is lost."""
         if leads:
             self._led[group.group] = group
-            self.placed(group.group)
+            self.on_assignment(group.group)
         else:
             self._led.pop(group.group, None)
-            self._open.pop(group.group, None)
-            if self._newcomers.pop(group.group, None) is not None:
+            self._pending.pop(group.group, None)
+            if self._learners.pop(group.group, None) is not None:
                 group.pace(())
         if group.lost and group.group != METADATA_GROUP and self._lost.get(group.group) != group.replica:
             _logger.warning("replica is lost and asks for another in its place", group=group.group)
             self._lost[group.group] = group.replica
-            self._look_in(0)
+            self._schedule_in(0)
 
-    def placed(self, group: int) -> None:
+    def on_assignment(self, group: int) -> None:
         """Schedule a check of a group whose assignment may have changed."""
         if group in self._led:
-            self._open[group] = None
-            self._look_in(0)
+            self._pending[group] = None
+            self._schedule_in(0)
 
     def handle(self, messages: list[Any]) -> None:
         """Advance pending reassignments and replacements by one step."""
-        for number in list(self._newcomers):
+        for number in list(self._learners):
             if self._catalogue.assignment(number) is not None:
-                self._watch(self._led[number])
+                self._throttle_learners(self._led[number])
             else:  # the topic was deleted
-                del self._newcomers[number]
-        for group in [group for group in self._open if group not in self._asked][:STEPS]:
+                del self._learners[number]
+        for group in [group for group in self._pending if group not in self._in_flight][:GROUPS_PER_ROUND]:
             assignment, led = self._catalogue.assignment(group), self._led.get(group)
             if assignment is None or led is None:
-                self._open.pop(group, None)
-            elif self._is_there(led, assignment):
-                self._open.pop(group, None)
+                self._pending.pop(group, None)
+            elif self._matches_assignment(led, assignment):
+                self._pending.pop(group, None)
                 if not assignment.settled:
-                    self._ask(group, self._submit(WentOver(group, assignment.epoch, 0)), again=True)
+                    self._track(group, self._submit(CompleteReassignment(group, assignment.epoch, 0)), retry=True)
             else:
-                del self._open[group]  # move to the back, so a stuck group does not starve others
-                self._open[group] = None
+                del self._pending[group]  # move to the back, so a stuck group does not starve others
+                self._pending[group] = None
                 self._step(led, assignment)
-        for group in [group for group in self._lost if group not in self._asked][:STEPS]:
-            self._renew(group)
-        if self._open or self._newcomers:
-            self._look_in(LOOK_AGAIN_MS)
+        for group in [group for group in self._lost if group not in self._in_flight][:GROUPS_PER_ROUND]:
+            self._request_replacement(group)
+        if self._pending or self._learners:
+            self._schedule_in(CHECK_INTERVAL_MS)
         elif self._lost:
-            self._look_in(RENEW_AGAIN_MS)
+            self._schedule_in(REPLACE_RETRY_MS)
 
-    def _renew(self, group: int) -> None:
+    def _request_replacement(self, group: int) -> None:
         assignment, lost = self._catalogue.assignment(group), self._lost.pop(group)
         own = assignment.replica_on(self._node_id) if assignment is not None else None
         if assignment is None or own is None or own.replica != lost:
             return  # already replaced or unassigned
-        if len(assignment.wanted) + len(assignment.leaving) == 1:
+        if len(assignment.target) + len(assignment.leaving) == 1:
             return  # there is no other replica to recover from
         self._lost[group] = lost
-        if own in assignment.wanted:
-            places = [[node, int(votes)] for node, votes in assignment.places]
-            self._ask(group, self._submit(Reassign(group, assignment.epoch, places, [self._node_id], 0)))
+        if own in assignment.target:
+            places = [[node, int(votes)] for node, votes in assignment.placements]
+            self._track(group, self._submit(Reassign(group, assignment.epoch, places, [self._node_id], 0)))
 
-    def _watch(self, group: Group) -> None:
+    def _throttle_learners(self, group: Group) -> None:
         """Update the learners' progress and throttle those that are still catching up."""
-        newcomers = self._newcomers[group.group]
-        newcomers.look(group.followers())
-        group.pace(newcomers.on_their_way)
-        if not newcomers.on_their_way and group.group not in self._open:
-            del self._newcomers[group.group]
+        tracker = self._learners[group.group]
+        tracker.update(group.followers())
+        group.pace(tracker.catching_up)
+        if not tracker.catching_up and group.group not in self._pending:
+            del self._learners[group.group]
 
-    def _waits(self, group: Group, entering: Sequence[int]) -> bool:
+    def _is_catching_up(self, group: Group, entering: Sequence[int]) -> bool:
         """Track the `entering` replicas and return whether any of them is still catching up."""
         if not entering or group.group == METADATA_GROUP:  # the catalogue is small, and joining nodes need it
             return False
-        newcomers = self._newcomers.setdefault(group.group, Newcomers())
-        newcomers.add(entering)
-        self._watch(group)
-        return any(replica in newcomers.on_their_way for replica in entering)
+        tracker = self._learners.setdefault(group.group, LearnerTracker())
+        tracker.add(entering)
+        self._throttle_learners(group)
+        return any(replica in tracker.catching_up for replica in entering)
 
     @staticmethod
-    def _is_there(group: Group, assignment: Assignment) -> bool:
+    def _matches_assignment(group: Group, assignment: Assignment) -> bool:
         """Return whether the group's committed membership matches its assignment."""
         members = group.membership
         same = members.voters == assignment.voters and members.learners == assignment.learners
@@ -142,66 +142,66 @@ class Moving(Actor):
             replica: node for replica, node in {**voters, **learners}.items() if replica not in members.members()
         }
         if missing:  # add new replicas as learners first
-            self._ask(group.group, group.change_membership(members.voters, {**members.learners, **missing}))
+            self._track(group.group, group.change_membership(members.voters, {**members.learners, **missing}))
         entering = [*missing, *(replica for replica in members.learners if replica in voters)]
-        if not self._waits(group, entering) and not missing:  # if rejected, the next round retries
-            self._ask(group.group, group.change_membership(voters, learners))
+        if not self._is_catching_up(group, entering) and not missing:  # if rejected, the next round retries
+            self._track(group.group, group.change_membership(voters, learners))
 
-    def _ask(self, group: int, asked: Promise[Any], *, again: bool = False) -> None:
-        self._asked[group] = None
+    def _track(self, group: int, pending: Promise[Any], *, retry: bool = False) -> None:
+        self._in_flight[group] = None
 
         def done(_: Promise[Any]) -> None:
-            self._asked.pop(group, None)
-            if again and asked.error is not None and group in self._led:
-                self._open[group] = None
-                self._look_in(LOOK_AGAIN_MS)
+            self._in_flight.pop(group, None)
+            if retry and pending.error is not None and group in self._led:
+                self._pending[group] = None
+                self._schedule_in(CHECK_INTERVAL_MS)
 
-        asked.then(done)
+        pending.then(done)
 
-    def _look_in(self, wait_ms: int) -> None:
+    def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
-        wanted = (self._open or self._newcomers or self._lost) and not self.stopped
+        wanted = (self._pending or self._learners or self._lost) and not self.stopped
         if wanted and (self.alarm_ns is None or when_ns < self.alarm_ns):
             self.host.alarm(when_ns, self, None)
 
 
-class Newcomers:
+class LearnerTracker:
     """Tracks the catch-up of one group's learners in rounds, as in section 4.2.1 of the Raft thesis.
 
     Each round targets the leader's last index at the start of that round.
     """
 
     def __init__(self) -> None:
-        self._goals: dict[int, int | None] = {}  # target index by replica, None until known
-        self._arrived: dict[int, None] = {}
+        self._targets: dict[int, int | None] = {}  # target index by replica, None until known
+        self._caught_up: dict[int, None] = {}
 
     @property
-    def on_their_way(self) -> tuple[int, ...]:
+    def catching_up(self) -> tuple[int, ...]:
         """The learners that have not caught up yet."""
-        return tuple(self._goals)
+        return tuple(self._targets)
 
     def add(self, replicas: Iterable[int]) -> None:
         """Start tracking learners. Those already tracked keep their progress."""
         for replica in replicas:
-            if replica not in self._arrived:
-                self._goals.setdefault(replica, None)
+            if replica not in self._caught_up:
+                self._targets.setdefault(replica, None)
 
-    def look(self, followers: Iterable[Follower]) -> None:
+    def update(self, followers: Iterable[FollowerStatus]) -> None:
         """Update progress from the leader's view of its followers. Drop promoted and removed replicas."""
         known = {each.replica: each for each in followers if not each.voter}
-        for replica in [replica for replica in (*self._goals, *self._arrived) if replica not in known]:
-            self._goals.pop(replica, None)
-            self._arrived.pop(replica, None)
-        for replica, goal in list(self._goals.items()):
+        for replica in [replica for replica in (*self._targets, *self._caught_up) if replica not in known]:
+            self._targets.pop(replica, None)
+            self._caught_up.pop(replica, None)
+        for replica, target in list(self._targets.items()):
             follower = known[replica]
-            self._goals[replica] = goal = _next_goal(follower, goal)
-            if follower.index >= goal:
-                del self._goals[replica]
-                self._arrived[replica] = None
+            self._targets[replica] = target = _next_target(follower, target)
+            if follower.index >= target:
+                del self._targets[replica]
+                self._caught_up[replica] = None
 
 
-def _next_goal(follower: Follower, goal: int | None) -> int:
+def _next_target(follower: FollowerStatus, target: int | None) -> int:
     """Return a learner's target index, starting a new round if it reached the target but still lags."""
-    if goal is None or (follower.index >= goal and follower.lag_entries > NEARLY_ALL_ENTRIES):
+    if target is None or (follower.index >= target and follower.lag_entries > CAUGHT_UP_LAG_ENTRIES):
         return follower.index + follower.lag_entries
-    return goal
+    return target

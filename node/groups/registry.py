@@ -14,8 +14,8 @@ from typing import Protocol
 import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP
-from cluster.placement.assignment import FOUNDERS_MAX, Assignment, Replica
-from node.groups.leadership_log import Standings
+from cluster.placement.assignment import INITIAL_REPLICAS_MAX, Assignment, Replica
+from node.groups.leadership_log import LeadershipLog
 from replication.group.driver import Group
 from replication.machine.interface import StateMachine
 from replication.peers.peers import Peers
@@ -23,12 +23,12 @@ from replication.raft.membership import Membership
 from replication.raft.settings import RaftSettings
 from replication.runtime.actor import Host
 from replication.runtime.environment import Environment
-from replication.snapshots.receiver import Transfers
-from replication.snapshots.throttle import Pacing
+from replication.snapshots.receiver import SnapshotTransfers
+from replication.snapshots.throttle import Throttle
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
 
-FOUNDER = 0
+INITIAL_REPLICA = 0
 """Placeholder id for the replica that this node was assigned when the group was created."""
 _logger = structlog.get_logger("plait.node")
 
@@ -43,7 +43,7 @@ class Machine(StateMachine, Protocol):
         """Receive the Raft group. Called before any other method."""
 
 
-class Groups:
+class GroupRegistry:
     """Owns this node's Raft groups and connects them to storage and the peer links."""
 
     def __init__(
@@ -63,28 +63,28 @@ class Groups:
         self._store = store
         self._settings = settings
         self._peers = peers
-        self.pacing = Pacing(environment.clock, move_bytes_per_s)
-        self.snapshots = Transfers(
-            environment, peers, self._log_in_use, _group_of, pacing=self.pacing, is_paced=self._is_paced
+        self.throttle = Throttle(environment.clock, move_bytes_per_s)
+        self.snapshots = SnapshotTransfers(
+            environment, peers, self._log_in_use, _group_of, pacing=self.throttle, is_paced=self._is_throttled
         )
         self._in_use: dict[int, int] = {}  # log id of the open replica, by group
         self._replicas: dict[int, dict[int, None]] = {}  # replicas with a local log, by group
-        for group, replica in self.known():
+        for group, replica in self.stored_replicas():
             self._replicas.setdefault(group, {})[replica] = None
         self.opened: dict[int, Group] = {}
         """The open replicas, by group id."""
-        self.standings = Standings(alone=lambda: not peers.nodes_known())
+        self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
 
-    def known(self) -> list[tuple[int, int]]:
+    def stored_replicas(self) -> list[tuple[int, int]]:
         """Return (group id, replica id or INITIAL_REPLICA) for each local log."""
-        return sorted(_taken_apart(log) for log in self._store.groups())
+        return sorted(_split_log_id(log) for log in self._store.groups())
 
     def log_of(self, group: int, replica: int) -> GroupLog:
         """Return a replica's log, creating it if needed (the node may have crashed just after the assignment)."""
-        number = _log_number(group, replica)
+        number = _log_id(group, replica)
         if self._store.has(number):
             return self._store.log(number)
-        self._replicas.setdefault(group, {})[_taken_apart(number)[1]] = None
+        self._replicas.setdefault(group, {})[_split_log_id(number)[1]] = None
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
@@ -111,33 +111,33 @@ class Groups:
             self._peers,
             self.snapshots,
             self._settings,
-            self.standings.changed,
-            self.pacing,
+            self.leadership_log.on_role_change,
+            self.throttle,
         )
         machine.driven_by(opened)
-        self._in_use[group] = _log_number(group, replica)
+        self._in_use[group] = _log_id(group, replica)
         self.opened[group] = opened
         await opened.open(members, eager=eager)
         if not opened.stopped:
             self._peers.add(opened)
 
-    def leave(self, group: int) -> None:
+    def unregister(self, group: int) -> None:
         """Unregister a group's open replica and keep its data."""
         self._peers.remove(group)
         self._in_use.pop(group, None)
         self.opened.pop(group, None)
-        self.standings.forget(group)
+        self.leadership_log.forget(group)
 
     def drop(self, group: int, replica: int) -> None:
         """Unregister a replica and delete its data. `replica` may be INITIAL_REPLICA."""
-        number = _log_number(group, replica)
+        number = _log_id(group, replica)
         if self._in_use.get(group) == number:
-            self.leave(group)
-        self._replicas.get(group, {}).pop(_taken_apart(number)[1], None)
+            self.unregister(group)
+        self._replicas.get(group, {}).pop(_split_log_id(number)[1], None)
         if self._store.has(number):  # there is no log if the topic was deleted before it was opened
-            self._store.delete(number, partial(_dropped, group))
+            self._store.delete(number, partial(_on_dropped, group))
 
-    def _is_paced(self, group: int, node: int) -> bool:
+    def _is_throttled(self, group: int, node: int) -> bool:
         """Return whether replication of `group` to `node` is throttled because that replica is new."""
         opened = self.opened.get(group)
         if opened is None:
@@ -149,27 +149,27 @@ class Groups:
         return self._store.log(number) if number is not None and self._store.has(number) else None
 
 
-def founding_members(assignment: Assignment, replica: Replica) -> Membership | None:
+def initial_membership(assignment: Assignment, replica: Replica) -> Membership | None:
     """Return a group's initial membership, or None for a later replica, which learns it from the leader."""
-    if not assignment.is_founder(replica.replica):
+    if not assignment.is_initial(replica.replica):
         return None
-    voters = {each.replica: each.node for each in assignment.founders if each.votes}
-    learners = {each.replica: each.node for each in assignment.founders if not each.votes}
+    voters = {each.replica: each.node for each in assignment.initial if each.votes}
+    learners = {each.replica: each.node for each in assignment.initial if not each.votes}
     return Membership(voters, learners)
 
 
-def _log_number(group: int, replica: int) -> int:
-    return group if group == METADATA_GROUP or replica <= FOUNDERS_MAX else replica << GROUP_BITS | group
+def _log_id(group: int, replica: int) -> int:
+    return group if group == METADATA_GROUP or replica <= INITIAL_REPLICAS_MAX else replica << GROUP_BITS | group
 
 
-def _taken_apart(log: int) -> tuple[int, int]:
+def _split_log_id(log: int) -> tuple[int, int]:
     return log & ((1 << GROUP_BITS) - 1), log >> GROUP_BITS
 
 
 def _group_of(log: GroupLog) -> int:
-    return _taken_apart(log.group)[0]
+    return _split_log_id(log.group)[0]
 
 
-def _dropped(group: int, error: Exception | None) -> None:
+def _on_dropped(group: int, error: Exception | None) -> None:
     if error is not None:
         _logger.error("group's data could not be deleted", group=group, error=str(error))

@@ -17,7 +17,7 @@ import structlog
 
 from node.metadata.identity import NodeIdentity
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock
@@ -26,17 +26,17 @@ _logger = structlog.get_logger("plait.node")
 
 CHANNEL = "founding"
 """Peer channel for bootstrap requests."""
-ASK_MS = 2_000
-AGAIN_MS = 200
+REQUEST_TIMEOUT_MS = 2_000
+RETRY_MS = 200
 """Delay between rounds of bootstrap requests."""
-COMPLAIN_MS = 5_000
+WARN_INTERVAL_MS = 5_000
 """Interval between warnings about missing nodes."""
 
-Said = tuple[int, dict[int, int]]
+BootstrapResponse = tuple[int, dict[int, int]]
 """A node's disk id and the founders it knows, as {node id: disk id}."""
 
 
-class Founding:
+class ClusterBootstrap:
     """Runs the bootstrap protocol, and answers other nodes' requests from `identity`."""
 
     def __init__(self, identity: NodeIdentity, nodes: Sequence[int], peers: Peers, clock: Clock) -> None:
@@ -45,7 +45,7 @@ class Founding:
         self._others = [node for node in nodes if node != identity.node_id]
         self._peers = peers
         self._clock = clock
-        peers.serve(CHANNEL, self._answer)
+        peers.serve(CHANNEL, self._serve)
 
     async def agree(self) -> dict[int, int]:
         """Return the founders as {node id: disk id}, once all members respond or one already knows them.
@@ -53,46 +53,46 @@ class Founding:
         Raises AlreadyExists if the cluster knows this node with another disk, and BadRequest if the member lists
         differ.
         """
-        mine = self.identity
-        said: dict[int, Said] = {}
-        complain_ns = self._clock.monotonic_ns() + COMPLAIN_MS * 1_000_000
-        while len(said) < len(self._others):
-            await self._ask_others(said)
-            for node, (_, founders) in said.items():
-                _check(mine, node, founders, self._nodes)
-            known = next((founders for _, founders in said.values() if founders), None)
+        identity = self.identity
+        responses: dict[int, BootstrapResponse] = {}
+        next_warning_ns = self._clock.monotonic_ns() + WARN_INTERVAL_MS * 1_000_000
+        while len(responses) < len(self._others):
+            await self._poll_peers(responses)
+            for node, (_, founders) in responses.items():
+                _check_founders(identity, node, founders, self._nodes)
+            known = next((founders for _, founders in responses.values() if founders), None)
             if known is not None:
                 return known
-            missing = [node for node in self._others if node not in said]
+            missing = [node for node in self._others if node not in responses]
             now_ns = self._clock.monotonic_ns()
-            if missing and now_ns >= complain_ns:
-                complain_ns = now_ns + COMPLAIN_MS * 1_000_000
+            if missing and now_ns >= next_warning_ns:
+                next_warning_ns = now_ns + WARN_INTERVAL_MS * 1_000_000
                 _logger.warning("waiting for all nodes, to found the cluster", missing=missing)
             if missing:
-                await self._clock.sleep_until(now_ns + AGAIN_MS * 1_000_000)
-        return {mine.node_id: mine.disk, **{node: disk for node, (disk, _) in sorted(said.items())}}
+                await self._clock.sleep_until(now_ns + RETRY_MS * 1_000_000)
+        return {identity.node_id: identity.disk, **{node: disk for node, (disk, _) in sorted(responses.items())}}
 
-    async def _ask_others(self, said: dict[int, Said]) -> None:
-        asked = {
-            node: self._peers.ask(node, CHANNEL, [self.identity.disk], timeout_ms=ASK_MS)
+    async def _poll_peers(self, responses: dict[int, BootstrapResponse]) -> None:
+        pending = {
+            node: self._peers.call(node, CHANNEL, [self.identity.disk], timeout_ms=REQUEST_TIMEOUT_MS)
             for node in self._others  # ask all again, as one may have completed the bootstrap
         }
-        for node, promise in asked.items():
+        for node, promise in pending.items():
             try:
                 head, _ = await promise.wait()
             except PlaitError:
                 continue  # the node is not reachable yet
             disk, founders = head
-            said[node] = disk, dict(founders)
+            responses[node] = disk, dict(founders)
 
-    def _answer(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        promise: Promise[Answer] = Promise()
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        promise: Promise[Response] = Promise()
         founders = [list(each) for each in sorted(self.identity.founders.items())]
         promise.resolve(([self.identity.disk, founders], []))
         return promise
 
 
-def _check(mine: NodeIdentity, node: int, founders: dict[int, int], nodes: Sequence[int]) -> None:
+def _check_founders(identity: NodeIdentity, node: int, founders: dict[int, int], nodes: Sequence[int]) -> None:
     """Raise if the founders reported by `node` conflict with this node's member list or disk."""
     if not founders:
         return
@@ -102,9 +102,9 @@ def _check(mine: NodeIdentity, node: int, founders: dict[int, int], nodes: Seque
             f"configured with {list(nodes)}; give all nodes the same list, and start nodes from a former "
             "cluster with an empty data directory"
         )
-    if founders[mine.node_id] != mine.disk:
+    if founders[identity.node_id] != identity.disk:
         raise AlreadyExists(
-            f"node {node} knows node {mine.node_id} with another data directory, whose votes and "
+            f"node {node} knows node {identity.node_id} with another data directory, whose votes and "
             "messages are missing from this one; restore that directory or, if you need none of the "
             "cluster's data, empty the data directories of all nodes"
         )

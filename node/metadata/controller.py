@@ -14,19 +14,19 @@ from typing import Any
 import structlog
 
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
-from cluster.model.commands import Command, Declare, Reassign, RemoveNode
+from cluster.model.commands import Command, Reassign, RemoveNode, SetLiveness
 from cluster.model.nodes import Node
-from cluster.placement.assignment import Assignment, Place
-from cluster.placement.rebalance import Fleet, improved, is_hopeless, metadata_places
+from cluster.placement.assignment import Assignment, Placement
+from cluster.placement.rebalance import ClusterLoad, is_obsolete, plan_metadata_reassignment, plan_reassignment
 from replication.runtime.actor import Actor, Host, Promise
 
 _logger = structlog.get_logger("plait.controller")
 
-LOOK_GROUPS = 200
+SCAN_GROUPS = 200
 """Maximum groups examined per round."""
-LOOK_MS = 50
+SCAN_INTERVAL_MS = 50
 """Interval between rounds while there is work."""
-WATCH_MS = 500
+LIVENESS_INTERVAL_MS = 500
 """Interval between checks of unreachable nodes and unfinished reassignments."""
 COMMANDS_MAX = 32
 """Maximum controller commands in flight."""
@@ -58,136 +58,136 @@ class Controller(Actor):
         self._submit = submit
         self._settings = settings
         self._leads = False
-        self._under_way = 0
-        self._silent: dict[int, int] = {}  # monotonic ns at which each node became unreachable
-        self._left: Iterator[tuple[int, Assignment]] | None = None  # groups remaining in this scan
-        self._again = False  # the cluster changed after the scan began
+        self._in_flight = 0
+        self._unreachable: dict[int, int] = {}  # monotonic ns at which each node became unreachable
+        self._unscanned: Iterator[tuple[int, Assignment]] | None = None  # groups remaining in this scan
+        self._rescan = False  # the cluster changed after the scan began
 
-    def standing(self, leads: bool) -> None:
+    def on_leadership(self, leads: bool) -> None:
         """Restart or stop the controller when this node gains or loses the catalogue's leadership."""
         self._leads = leads
-        self._silent.clear()
-        self._left = None
-        self.look()
+        self._unreachable.clear()
+        self._unscanned = None
+        self.reconcile()
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Schedule a new scan of all groups."""
-        self._again = True
+        self._rescan = True
         if self._leads:
-            self._look_in(0)
+            self._schedule_in(0)
 
     def handle(self, messages: list[Any]) -> None:
         """Check node liveness and the next chunk of groups, and submit the resulting commands."""
         if not self._leads or not self._catalogue.cluster_id:
             return
         now_ns = self.host.clock.monotonic_ns()
-        self._watch(now_ns)
-        if len(self._catalogue.nodes()) > 1 and self._under_way == 0:
-            self._look_at_groups()
-        if self._left is not None or self._again or self._under_way:
-            self._look_in(LOOK_MS)
-        elif self._silent or self._catalogue.assignments.unsettled:
-            self._look_in(WATCH_MS)
+        self._check_nodes(now_ns)
+        if len(self._catalogue.nodes()) > 1 and self._in_flight == 0:
+            self._scan_groups()
+        if self._unscanned is not None or self._rescan or self._in_flight:
+            self._schedule_in(SCAN_INTERVAL_MS)
+        elif self._unreachable or self._catalogue.assignments.unsettled:
+            self._schedule_in(LIVENESS_INTERVAL_MS)
 
     # Nodes
 
-    def _watch(self, now_ns: int) -> None:
+    def _check_nodes(self, now_ns: int) -> None:
         """Declare nodes dead or alive, and remove leaving nodes that hold no more replicas."""
-        for node_id in [node_id for node_id in self._silent if self._catalogue.node(node_id) is None]:
-            del self._silent[node_id]
+        for node_id in [node_id for node_id in self._unreachable if self._catalogue.node(node_id) is None]:
+            del self._unreachable[node_id]
         for node in self._catalogue.nodes():
             is_dead = self._is_dead(node, now_ns)
             if node.state == "leaving" and not self._catalogue.assignments.replicas_on(node.node_id):
                 _logger.info("node is removed", node=node.node_id, name=node.name)
-                self._ask(RemoveNode(node.node_id, 0))
+                self._propose(RemoveNode(node.node_id, 0))
             elif is_dead != node.dead and node.incarnation:
                 _logger.warning("node is dead" if is_dead else "node is back", node=node.node_id, name=node.name)
-                self._ask(Declare(node.node_id, node.incarnation, is_dead, 0))
+                self._propose(SetLiveness(node.node_id, node.incarnation, is_dead, 0))
 
     def _is_dead(self, node: Node, now_ns: int) -> bool:
         if self._is_up(node.node_id):
-            self._silent.pop(node.node_id, None)
+            self._unreachable.pop(node.node_id, None)
             return False
-        since_ns = self._silent.setdefault(node.node_id, now_ns)
+        since_ns = self._unreachable.setdefault(node.node_id, now_ns)
         return node.dead or now_ns - since_ns >= self._dead_after_ms() * 1_000_000
 
     def _dead_after_ms(self) -> int:
-        told = self._settings.dead_after_ms
-        return told if told is not None else self._catalogue.settings.dead_after_s * 1_000
+        override_ms = self._settings.dead_after_ms
+        return override_ms if override_ms is not None else self._catalogue.settings.dead_after_s * 1_000
 
     # Groups
 
-    def _look_at_groups(self) -> None:
+    def _scan_groups(self) -> None:
         catalogue = self._catalogue
-        if self._left is None:
-            if not self._again:
+        if self._unscanned is None:
+            if not self._rescan:
                 return
-            self._again = False
-            self._left = iter(list(catalogue.assignments.items()))
-            self._look_at_moves()
+            self._rescan = False
+            self._unscanned = iter(list(catalogue.assignments.items()))
+            self._redirect_stuck_moves()
         fleet = self._fleet()
-        room = catalogue.settings.moves - len(catalogue.assignments.unsettled)
-        for _ in range(LOOK_GROUPS):
-            group, _former = next(self._left, (None, None))
+        moves_left = catalogue.settings.moves - len(catalogue.assignments.unsettled)
+        for _ in range(SCAN_GROUPS):
+            group, _former = next(self._unscanned, (None, None))
             if group is None:
-                self._left = None
+                self._unscanned = None
                 return
-            if room <= 0 or self._under_way >= COMMANDS_MAX:
-                self._left, self._again = None, True
+            if moves_left <= 0 or self._in_flight >= COMMANDS_MAX:
+                self._unscanned, self._rescan = None, True
                 return
-            room -= self._improve(group, fleet)
+            moves_left -= self._rebalance(group, fleet)
 
-    def _look_at_moves(self) -> None:
+    def _redirect_stuck_moves(self) -> None:
         """Redirect reassignments that cannot finish because a target node has died."""
         fleet = self._fleet()
         for group in list(self._catalogue.assignments.unsettled):
             assignment = self._catalogue.assignment(group)
-            if assignment is None or self._under_way >= COMMANDS_MAX:
+            if assignment is None or self._in_flight >= COMMANDS_MAX:
                 continue
-            places = self._better_places(group, assignment, fleet)
-            if places is not None and is_hopeless(assignment, places, fleet):
+            places = self._better_placement(group, assignment, fleet)
+            if places is not None and is_obsolete(assignment, places, fleet):
                 self._reassign(group, assignment, places)
 
-    def _improve(self, group: int, fleet: Fleet) -> bool:
+    def _rebalance(self, group: int, fleet: ClusterLoad) -> bool:
         assignment = self._catalogue.assignment(group)
         if assignment is None or not assignment.settled:
             return False
-        places = self._better_places(group, assignment, fleet)
+        places = self._better_placement(group, assignment, fleet)
         if places is not None:
             self._reassign(group, assignment, places)
         return places is not None
 
-    def _better_places(self, group: int, assignment: Assignment, fleet: Fleet) -> list[Place] | None:
+    def _better_placement(self, group: int, assignment: Assignment, fleet: ClusterLoad) -> list[Placement] | None:
         if group == METADATA_GROUP:
-            return metadata_places(assignment, fleet)
+            return plan_metadata_reassignment(assignment, fleet)
         found = self._catalogue.partition_of(group)
-        return improved(assignment, found[0].settings.replicas, fleet) if found is not None else None
+        return plan_reassignment(assignment, found[0].settings.replicas, fleet) if found is not None else None
 
-    def _reassign(self, group: int, assignment: Assignment, places: list[Place]) -> None:
+    def _reassign(self, group: int, assignment: Assignment, places: list[Placement]) -> None:
         _logger.info("group is assigned anew", group=group, nodes=[place.node for place in places])
-        self._ask(Reassign(group, assignment.epoch, [[node, int(votes)] for node, votes in places], [], 0))
+        self._propose(Reassign(group, assignment.epoch, [[node, int(votes)] for node, votes in places], [], 0))
 
-    def _fleet(self) -> Fleet:
+    def _fleet(self) -> ClusterLoad:
         catalogue = self._catalogue
         nodes = catalogue.nodes()
         up = [node.node_id for node in nodes if self._is_up(node.node_id)]
-        return Fleet(nodes, catalogue.assignments.sites(nodes), up, catalogue.settings.default_replicas)
+        return ClusterLoad(nodes, catalogue.assignments.node_loads(nodes), up, catalogue.settings.default_replicas)
 
     # Commands
 
-    def _ask(self, command: Command) -> None:
-        self._under_way += 1
+    def _propose(self, command: Command) -> None:
+        self._in_flight += 1
 
-        def done(asked: Promise[Any]) -> None:
-            self._under_way -= 1
-            if asked.error is not None:
-                self._again = True
+        def done(pending: Promise[Any]) -> None:
+            self._in_flight -= 1
+            if pending.error is not None:
+                self._rescan = True
             if self._leads:
-                self._look_in(LOOK_MS)
+                self._schedule_in(SCAN_INTERVAL_MS)
 
         self._submit(command).then(done)
 
-    def _look_in(self, wait_ms: int) -> None:
+    def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
         if not self.stopped and (self.alarm_ns is None or when_ns < self.alarm_ns):
             self.host.alarm(when_ns, self, None)

@@ -9,36 +9,36 @@ from __future__ import annotations
 from typing import Any
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.commands import RegisterNode, UseFeatures, decode_command, encode_command
-from cluster.model.features import AGREED_FEATURE
-from node.groups.command_replica import CommandedReplica
+from cluster.model.commands import ActivateFeatures, RegisterNode, decode_command, encode_command
+from cluster.model.features import ACTIVATION_FEATURE
+from node.groups.command_replica import CommandReplica
 from replication.runtime.actor import Actor, Host
 
-LOOK_AGAIN_MS = 50
+CHECK_INTERVAL_MS = 50
 """Interval between checks until the new feature level is committed."""
 
 
-class Upgrading(Actor):
+class FeatureUpgrader(Actor):
     """Proposes feature level upgrades. Stateless, and active only on the catalogue's leader."""
 
-    def __init__(self, host: Host, catalogue: Catalogue, replica: CommandedReplica) -> None:
+    def __init__(self, host: Host, catalogue: Catalogue, replica: CommandReplica) -> None:
         """`replica` is the local replica of the catalogue."""
         super().__init__(host, "upgrading")
         self._catalogue = catalogue
         self._replica = replica
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Schedule a check after the cluster's nodes or the catalogue's leader have changed."""
         if self._replica.ready and not self._scheduled:
             self.post(None, always=True)
 
     def handle(self, messages: list[Any]) -> None:
         """Propose the highest feature level that all nodes support, unless it is already active."""
-        known = self._catalogue.features_known
-        if not self._replica.ready or known < AGREED_FEATURE or known <= self._catalogue.features_used:
+        known = self._catalogue.features_supported
+        if not self._replica.ready or known < ACTIVATION_FEATURE or known <= self._catalogue.features_used:
             return
         # An older node cannot apply UseFeatures, so never propose it while a registration is in flight.
-        under_way = map(decode_command, self._replica.under_way)
-        if not any(isinstance(command, RegisterNode | UseFeatures) for command in under_way):
-            self._replica.submit(encode_command(UseFeatures(known, self.host.clock.wall_ms())))
-        self.host.alarm(self.host.clock.monotonic_ns() + LOOK_AGAIN_MS * 1_000_000, self, None)
+        in_flight = map(decode_command, self._replica.in_flight)
+        if not any(isinstance(command, RegisterNode | ActivateFeatures) for command in in_flight):
+            self._replica.submit(encode_command(ActivateFeatures(known, self.host.clock.wall_ms())))
+        self.host.alarm(self.host.clock.monotonic_ns() + CHECK_INTERVAL_MS * 1_000_000, self, None)

@@ -18,7 +18,7 @@ import cbor2
 import trio
 
 from plait.wire.errors import StorageDamaged
-from replication.peers.incarnations import Life, remembered
+from replication.peers.incarnations import Incarnation, trim_history
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Disk, Environment, File
 
@@ -33,14 +33,14 @@ COPY_BYTES = 16 << 10
 _FORMAT = 3
 _FIRST_FIELDS = 4
 _CRC = Struct(">I")
-_NEW = ".tmp"
+_TEMP_SUFFIX = ".tmp"
 
 
 @dataclass(frozen=True, slots=True)
-class Meeting:
+class PeerContact:
     """The incarnations of this node and a peer when they last connected."""
 
-    life: Life
+    incarnation: Incarnation
     """The peer's incarnation."""
     start: int
     """This node's start count."""
@@ -57,27 +57,33 @@ class NodeIdentity:
     """Number of starts with this data directory. Never decreases."""
     founders: Mapping[int, int] = field(default_factory=dict)
     """Disk id of each node that bootstrapped the cluster. Empty until the bootstrap completes."""
-    past: Mapping[int, int] = field(default_factory=dict)
+    start_nonces: Mapping[int, int] = field(default_factory=dict)
     """The random nonce of each recent start, by start number."""
-    met: Mapping[int, Meeting] = field(default_factory=dict)
+    contacts: Mapping[int, PeerContact] = field(default_factory=dict)
     """The latest contact with each peer, by node id."""
     cluster: str = ""
     """The cluster name used between peers, or empty if not known yet."""
     addresses: Mapping[int, str] = field(default_factory=dict)
     """The last known "host:port" of each peer, used to reconnect after a restart."""
 
-    def started(self, mark: int) -> NodeIdentity:
+    def started(self, nonce: int) -> NodeIdentity:
         """Return the identity for the next start, recording its random nonce."""
         number = self.starts + 1
-        needed = {meeting.start for meeting in self.met.values()}
-        return replace(self, starts=number, past=remembered({**self.past, number: mark}, needed))
+        needed = {contact.start for contact in self.contacts.values()}
+        return replace(
+            self, starts=number, start_nonces=trim_history({**self.start_nonces, number: nonce}, needed)
+        )
 
-    def having_met(self, node: int, life: Life) -> NodeIdentity:
+    def with_contact(self, node: int, incarnation: Incarnation) -> NodeIdentity:
         """Return the identity with a peer's incarnation recorded, unless a later one is already known."""
-        known = self.met.get(node)
-        if known is not None and life != known.life and not life.is_behind(known.life):
+        known = self.contacts.get(node)
+        if (
+            known is not None
+            and incarnation != known.incarnation
+            and not incarnation.can_follow(known.incarnation)
+        ):
             return self
-        return replace(self, met={**self.met, node: Meeting(life, self.starts)})
+        return replace(self, contacts={**self.contacts, node: PeerContact(incarnation, self.starts)})
 
     @property
     def cluster_id(self) -> str:
@@ -95,19 +101,19 @@ class IdentityFile:
         self._environment = environment
         self._lock = trio.Lock()
 
-    async def change(self, changed: Callable[[NodeIdentity], NodeIdentity]) -> NodeIdentity:
+    async def update(self, update: Callable[[NodeIdentity], NodeIdentity]) -> NodeIdentity:
         """Replace the identity with `update(identity)` and sync it to disk. Raises OSError."""
         async with self._lock:
-            identity = changed(self.identity)
+            identity = update(self.identity)
             if identity != self.identity:
                 write = partial(write_identity, self._environment.disk, identity)
                 await self._environment.tasks.offload("identity", write)
                 self.identity = identity
         return self.identity
 
-    async def met(self, node: int, life: Life) -> None:
+    async def record_contact(self, node: int, incarnation: Incarnation) -> None:
         """Persist a peer's incarnation. Raises OSError."""
-        await self.change(lambda identity: identity.having_met(node, life))
+        await self.update(lambda identity: identity.with_contact(node, incarnation))
 
 
 def read_identity(disk: Disk) -> NodeIdentity | None:
@@ -133,40 +139,40 @@ def write_identity(disk: Disk, identity: NodeIdentity) -> None:
     """Write and sync both copies (blocking). On OSError, an existing identity stays readable."""
     present = [name for name in disk.list("") if name in FILES]
     body = _encode(identity)
-    for name in sorted(FILES, key=lambda name: _is_good(disk, name)):  # bad copy first, so one is always valid
+    for name in sorted(FILES, key=lambda name: _is_valid(disk, name)):  # bad copy first, so one is always valid
         if name in present:
             file = disk.open(name)
             try:
-                _fill(file, body)
+                _write_copy(file, body)
             finally:
                 file.close()
         else:
-            _begin(disk, name, body)
+            _create_copy(disk, name, body)
 
 
-def _begin(disk: Disk, name: str, body: bytes) -> None:
+def _create_copy(disk: Disk, name: str, body: bytes) -> None:
     """Create a missing copy atomically, by renaming a temporary file."""
-    draft = name + _NEW
+    temp_name = name + _TEMP_SUFFIX
     with contextlib.suppress(FileNotFoundError):
-        disk.unlink(draft)
-    file = disk.create(draft, COPY_BYTES)
+        disk.unlink(temp_name)
+    file = disk.create(temp_name, COPY_BYTES)
     try:
-        _fill(file, body)
+        _write_copy(file, body)
     finally:
         file.close()
-    disk.rename(draft, name)
+    disk.rename(temp_name, name)
     disk.sync_folder("")
 
 
-def _fill(file: File, body: bytes) -> None:
+def _write_copy(file: File, body: bytes) -> None:
     """Write and sync one copy: the body, zero padding and a CRC of both."""
-    least = max(len(body) + _CRC.size, file.size())
-    padded = body.ljust(-(-least // COPY_BYTES) * COPY_BYTES - _CRC.size, b"\0")
+    min_bytes = max(len(body) + _CRC.size, file.size())
+    padded = body.ljust(-(-min_bytes // COPY_BYTES) * COPY_BYTES - _CRC.size, b"\0")
     file.pwrite([padded + _CRC.pack(crc32c(padded))], 0)
     file.sync()
 
 
-def _is_good(disk: Disk, name: str) -> bool:
+def _is_valid(disk: Disk, name: str) -> bool:
     try:
         _read(disk, name)
     except (ValueError, OSError):
@@ -184,19 +190,38 @@ def _read(disk: Disk, name: str) -> NodeIdentity:
     body = content[: -_CRC.size]
     if len(content) <= _CRC.size or _CRC.unpack(content[-_CRC.size :])[0] != crc32c(body):
         raise ValueError(f"{name} is damaged")
-    form, *fields = cbor2.loads(body)
-    if form not in range(1, _FORMAT + 1):
-        raise StorageDamaged(f"{name} is of format {form}, this version reads 1 to {_FORMAT}: use a newer Plait")
+    format_version, *fields = cbor2.loads(body)
+    if format_version not in range(1, _FORMAT + 1):
+        raise StorageDamaged(
+            f"{name} is of format {format_version}, this version reads 1 to {_FORMAT}: use a newer Plait"
+        )
     fields += [[], [], "", []][len(fields) - _FIRST_FIELDS :]
-    node_id, number, starts, founders, past, met, cluster, addresses = fields
-    meetings = {node: Meeting(Life(life, mark), start) for node, life, mark, start in met}
-    return NodeIdentity(node_id, number, starts, dict(founders), dict(past), meetings, cluster, dict(addresses))
+    node_id, number, starts, founders, start_nonces, contact_rows, cluster, addresses = fields
+    contacts = {
+        node: PeerContact(Incarnation(incarnation, nonce), start)
+        for node, incarnation, nonce, start in contact_rows
+    }
+    return NodeIdentity(
+        node_id, number, starts, dict(founders), dict(start_nonces), contacts, cluster, dict(addresses)
+    )
 
 
 def _encode(identity: NodeIdentity) -> bytes:
     founders = sorted(identity.founders.items())
-    met = [[node, each.life.number, each.life.mark, each.start] for node, each in sorted(identity.met.items())]
-    past = sorted(identity.past.items())
+    contact_rows = [
+        [node, each.incarnation.number, each.incarnation.token, each.start]
+        for node, each in sorted(identity.contacts.items())
+    ]
+    start_nonces = sorted(identity.start_nonces.items())
     addresses = sorted(identity.addresses.items())
-    facts = [identity.node_id, identity.disk, identity.starts, founders, past, met, identity.cluster, addresses]
-    return cbor2.dumps([_FORMAT, *facts])
+    fields = [
+        identity.node_id,
+        identity.disk,
+        identity.starts,
+        founders,
+        start_nonces,
+        contact_rows,
+        identity.cluster,
+        addresses,
+    ]
+    return cbor2.dumps([_FORMAT, *fields])

@@ -15,20 +15,20 @@ import trio
 from cluster.catalogue.machine import Catalogue
 from node.metadata.service import Metadata
 from plait.wire.errors import BadRequest, PlaitError
-from replication.peers.auth import DIALLER, ClusterKey, Proofs
-from replication.peers.join import Join, Joined, ask
-from replication.peers.protocol import VERSION_MAX, Refusal, Told
+from replication.peers.auth import DIALER, Authenticator, ClusterKey
+from replication.peers.join import Join, Joined, request_join
+from replication.peers.protocol import VERSION_MAX, Refusal, RemoteRefusal
 from replication.runtime.environment import Environment
 
 _logger = structlog.get_logger("plait.node")
 
-CONNECT_MS = 2_000
-ANSWER_MS = 5_000
-AGAIN_MS = 200
+CONNECT_TIMEOUT_MS = 2_000
+RESPONSE_TIMEOUT_MS = 5_000
+RETRY_MS = 200
 """Delay before all join addresses are tried again."""
-COMPLAIN_MS = 5_000
+WARN_INTERVAL_MS = 5_000
 """Interval between warnings that the join has not succeeded yet."""
-LATER = ("busy", "disk")
+RETRIABLE_CODES = ("busy", "disk")
 """Rejection codes after which a join is retried."""
 
 Address = tuple[str, int]
@@ -39,19 +39,19 @@ async def join_cluster(
 ) -> Joined:
     """Try each address in turn until a member admits this node. Raises BadRequest on a permanent rejection."""
     clock = environment.clock
-    complain_ns = clock.monotonic_ns() + COMPLAIN_MS * 1_000_000
+    next_warning_ns = clock.monotonic_ns() + WARN_INTERVAL_MS * 1_000_000
     while True:
-        why = "no address was tried"
+        reason = "no address was tried"
         for address in addresses:
-            found = await _ask(environment, address, join, key)
+            found = await _try_join(environment, address, join, key)
             if isinstance(found, Joined):
                 return found
-            why = f"{address[0]}:{address[1]}: {found}"
+            reason = f"{address[0]}:{address[1]}: {found}"
         now_ns = clock.monotonic_ns()
-        if now_ns >= complain_ns:
-            complain_ns = now_ns + COMPLAIN_MS * 1_000_000
-            _logger.warning("waiting for a node that lets this one in", why=why)
-        await clock.sleep_until(now_ns + AGAIN_MS * 1_000_000)
+        if now_ns >= next_warning_ns:
+            next_warning_ns = now_ns + WARN_INTERVAL_MS * 1_000_000
+            _logger.warning("waiting for a node that lets this one in", why=reason)
+        await clock.sleep_until(now_ns + RETRY_MS * 1_000_000)
 
 
 async def check_cluster(
@@ -62,35 +62,39 @@ async def check_cluster(
     Raises BadRequest if a node rejects the check. Unreachable addresses are ignored.
     """
     for address in addresses:
-        await _ask(environment, address, join, key)
+        await _try_join(environment, address, join, key)
 
 
-async def _ask(environment: Environment, address: Address, join: Join, key: ClusterKey | None) -> Joined | str:
+async def _try_join(
+    environment: Environment, address: Address, join: Join, key: ClusterKey | None
+) -> Joined | str:
     try:
-        with trio.fail_after(CONNECT_MS / 1_000):
+        with trio.fail_after(CONNECT_TIMEOUT_MS / 1_000):
             stream = await environment.network.connect(*address)
     except OSError as error:
         return f"cannot be reached: {error.strerror or error}"
     except trio.TooSlowError:
-        return f"cannot be reached within {CONNECT_MS} ms"
+        return f"cannot be reached within {CONNECT_TIMEOUT_MS} ms"
     try:
-        with trio.fail_after(ANSWER_MS / 1_000):
-            return await ask(stream, join, Proofs(key, DIALLER, environment.random))
-    except Told as refusal:
-        if refusal.code in LATER or not refusal.believed:  # an unauthenticated peer may not be a member
-            return refusal.sentence
-        raise BadRequest(f"{address[0]}:{address[1]} rejected the join request: {refusal.sentence}")
+        with trio.fail_after(RESPONSE_TIMEOUT_MS / 1_000):
+            return await request_join(stream, join, Authenticator(key, DIALER, environment.random))
+    except RemoteRefusal as refusal:
+        if (
+            refusal.code in RETRIABLE_CODES or not refusal.authenticated
+        ):  # an unauthenticated peer may not be a member
+            return refusal.message
+        raise BadRequest(f"{address[0]}:{address[1]} rejected the join request: {refusal.message}")
     except Refusal as refusal:
-        return refusal.sentence
+        return refusal.message
     except (trio.BrokenResourceError, trio.ClosedResourceError):
         return "connection closed by the peer"
     except trio.TooSlowError:
-        return f"no response within {ANSWER_MS} ms"
+        return f"no response within {RESPONSE_TIMEOUT_MS} ms"
     finally:
         await trio.aclose_forcefully(stream)
 
 
-class Doorkeeper:
+class JoinHandler:
     """Handles JOIN requests from other nodes."""
 
     def __init__(self, metadata: Metadata, cluster: str, own: tuple[int, str]) -> None:
@@ -99,7 +103,7 @@ class Doorkeeper:
         self._cluster = cluster
         self._own = own
 
-    async def let_in(self, join: Join) -> Joined:
+    async def admit(self, join: Join) -> Joined:
         """Assign an id to a new node, or confirm an existing member's id. Raises Refusal."""
         catalogue = self._metadata.catalogue
         if join.cluster and join.cluster != self._cluster:

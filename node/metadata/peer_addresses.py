@@ -19,7 +19,7 @@ from replication.runtime.environment import Tasks
 _logger = structlog.get_logger("plait.node")
 
 
-class Neighbours:
+class PeerAddresses:
     """Connects to the cluster's other nodes and persists their addresses."""
 
     def __init__(self, peers: Peers, identity: IdentityFile, tasks: Tasks) -> None:
@@ -28,12 +28,12 @@ class Neighbours:
         self._tasks = tasks
         self._known: dict[int, str] = {}
 
-    def expect(self, addresses: Mapping[int, str]) -> None:
+    def connect_all(self, addresses: Mapping[int, str]) -> None:
         """Connect to peers that are known before the catalogue is available."""
         for node, address in addresses.items():
             self._connect(node, address)
 
-    def look(self, catalogue: Catalogue) -> None:
+    def reconcile(self, catalogue: Catalogue) -> None:
         """Connect to new or moved nodes, disconnect from removed ones, and save the addresses."""
         own = self._identity.identity.node_id
         for node in catalogue.nodes():
@@ -41,18 +41,18 @@ class Neighbours:
                 self._connect(node.node_id, node.peer)
         for node_id in [node_id for node_id in self._known if catalogue.node_was_removed(node_id)]:
             del self._known[node_id]
-            self._peers.forget(node_id)
+            self._peers.remove_node(node_id)
         if self._known != dict(self._identity.identity.addresses):
-            self._tasks.spawn("addresses", self._remember)
+            self._tasks.spawn("addresses", self._persist)
 
     def _connect(self, node: int, address: str) -> None:
         if node != self._identity.identity.node_id and self._known.get(node) != address:
             self._known[node] = address
             self._peers.connect_to(node, *split_address(address))
 
-    async def _remember(self) -> None:
+    async def _persist(self) -> None:
         known = dict(self._known)
         try:
-            await self._identity.change(lambda identity: replace(identity, addresses=known))
+            await self._identity.update(lambda identity: replace(identity, addresses=known))
         except OSError as error:  # not fatal: saved addresses are only hints
             _logger.warning("addresses of other nodes cannot be kept", error=str(error))

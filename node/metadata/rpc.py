@@ -16,22 +16,22 @@ from cluster.catalogue.topics import Topic
 from cluster.model.nodes import Node
 from cluster.model.topic_settings import settings_from, settings_to_mapping
 from plait.wire.errors import BadRequest, PlaitError, from_wire
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 
 CHANNEL = "catalogue"
 """Peer channel for catalogue requests."""
-SUBMIT_MS = 10_000
+SUBMIT_TIMEOUT_MS = 10_000
 """How long a forwarded command may take before its outcome counts as unknown."""
-READ_MS = 5_000
+READ_TIMEOUT_MS = 5_000
 """Timeout of a forwarded read."""
 
 Outcome = tuple[int, Value, PlaitError | None]
 """The catalogue version after a command, with the command's value or error."""
 
 
-class Forwarding:
+class CatalogueRpc:
     """Client and server for the catalogue's peer channel."""
 
     def __init__(
@@ -39,37 +39,37 @@ class Forwarding:
     ) -> None:
         """`submit` and `read` handle incoming requests on the local replica."""
         self._peers = peers
-        self._submit_here = submit
-        self._read_here = read
+        self._submit_local = submit
+        self._read_local = read
         peers.serve(CHANNEL, self._serve)
 
     async def submit(self, node: int, command: bytes) -> Outcome:
         """Submit a command to `node`. Raises PlaitError, such as NotLeader, Unavailable or OutcomeUnknown."""
-        head, _ = await self._peers.ask(node, CHANNEL, ["submit"], [command], SUBMIT_MS).wait()
+        head, _ = await self._peers.call(node, CHANNEL, ["submit"], [command], SUBMIT_TIMEOUT_MS).wait()
         return _decode(head)
 
     async def read(self, node: int) -> int:
         """Ask `node` for the catalogue version that a linearizable read must see. Raises PlaitError."""
-        head, _ = await self._peers.ask(node, CHANNEL, ["read"], timeout_ms=READ_MS).wait()
+        head, _ = await self._peers.call(node, CHANNEL, ["read"], timeout_ms=READ_TIMEOUT_MS).wait()
         return int(head[0])
 
-    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        answer: Promise[Answer] = Promise()
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+        response: Promise[Response] = Promise()
         match head:
             case ["submit"]:
-                self._submit_here(bytes(payload)).then(partial(_pass_on, answer, _encode))
+                self._submit_local(bytes(payload)).then(partial(_respond, response, _encode))
             case ["read"]:
-                self._read_here().then(partial(_pass_on, answer, lambda version: [version]))
+                self._read_local().then(partial(_respond, response, lambda version: [version]))
             case _:
                 raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
-        return answer
+        return response
 
 
-def _pass_on(answer: Promise[Answer], encode: Callable[[Any], list[Any]], done: Promise[Any]) -> None:
+def _respond(response: Promise[Response], encode: Callable[[Any], list[Any]], done: Promise[Any]) -> None:
     if done.error is not None:
-        answer.reject(done.error)
+        response.reject(done.error)
     else:
-        answer.resolve((encode(done.result()), []))
+        response.resolve((encode(done.result()), []))
 
 
 def _encode(result: Result) -> list[Any]:
@@ -80,8 +80,8 @@ def _encode(result: Result) -> list[Any]:
         case Node() as node:
             return [result.version, "node", *astuple(node)]
         case Topic(topic_id, kind, name, settings, groups, created_ms):
-            plain = settings_to_mapping(settings)
-            return [result.version, "topic", topic_id, kind, name, plain, list(groups), created_ms]
+            values = settings_to_mapping(settings)
+            return [result.version, "topic", topic_id, kind, name, values, list(groups), created_ms]
         case ProducerBlock(first, last):
             return [result.version, "producers", first, last]
         case value:
@@ -96,8 +96,8 @@ def _decode(head: list[Any]) -> Outcome:
         case "node":
             return version, Node(*fields), None
         case "topic":
-            topic_id, what, name, plain, groups, created_ms = fields
-            topic = Topic(topic_id, what, name, settings_from(what, plain), tuple(groups), created_ms)
+            topic_id, topic_kind, name, values, groups, created_ms = fields
+            topic = Topic(topic_id, topic_kind, name, settings_from(topic_kind, values), tuple(groups), created_ms)
             return version, topic, None
         case "producers":
             return version, ProducerBlock(*fields), None

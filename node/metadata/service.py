@@ -16,7 +16,7 @@ from typing import Any
 import structlog
 import trio
 
-from cluster.catalogue.cluster_settings import checked
+from cluster.catalogue.cluster_settings import validate_change
 from cluster.catalogue.machine import Catalogue, ProducerBlock, Result, Value
 from cluster.catalogue.topics import Topic
 from cluster.model.commands import (
@@ -36,13 +36,13 @@ from cluster.model.commands import (
 from cluster.model.definition_commands import ChangeClusterSettings
 from cluster.model.features import check_features
 from cluster.model.nodes import Node
-from cluster.model.topic_settings import check_effect, settings_changed, settings_from
-from node.groups.command_replica import CommandedReplica
-from node.groups.leader_hints import Whereabouts
-from node.metadata.rpc import Forwarding
+from cluster.model.topic_settings import check_applicable, settings_changed, settings_from
+from node.groups.command_replica import CommandReplica
+from node.groups.leader_hints import LeaderHints
+from node.metadata.rpc import CatalogueRpc
 from plait.wire.errors import OutcomeUnknown, PlaitError, StorageDamaged, Unavailable
 from plait.wire.pinning import parse_pinned
-from replication.machine.interface import Become
+from replication.machine.interface import RestoreCallback
 from replication.peers.join import Join
 from replication.peers.peers import Peers
 from replication.runtime.actor import Host, Promise
@@ -52,9 +52,9 @@ _logger = structlog.get_logger("plait.node")
 
 PRODUCER_EPOCH = 0
 """The epoch of a new producer id."""
-JOIN_AGAIN_MS = 100
+JOIN_RETRY_MS = 100
 """Delay before a failed node registration is retried."""
-JOIN_COMPLAIN_MS = 5_000
+JOIN_WARN_INTERVAL_MS = 5_000
 """Interval between warnings that the node cannot register."""
 CATCH_UP_MS = 5_000
 """Time limit for the local catalogue to catch up with the leader's version."""
@@ -64,26 +64,26 @@ class Metadata:
     """The node's interface to the catalogue, which is replicated in Raft group 0."""
 
     def __init__(
-        self, host: Host, environment: Environment, node_id: int, founding: Bootstrap | None, peers: Peers
+        self, host: Host, environment: Environment, node_id: int, bootstrap: Bootstrap | None, peers: Peers
     ) -> None:
         """`bootstrap` is the command that initializes a new cluster, or None if this node must not send it."""
         self.catalogue = Catalogue()
-        self.whereabouts = Whereabouts(self.catalogue)
-        self.replica = CommandedReplica(
-            host, "metadata", self, self.whereabouts.refusal, lambda: self.on_standing()
+        self.leader_hints = LeaderHints(self.catalogue)
+        self.replica = CommandReplica(
+            host, "metadata", self, self.leader_hints.refusal, lambda: self.on_role_change()
         )
         self.node_id = node_id
         self.incarnation = 0
         self.on_change: Callable[[Result | None], None] = lambda result: None
         """Called with the result of each catalogue change, or with None after a snapshot is installed."""
-        self.on_standing: Callable[[], None] = lambda: None
+        self.on_role_change: Callable[[], None] = lambda: None
         """Called when the Raft role of the local catalogue replica changes."""
-        self._founding = founding
+        self._bootstrap = bootstrap
         self._clock = environment.clock
         self._tasks = environment.tasks
         self._peers = peers
-        self._forwarding = Forwarding(peers, self.replica.submit, self._confirmed_version)
-        self._behind: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
+        self._rpc = CatalogueRpc(peers, self.replica.submit, self._confirmed_version)
+        self._version_waiters: list[tuple[int, int, trio.Event]] = []  # heap of (version, tie-breaker, event)
         self._waits = 0
         self._block = ProducerBlock(1, 0)  # producer ids that this node can still issue
         self._block_lock = trio.Lock()
@@ -101,26 +101,26 @@ class Metadata:
         Retries until the local catalogue has the registration and uses the highest common feature level. Raises
         StorageDamaged, or AlreadyExists if a later incarnation is registered or the node was removed.
         """
-        complain_ns = self._clock.monotonic_ns() + JOIN_COMPLAIN_MS * 1_000_000
+        next_warning_ns = self._clock.monotonic_ns() + JOIN_WARN_INTERVAL_MS * 1_000_000
         while True:
             if self.replica.failure:
                 # A disk failure stops the node with a more specific error. Let that one come first.
-                await self._clock.sleep_until(self._clock.monotonic_ns() + JOIN_AGAIN_MS * 1_000_000)
+                await self._clock.sleep_until(self._clock.monotonic_ns() + JOIN_RETRY_MS * 1_000_000)
                 raise StorageDamaged(f"the catalogue cannot be served: {self.replica.failure}")
             try:
-                await self._found()
-                node = await self.submit(replace(registration, stamp_ms=self._clock.wall_ms()))
+                await self._bootstrap_if_needed()
+                node = await self.submit(replace(registration, log_time_ms=self._clock.wall_ms()))
                 # Wait for node/metadata/feature_upgrade.py to raise the feature level.
-                while self.catalogue.features < self.catalogue.features_known:
-                    await self._reach(self.catalogue.version + 1)
+                while self.catalogue.features < self.catalogue.features_supported:
+                    await self._wait_for_version(self.catalogue.version + 1)
             except PlaitError as error:
                 if not error.retriable:
                     raise
                 now_ns = self._clock.monotonic_ns()
-                if now_ns >= complain_ns:
-                    complain_ns = now_ns + JOIN_COMPLAIN_MS * 1_000_000
+                if now_ns >= next_warning_ns:
+                    next_warning_ns = now_ns + JOIN_WARN_INTERVAL_MS * 1_000_000
                     _logger.warning("waiting for a majority of the nodes", why=error.message)
-                await self._clock.sleep_until(now_ns + JOIN_AGAIN_MS * 1_000_000)
+                await self._clock.sleep_until(now_ns + JOIN_RETRY_MS * 1_000_000)
             else:
                 assert isinstance(node, Node)
                 self.incarnation = node.incarnation
@@ -129,14 +129,18 @@ class Metadata:
     async def create(self, kind: str, name: str, settings: dict[str, Any], record_limit_bytes: int) -> Topic:
         """Create a topic or queue. Raises PlaitError."""
         settings_from(kind, settings, record_limit_bytes)
-        check_effect(kind, settings)
-        topic = await self.submit(CreateTopic(kind, name, settings, self._clock.wall_ms(), self.down()))
+        check_applicable(kind, settings)
+        topic = await self.submit(
+            CreateTopic(kind, name, settings, self._clock.wall_ms(), self.unreachable_nodes())
+        )
         assert isinstance(topic, Topic)
         return topic
 
     async def resize(self, name: str, partitions: int, replicas: int) -> Topic:
         """Add partitions or change the replication factor. Pass 0 to keep a value. Raises PlaitError."""
-        topic = await self.submit(ResizeTopic(name, partitions, replicas, self._clock.wall_ms(), self.down()))
+        topic = await self.submit(
+            ResizeTopic(name, partitions, replicas, self._clock.wall_ms(), self.unreachable_nodes())
+        )
         assert isinstance(topic, Topic)
         return topic
 
@@ -145,7 +149,7 @@ class Metadata:
         known = self.catalogue.topic(name)
         if known is not None:
             settings_changed(known.kind, known.settings, settings, record_limit_bytes)
-            check_effect(known.kind, settings)
+            check_applicable(known.kind, settings)
         topic = await self.submit(ChangeTopic(name, settings, self._clock.wall_ms()))
         assert isinstance(topic, Topic)
         return topic
@@ -156,13 +160,15 @@ class Metadata:
         assert isinstance(topic, Topic)
         return topic
 
-    def ask(self, command: Command) -> Promise[Value]:
+    def submit_nowait(self, command: Command) -> Promise[Value]:
         """Timestamp a command and submit it in a background task, for callers that cannot await."""
         promise: Promise[Value] = Promise()
-        self._tasks.spawn("catalogue/ask", self._fulfil, promise, replace(command, stamp_ms=self._clock.wall_ms()))
+        self._tasks.spawn(
+            "catalogue/ask", self._submit_into, promise, replace(command, log_time_ms=self._clock.wall_ms())
+        )
         return promise
 
-    async def _fulfil(self, promise: Promise[Value], command: Command) -> None:
+    async def _submit_into(self, promise: Promise[Value], command: Command) -> None:
         try:
             promise.resolve(await self.submit(command))
         except PlaitError as error:
@@ -185,10 +191,10 @@ class Metadata:
 
     async def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> None:
         """Change cluster settings, and restore the defaults of those in `reset`. Raises PlaitError."""
-        given = checked(values, reset)
+        given = validate_change(values, reset)
         await self.submit(ChangeClusterSettings(given, list(reset), self._clock.wall_ms()))
 
-    def down(self) -> list[int]:
+    def unreachable_nodes(self) -> list[int]:
         """Return the ids of the nodes that this node cannot reach."""
         return [node.node_id for node in self.catalogue.nodes() if not self._peers.is_up(node.node_id)]
 
@@ -217,21 +223,21 @@ class Metadata:
         topic = self.catalogue.topic(pinned.name)
         return topic if topic is not None and topic.topic_id == pinned.topic_id else None
 
-    async def confirm(self) -> None:
+    async def read_barrier(self) -> None:
         """Wait until the local catalogue has every change committed before this call (a linearizable read).
 
         Raises NotLeader or Unavailable if that cannot be confirmed.
         """
-        leader = self._leader_elsewhere()
+        leader = self._remote_leader()
         if not leader:
-            await self.replica.confirmed().wait()
+            await self.replica.read_index().wait()
             return
         try:
-            await self._reach(await self._forwarding.read(leader))
+            await self._wait_for_version(await self._rpc.read(leader))
         except OutcomeUnknown as error:  # a read changes nothing, so its outcome is never unknown
             raise Unavailable(f"the catalogue's leader, node {leader}, did not answer; nothing was done: {error}")
 
-    def spread(self) -> None:
+    def broadcast_commit(self) -> None:
         """Send the commit index to followers now, using a ReadIndex round, instead of with the next heartbeat.
 
         Followers must open a new topic's groups in time for their first election.
@@ -246,37 +252,37 @@ class Metadata:
         """Apply a committed command to the catalogue and notify listeners of any change."""
         result = self.catalogue.apply_command(index, command)
         if result.changed:
-            self._reached()
+            self._wake_waiters()
             self.on_change(result)
         return result
 
     def snapshot(self) -> bytes:
         return self.catalogue.snapshot()
 
-    def restore(self, state: bytes) -> Become:
-        return partial(self._become, state)
+    def restore(self, state: bytes) -> RestoreCallback:
+        return partial(self._install_snapshot, state)
 
-    def _become(self, state: bytes) -> None:
+    def _install_snapshot(self, state: bytes) -> None:
         self.catalogue.restore(state)
-        self._reached()
+        self._wake_waiters()
         self.on_change(None)
 
     # Submitting commands
 
-    async def _found(self) -> None:
+    async def _bootstrap_if_needed(self) -> None:
         """Submit the bootstrap command if this node leads an empty catalogue. All founders use the same id."""
-        if self.replica.ready and not self.catalogue.cluster_id and self._founding is not None:
-            await self.submit(replace(self._founding, stamp_ms=self._clock.wall_ms()))
+        if self.replica.ready and not self.catalogue.cluster_id and self._bootstrap is not None:
+            await self.submit(replace(self._bootstrap, log_time_ms=self._clock.wall_ms()))
 
     async def submit(self, command: Command) -> Value:
         """Submit a command and wait until the local catalogue has applied it. Raises the command's error."""
         # Check before proposing: a node that cannot decode a log entry has to stop at it.
         check_features(feature_of(command), self.catalogue.features)
-        leader = self._leader_elsewhere()
+        leader = self._remote_leader()
         payload = encode_command(command)
         if leader:
-            version, value, error = await self._forwarding.submit(leader, payload)
-            await self._reach(version)
+            version, value, error = await self._rpc.submit(leader, payload)
+            await self._wait_for_version(version)
         else:
             result: Result = await self.replica.submit(payload).wait()
             value, error = result.value, result.error
@@ -284,7 +290,7 @@ class Metadata:
             raise error
         return value
 
-    def _leader_elsewhere(self) -> int:
+    def _remote_leader(self) -> int:
         """Return the node id of the catalogue's leader, or 0 if the leader is this node or unknown."""
         group = self.replica.group
         leader = group.leader_node if group is not None else 0
@@ -292,24 +298,24 @@ class Metadata:
 
     def _confirmed_version(self) -> Promise[int]:
         """Confirm leadership and return the catalogue version that a linearizable read must see."""
-        answer: Promise[int] = Promise()
+        response: Promise[int] = Promise()
 
         def confirmed(done: Promise[int]) -> None:
             if done.error is not None:
-                answer.reject(done.error)
+                response.reject(done.error)
             else:
-                answer.resolve(self.catalogue.version)
+                response.resolve(self.catalogue.version)
 
-        self.replica.confirmed().then(confirmed)
-        return answer
+        self.replica.read_index().then(confirmed)
+        return response
 
-    async def _reach(self, version: int) -> None:
+    async def _wait_for_version(self, version: int) -> None:
         """Wait until the local catalogue reaches `version`. Raises OutcomeUnknown after CATCH_UP_MS."""
         if self.catalogue.version >= version:
             return
         self._waits += 1
         event = trio.Event()
-        heapq.heappush(self._behind, (version, self._waits, event))
+        heapq.heappush(self._version_waiters, (version, self._waits, event))
         with trio.move_on_after(CATCH_UP_MS / 1_000):
             await event.wait()
         if self.catalogue.version < version:
@@ -318,9 +324,9 @@ class Metadata:
                 "succeeded, but is not visible on this node yet; try again"
             )
 
-    def _reached(self) -> None:
-        while self._behind and self._behind[0][0] <= self.catalogue.version:
-            heapq.heappop(self._behind)[2].set()
+    def _wake_waiters(self) -> None:
+        while self._version_waiters and self._version_waiters[0][0] <= self.catalogue.version:
+            heapq.heappop(self._version_waiters)[2].set()
 
 
 def _ignore(_: Promise[int]) -> None: ...

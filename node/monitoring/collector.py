@@ -13,12 +13,12 @@ import trio
 
 from cluster.admission.limits import NodePressure
 from node.delivery.discard_counts import DISCARD_REASONS
-from node.groups.registry import Groups
+from node.groups.registry import GroupRegistry
 from node.metadata.service import Metadata
 from node.monitoring import metrics
 from node.monitoring.health import Health
 from node.monitoring.prometheus import Page, Source
-from node.monitoring.resource_monitor import Watch
+from node.monitoring.resource_monitor import ResourceMonitor
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.replicas import Replicas
 from plait.version import __version__
@@ -42,15 +42,15 @@ class MonitoredNode(Protocol):
 
     host: Host
     pressure: NodePressure
-    groups: Groups
+    groups: GroupRegistry
     metadata: Metadata
-    watch: Watch
+    watch: ResourceMonitor
     store: Store
     replicas: Replicas
     peers: Peers
 
 
-class Metrics:
+class MetricsCollector:
     """The process's metrics collector. It exists before the node; set `node` once that is open."""
 
     def __init__(self, environment: Environment, health: Health) -> None:
@@ -67,9 +67,9 @@ class Metrics:
 
     async def scrape(self) -> bytes:
         """Return all metrics in the Prometheus text format."""
-        asked_ns = self._clock.monotonic_ns()
+        requested_ns = self._clock.monotonic_ns()
         async with self._lock:
-            if self._page and self._page_ns > asked_ns - SCRAPE_INTERVAL_MS * 1_000_000:
+            if self._page and self._page_ns > requested_ns - SCRAPE_INTERVAL_MS * 1_000_000:
                 return self._page
             began_ns = self._clock.monotonic_ns()
             page = Page()
@@ -94,13 +94,13 @@ class Metrics:
 
     def _put_process(self, page: Page) -> None:
         health = self.health
-        page.put(metrics.HEALTHY, int(not health.ailments()))
-        page.put(metrics.READY, int(not health.hindrances()))
+        page.put(metrics.HEALTHY, int(not health.liveness_failures()))
+        page.put(metrics.READY, int(not health.readiness_failures()))
         page.put(metrics.UPTIME, (self._clock.monotonic_ns() - self._began_ns) / NS_PER_S)
         page.put(metrics.MEMORY, self._memory().used_bytes)
 
     def _put_node(self, page: Page, node: MonitoredNode) -> None:
-        host, pressure, standings = node.host, node.pressure, node.groups.standings
+        host, pressure, leadership = node.host, node.pressure, node.groups.leadership_log
         metadata = node.metadata
         page.put(metrics.INFO, 1, metadata.cluster_id, str(metadata.node_id), __version__)
         page.put(metrics.INCARNATION, metadata.incarnation)
@@ -112,21 +112,21 @@ class Metrics:
         page.put(metrics.ACTORS_READY, host.ready)
         page.put(metrics.ACTOR_FAILURES, host.failures)
         page.put(metrics.IN_FLIGHT, pressure.in_flight_bytes)
-        page.put(metrics.WAITING, pressure.room.size_bytes)
+        page.put(metrics.WAITING, pressure.wait_budget.size_bytes)
         for reason, count in pressure.refused.items():
             page.put(metrics.REFUSED, count, reason)
-        page.put(metrics.GAINED, standings.gained)
-        page.put(metrics.LOST, standings.lost)
+        page.put(metrics.GAINED, leadership.gained)
+        page.put(metrics.LOST, leadership.lost)
 
     def _put_storage(self, page: Page, node: MonitoredNode) -> None:
-        found = node.store.figures(self._clock.monotonic_ns())
+        found = node.store.metrics(self._clock.monotonic_ns())
         page.put(metrics.DISK_FREE, found.free_bytes)
         page.put(metrics.DISK_PRESSURE, PRESSURES[node.store.pressure])
         page.put(metrics.WAL_SYNCS, found.wal_syncs)
         page.put(metrics.WAL_BYTES, found.wal_bytes)
         page.put(metrics.WAL_SECONDS, found.wal_sync_ns / NS_PER_S)
         page.put(metrics.WAL_SLOW, found.wal_slow_syncs)
-        page.put(metrics.WAL_UNDER_WAY, found.wal_sync_under_way_ns / NS_PER_S)
+        page.put(metrics.WAL_SYNC_IN_FLIGHT, found.wal_sync_in_flight_ns / NS_PER_S)
         page.put(metrics.WAL_WAITING, found.wal_files_waiting)
         page.put(metrics.FLUSHES, found.flushes)
         page.put(metrics.SEGMENTS, found.segment_files)
@@ -147,7 +147,7 @@ class Metrics:
             found.count(group, self._clock.monotonic_ns())
         page.put(metrics.REPLICAS, found.replicas)
         page.put(metrics.LEADERS, found.leaders)
-        page.put(metrics.ASLEEP, found.asleep)
+        page.put(metrics.QUIESCED, found.asleep)
         page.put(metrics.FENCED, found.fenced)
         page.put(metrics.LAGGING, found.lagging)
         page.put(metrics.UNDER_REPLICATED, found.under_replicated)
@@ -171,7 +171,7 @@ class Metrics:
         for name, found in shown.items():
             _put_topic(page, name, found)
             total.add(found)
-        total.traffic.add(node.replicas.past)
+        total.traffic.add(node.replicas.closed_counters)
         _put_total(page, total, replicas)
         for kind, count in kinds.items():
             page.put(metrics.TOPICS, count, kind)

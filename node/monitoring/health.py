@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from replication.storage.store import Store
 
 RECOVERING = "recovering what is in the data directory"
-MEETING = "meeting the other nodes"
+CONNECTING = "meeting the other nodes"
 REGISTERING = "registering with the cluster, which needs a majority of its nodes"
 OPENING = "opening the partitions"
 SERVING = "serving"
@@ -29,21 +29,21 @@ class Health:
         self.peers: Peers | None = None
         self.metadata: Metadata | None = None
 
-    def ailments(self) -> list[str]:
+    def liveness_failures(self) -> list[str]:
         """Return the reasons why the process cannot continue. The list is empty if it is healthy."""
         failed = self.store.failure if self.store is not None else ""
         return [f"the write-ahead log has failed: {failed}"] if failed else []
 
-    def hindrances(self) -> list[str]:
+    def readiness_failures(self) -> list[str]:
         """Return the reasons why the node cannot serve requests. The list is empty if it is ready."""
-        found = self.ailments()
+        found = self.liveness_failures()
         if self.stage != SERVING:
             found.append(f"this node is {self.stage}")
         if self.stage in (SERVING, REGISTERING, OPENING):
-            found += self._lost_catalogue()
+            found += self._catalogue_failures()
         return found
 
-    def facts(self) -> dict[str, Any]:
+    def details(self) -> dict[str, Any]:
         """Return the startup stage and, once known, the node's identity and the catalogue leader."""
         metadata = self.metadata
         if metadata is None:
@@ -56,7 +56,7 @@ class Health:
             "catalogue_leader": self._leader(metadata),
         }
 
-    def _lost_catalogue(self) -> list[str]:
+    def _catalogue_failures(self) -> list[str]:
         """Return the reasons why the catalogue is unavailable. A node cannot serve without it."""
         metadata = self.metadata
         if metadata is None:

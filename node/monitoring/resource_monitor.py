@@ -10,11 +10,11 @@ import structlog
 from cluster.admission.limits import NodePressure, Storage
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.cluster_settings import ClusterSettings
-from node.groups.leadership_log import Standings
+from node.groups.leadership_log import LeadershipLog
 from replication.runtime.environment import Environment
 from replication.storage.store import Store
 
-WATCH_INTERVAL_MS = 100
+SAMPLE_INTERVAL_MS = 100
 CRITICAL_SPACE_PERCENT = 37
 """The critical free-space threshold, as a percentage of the low threshold. Below it, only consuming and
 acknowledging continue.
@@ -23,18 +23,18 @@ STALL_MS = 500
 """Event loop lag that is logged as a stall."""
 REFUSALS_MS = 10_000
 """Minimum interval between log lines about refused publishes."""
-LAG_LOOKS_MAX = 100
+LAG_SAMPLES_MAX = 100
 """Number of recent samples that `lag_ms` covers."""
 
 _logger = structlog.get_logger("plait.node")
 
 
-def space_of(min_free_bytes: int) -> tuple[int, int]:
+def space_thresholds(min_free_bytes: int) -> tuple[int, int]:
     """Return the (low, critical) free-space thresholds. Publishing stops at low, and most writes at critical."""
     return min_free_bytes, min_free_bytes * CRITICAL_SPACE_PERCENT // 100
 
 
-class Watch:
+class ResourceMonitor:
     """Periodically updates a node's `NodePressure`."""
 
     def __init__(
@@ -42,8 +42,8 @@ class Watch:
         environment: Environment,
         store: Store,
         pressure: NodePressure,
-        standings: Standings,
-        shared: Callable[[], ClusterSettings],
+        leadership_log: LeadershipLog,
+        cluster_settings: Callable[[], ClusterSettings],
         memory_bytes_max: int | None = None,
         on_storage: Callable[[int, Storage], None] = lambda now_ns, storage: None,
         *,
@@ -52,15 +52,15 @@ class Watch:
         """The cluster settings supply the memory limit if `memory_bytes_max` is None, and the free-space threshold
         if `shares_space` is set. `on_storage` receives each disk sample before admission control does.
         """
-        self._shared = shared
+        self._cluster_settings = cluster_settings
         self._shares_space = shares_space
         self._environment = environment
         self._store = store
         self._pressure = pressure
-        self._standings = standings
+        self._leadership_log = leadership_log
         self._memory_bytes_max = memory_bytes_max
         self._on_storage = on_storage
-        self._late_ms: deque[int] = deque(maxlen=LAG_LOOKS_MAX)
+        self._late_ms: deque[int] = deque(maxlen=LAG_SAMPLES_MAX)
         self._refused: dict[str, int] = {}  # counts already logged, by reason
         self._refused_ns = 0
         self.stalls = 0
@@ -75,24 +75,24 @@ class Watch:
         """Sample until cancelled."""
         clock = self._environment.clock
         while True:
-            self._look()
-            due_ns = clock.monotonic_ns() + WATCH_INTERVAL_MS * NS_PER_MS
+            self._sample()
+            due_ns = clock.monotonic_ns() + SAMPLE_INTERVAL_MS * NS_PER_MS
             await clock.sleep_until(due_ns)
-            self._woke((clock.monotonic_ns() - due_ns) // NS_PER_MS)
+            self._record_lag((clock.monotonic_ns() - due_ns) // NS_PER_MS)
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         memory, pressure = self._environment.memory(), self._pressure
-        shared = self._shared()
-        most = self._memory_bytes_max or memory.machine_bytes * shared.memory_percent // 100
-        pressure.memory_percent = memory.used_bytes * 100 // most if most else 0
+        cluster_settings = self._cluster_settings()
+        limit = self._memory_bytes_max or memory.machine_bytes * cluster_settings.memory_percent // 100
+        pressure.memory_percent = memory.used_bytes * 100 // limit if limit else 0
         if self._shares_space:
-            self._store.want_space(*space_of(shared.min_free_bytes))
+            self._store.set_space_thresholds(*space_thresholds(cluster_settings.min_free_bytes))
         storage, now_ns = self._store.pressure, self._environment.clock.monotonic_ns()
         self._on_storage(now_ns, storage)
         if storage != pressure.storage:
             self._storage_changed(pressure.storage, storage)
             pressure.storage = storage
-        self._standings.report(now_ns)
+        self._leadership_log.report(now_ns)
         self._report_refusals(now_ns)
 
     def _report_refusals(self, now_ns: int) -> None:
@@ -100,9 +100,9 @@ class Watch:
         refused = self._pressure.refused
         if refused == self._refused or now_ns - self._refused_ns < REFUSALS_MS * NS_PER_MS:
             return
-        news = {reason: count - self._refused.get(reason, 0) for reason, count in refused.items()}
+        recent = {reason: count - self._refused.get(reason, 0) for reason, count in refused.items()}
         self._refused, self._refused_ns = dict(refused), now_ns
-        _logger.warning("publishes refused", **{reason: count for reason, count in news.items() if count})
+        _logger.warning("publishes refused", **{reason: count for reason, count in recent.items() if count})
 
     def _storage_changed(self, before: str, now: str) -> None:
         """Log changes in disk space pressure. A lagging flush is transient and is not logged."""
@@ -111,7 +111,7 @@ class Watch:
         elif before in ("low", "critical"):
             _logger.info("there is disk space again", pressure=now, was=before)
 
-    def _woke(self, late_ms: int) -> None:
+    def _record_lag(self, late_ms: int) -> None:
         self._late_ms.append(late_ms)
         if late_ms >= STALL_MS:
             self.stalls += 1

@@ -10,14 +10,14 @@ from typing import Any
 import trio
 
 from cluster.catalogue.machine import Catalogue
-from node.groups.registry import Groups
+from node.groups.registry import GroupRegistry
 from node.monitoring.health import Health
 from node.monitoring.totals import PartitionSum, ReplicaSum, in_slices
 from node.replicas import Replicas
 from plait.version import __version__
 from plait.wire.errors import BadRequest, PlaitError
 from replication.group.driver import Group
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Environment
@@ -27,7 +27,7 @@ CHANNEL = "status"
 """Peer channel for status requests."""
 STATUS_MS = 2_000
 """Timeout after which a node is reported as unreachable."""
-FRESH_MS = 500
+CACHE_MS = 500
 """How long a node caches its own status."""
 LAGGING_PARTITIONS = 20
 """Maximum under-replicated partitions that one node lists. The total is always reported."""
@@ -36,7 +36,7 @@ LISTED_PARTITIONS = 60
 NS_PER_MS = 1_000_000
 
 
-class Status:
+class StatusService:
     """Reports this node's status to peers and collects theirs."""
 
     def __init__(
@@ -45,7 +45,7 @@ class Status:
         health: Health,
         catalogue: Catalogue,
         peers: Peers,
-        groups: Groups,
+        groups: GroupRegistry,
         replicas: Replicas,
         store: Store,
     ) -> None:
@@ -60,28 +60,28 @@ class Status:
         self._store = store
         self._began_ns = environment.clock.monotonic_ns()
         self._lock = trio.Lock()
-        self._facts: dict[str, Any] = {}
-        self._facts_ns = 0
+        self._cached: dict[str, Any] = {}
+        self._cached_ns = 0
         peers.serve(CHANNEL, self._serve)
 
     async def cluster(self) -> dict[str, Any]:
         """Return every node's catalogue entry, merged with the status that the node reports."""
         own = self._groups.node_id
         nodes = self._catalogue.nodes()
-        asked = {
-            node.node_id: self._peers.ask(node.node_id, CHANNEL, ["facts"], timeout_ms=STATUS_MS)
+        pending = {
+            node.node_id: self._peers.call(node.node_id, CHANNEL, ["facts"], timeout_ms=STATUS_MS)
             for node in nodes
             if node.node_id != own and self._peers.is_up(node.node_id)
         }
-        told = {own: dict(await self.facts())}
-        for node_id, promise in asked.items():
+        reports = {own: dict(await self.local())}
+        for node_id, promise in pending.items():
             try:
-                told[node_id] = dict((await promise.wait())[0][0])
+                reports[node_id] = dict((await promise.wait())[0][0])
             except (PlaitError, LookupError, TypeError, ValueError):
                 continue  # reported with `heard` false
-        _shorten(told)
+        _shorten(reports)
         return {
-            **{name: self._health.facts()[name] for name in ("cluster_id", "catalogue_leader")},
+            **{name: self._health.details()[name] for name in ("cluster_id", "catalogue_leader")},
             "asked_node": own,
             "nodes": [
                 {
@@ -92,21 +92,21 @@ class Status:
                     "rack": node.rack,
                     "state": "dead" if node.dead else node.state,
                     "incarnation": node.incarnation,
-                    "heard": node.node_id in told,
-                    **told.get(node.node_id, {}),
+                    "heard": node.node_id in reports,
+                    **reports.get(node.node_id, {}),
                 }
                 for node in nodes
             ],
         }
 
-    async def facts(self) -> dict[str, Any]:
+    async def local(self) -> dict[str, Any]:
         """Return this node's status, possibly from the cache."""
         async with self._lock:
             now_ns = self._clock.monotonic_ns()
-            if not self._facts or now_ns - self._facts_ns > FRESH_MS * NS_PER_MS:
-                self._facts = await self._count()
-                self._facts_ns = self._clock.monotonic_ns()
-            return self._facts
+            if not self._cached or now_ns - self._cached_ns > CACHE_MS * NS_PER_MS:
+                self._cached = await self._count()
+                self._cached_ns = self._clock.monotonic_ns()
+            return self._cached
 
     async def _count(self) -> dict[str, Any]:
         replicas, partitions, lagging = ReplicaSum(), PartitionSum(), list[Group]()
@@ -119,7 +119,7 @@ class Status:
         return {
             "version": __version__,
             "stage": self._health.stage,
-            "not_ready": self._health.hindrances(),
+            "not_ready": self._health.readiness_failures(),
             "uptime_s": (now_ns - self._began_ns) // 1_000_000_000,
             "hears": self._peers.nodes_up(),
             "replicas": replicas.replicas,
@@ -131,7 +131,7 @@ class Status:
             "backlog_bytes": partitions.backlog_bytes,
             "leased_records": partitions.leased,
             "memory_bytes": self._memory().used_bytes,
-            "disk_free_bytes": self._store.figures(now_ns).free_bytes,
+            "disk_free_bytes": self._store.metrics(now_ns).free_bytes,
         }
 
     def _lags(self, group: Group) -> list[dict[str, Any]]:
@@ -143,23 +143,23 @@ class Status:
             if not each.caught_up
         ]
 
-    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         if head != ["facts"]:
             raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}")
-        answer: Promise[Answer] = Promise()
-        self._tasks.spawn("status", self._answer, answer)
-        return answer
+        response: Promise[Response] = Promise()
+        self._tasks.spawn("status", self._respond, response)
+        return response
 
-    async def _answer(self, answer: Promise[Answer]) -> None:
+    async def _respond(self, response: Promise[Response]) -> None:
         try:
-            answer.resolve(([await self.facts()], []))
+            response.resolve(([await self.local()], []))
         except Exception as error:  # a bug in status collection must fail only this request
-            answer.reject(error)
+            response.reject(error)
 
 
-def _shorten(told: dict[int, dict[str, Any]]) -> None:
+def _shorten(reports: dict[int, dict[str, Any]]) -> None:
     """Truncate the lists of lagging replicas so that the status fits in one response."""
-    room = LISTED_PARTITIONS
-    for facts in told.values():
-        facts["lagging"] = list(facts.get("lagging", ()))[:room]
-        room -= len(facts["lagging"])
+    remaining = LISTED_PARTITIONS
+    for report in reports.values():
+        report["lagging"] = list(report.get("lagging", ()))[:remaining]
+        remaining -= len(report["lagging"])

@@ -9,7 +9,7 @@ from typing import TypeVar
 import trio
 
 from node.partition.actor import Partition
-from node.partition.counters import Traffic
+from node.partition.counters import TrafficCounters
 from replication.group.driver import Group
 from replication.machine.interface import Role
 from replication.runtime.environment import Clock
@@ -33,14 +33,14 @@ class PartitionSum:
     consumers: int = 0
     waiting: int = 0
     waiting_max: int = 0
-    traffic: Traffic = field(default_factory=Traffic)
+    traffic: TrafficCounters = field(default_factory=TrafficCounters)
 
     def count(self, partition: Partition) -> None:
         """Add a partition. Backlog and leases count only on the leader, so totals add up across nodes."""
         self.partitions += 1
         self.traffic.add(partition.traffic)
-        self.waiting += partition.waiting
-        self.waiting_max = max(self.waiting_max, partition.waiting)
+        self.waiting += partition.mailbox_size
+        self.waiting_max = max(self.waiting_max, partition.mailbox_size)
         if not partition.group.ready:
             return
         state = partition.state
@@ -48,8 +48,8 @@ class PartitionSum:
         self.backlog_records += state.backlog_records()
         self.backlog_bytes += state.backlog_bytes()
         for name, shared in state.shared.items():
-            self.leased += shared.window.leased_count + partition.consumers.soft.records(name)
-            self.consumers += partition.consumers.attached(name)
+            self.leased += shared.window.leased_count + partition.dispatcher.soft.records(name)
+            self.consumers += partition.dispatcher.consumer_count(name)
 
     def add(self, other: PartitionSum) -> None:
         """Add another set of totals."""
@@ -82,14 +82,14 @@ class ReplicaSum:
         """Add a replica and return the number of its lagging followers."""
         self.replicas += 1
         self.leaders += group.ready
-        self.asleep += group.asleep
+        self.asleep += group.quiesced
         self.fenced += group.role is Role.FENCED
         lagging = group.lagging(now_ns)
         self.lagging += lagging
         self.under_replicated += lagging > 0
         self.apply_lag += group.apply_lag
-        self.waiting += group.waiting
-        self.waiting_max = max(self.waiting_max, group.waiting)
+        self.waiting += group.mailbox_size
+        self.waiting_max = max(self.waiting_max, group.mailbox_size)
         return lagging
 
 

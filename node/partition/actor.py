@@ -18,37 +18,37 @@ from cluster.catalogue.cluster_settings import limits_of
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.dispatch.command_chunks import Waiter
-from node.dispatch.dispatcher import Consumers
-from node.groups.disk_alarms import replicas_storage
-from node.partition.browse import Looking
-from node.partition.clock import StampClock
+from node.dispatch.dispatcher import Dispatcher
+from node.groups.disk_alarms import quorum_disk_pressure
+from node.partition.browse import Browser
+from node.partition.clock import LogClock
 from node.partition.context import PartitionContext
-from node.partition.counters import Traffic
-from node.partition.delivery_policy import Serving
-from node.partition.fetch import Fetch, Locate, Readers, Wholeness
+from node.partition.counters import TrafficCounters
+from node.partition.delivery_policy import DeliveryPolicy
+from node.partition.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
 from node.partition.leader import PartitionLeader
-from node.partition.log_cleaner import Cleaner
+from node.partition.log_cleaner import LogCleaner
 from node.partition.mailbox import (
     Alarm,
     DeadLettered,
-    Look,
+    Poll,
     SettingsChanged,
     Submit,
-    turn_away,
+    reject_all,
 )
 from node.partition.movers import Movers
-from node.partition.publish import Publishing
-from node.partition.queue_lifecycle import Tenure
+from node.partition.publish import PublishHandler
+from node.partition.queue_lifecycle import QueueLifecycle
 from node.partition.retention import Retention
-from node.partition.settings_barrier import Heeding
-from node.partition.subscription_sync import Subscribing
-from node.records.cache import RecordSource
+from node.partition.settings_barrier import SettingsBarrier
+from node.partition.subscription_sync import SubscriptionSync
+from node.records.cache import RecordCache
 from node.records.entries import KIND_COMMANDS
 from node.state.machine import PartitionState
-from node.structures.incremental_free import discard, discard_all
+from node.structures.incremental_free import free_all, free_chunk
 from plait.wire.errors import InternalError, NotLeader, PlaitError
 from replication.group.driver import Group
-from replication.machine.interface import Become, Entry, Range, Role, RoleChange, Steps
+from replication.machine.interface import Entry, Range, RestoreCallback, Role, RoleChange, Steps
 from replication.runtime.actor import Actor, Promise
 from replication.storage.log import GroupLog
 
@@ -64,27 +64,27 @@ class Partition(Actor):
         self.number = number
         self.failure: PlaitError | None = NotLeader(f"{self.name} is starting; nothing was done; try again")
         self.settled = trio.Event()  # set once the replica serves, is fenced or is closed
-        self._context = context = context.of(self)
+        self._context = context = context.for_partition(self)
         self.leader: PartitionLeader | None = None
-        self._follows = False
+        self._is_follower = False
         """Whether this replica is a Raft follower, and so may serve follower reads."""
-        self.log_clock = StampClock()
+        self.log_clock = LogClock()
         self.state = PartitionState(topic.kind == "queue")
         self.admission = PartitionAdmission(
-            limits_of(topic.settings, context.shared()),
+            limits_of(topic.settings, context.cluster_settings()),
             context.pressure,
             context.clock.monotonic_ns(),
             topic.groups[number],
-            lambda: replicas_storage(self.group, context.pressure),
+            lambda: quorum_disk_pressure(self.group, context.pressure),
         )
         settings = topic.settings if isinstance(topic.settings, QueueSettings) else None
-        self.publishing = Publishing(self.name, number, self.state, self.admission, settings)
-        self.publishing.features = context.features
-        self.readers = Readers(self.name, self.state, log, context.tasks)
-        self._read_gate = Wholeness(self.state, lambda: context.end_elsewhere(topic.groups[number]))
-        self.consumers = Consumers(self.name, RecordSource(log, context.tasks), context.tasks)
-        self.consumers.caught_up = lambda: self.post(Look(), always=True)
-        self.looking = Looking(
+        self.publishes = PublishHandler(self.name, number, self.state, self.admission, settings)
+        self.publishes.features = context.features
+        self.fetches = FetchHandler(self.name, self.state, log, context.tasks)
+        self._read_gate = FollowerReadGate(self.state, lambda: context.leader_end_offset(topic.groups[number]))
+        self.dispatcher = Dispatcher(self.name, RecordCache(log, context.tasks), context.tasks)
+        self.dispatcher.on_caught_up = lambda: self.post(Poll(), always=True)
+        self.browser = Browser(
             self.name,
             self.state,
             log,
@@ -92,41 +92,41 @@ class Partition(Actor):
             lambda: self.log_time_ms(context.clock.monotonic_ns()),
             lambda subscription: context.dead_letter_of(self.topic, subscription),
         )
-        self.policy = Serving(topic.settings, context.clock)
-        self._settings_barrier = Heeding(context, self.state)
-        self.lifecycle = Tenure(topic, number, self.state, context, self.schedule_turn)
+        self.policy = DeliveryPolicy(topic.settings, context.clock)
+        self._settings_barrier = SettingsBarrier(context, self.state)
+        self.lifecycle = QueueLifecycle(topic, number, self.state, context, self.schedule_turn)
         post = partial(self.post, always=True)
         self.movers = Movers(context, topic, number, self.state, log, self._dead_lettered, post)
-        self.subscribing = Subscribing(
-            context, topic, number, self.state, log, self.consumers, self.publishing.traffic, self._post_or_reject
+        self.subscription_sync = SubscriptionSync(
+            context, topic, number, self.state, log, self.dispatcher, self.publishes.traffic, self._post_or_reject
         )
-        self.cleaner = Cleaner(self.name, self.state, log, context, post, self.schedule_turn)
-        self.publishing.needs_keys = self.cleaner.go_by(topic.settings)
+        self.cleaner = LogCleaner(self.name, self.state, log, context, post, self.schedule_turn)
+        self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
         self.retention = Retention(context, self.state, log)
 
     def driven_by(self, group: Group) -> None:
         """Bind this replica to its Raft group."""
         self.group = group
 
-    def change(self, topic: Topic) -> None:
+    def apply_settings(self, topic: Topic) -> None:
         """Apply a changed topic or queue definition."""
         self.topic = topic
-        self.policy.go_by(topic.settings)
-        self.lifecycle.go_by(topic.settings)
+        self.policy.apply_settings(topic.settings)
+        self.lifecycle.apply_settings(topic.settings)
         if isinstance(topic.settings, QueueSettings):
-            self.publishing.settings = topic.settings
-        self.movers.go_by(topic.settings)
-        self.publishing.needs_keys = self.cleaner.go_by(topic.settings)
-        self.look_at_limits()
+            self.publishes.settings = topic.settings
+        self.movers.apply_settings(topic.settings)
+        self.publishes.needs_keys = self.cleaner.apply_settings(topic.settings)
+        self.update_limits()
         self.post(SettingsChanged(), always=True)
 
-    def look_at_limits(self) -> None:
+    def update_limits(self) -> None:
         """Recompute the admission limits from the topic and cluster settings, and retry waiting publishes."""
-        limits = limits_of(self.topic.settings, self._context.shared())
+        limits = limits_of(self.topic.settings, self._context.cluster_settings())
         if limits != self.admission.limits:
             self.admission.set_limits(limits, self._context.clock.monotonic_ns())
             if self.admission.waiting:
-                self.post(Look(), always=True)
+                self.post(Poll(), always=True)
 
     # Requests
 
@@ -134,13 +134,13 @@ class Partition(Actor):
         """Pass the messages to the leader. A follower serves the fetches it can and rejects all other requests."""
         now_ns = self._context.clock.monotonic_ns()
         if self.failure is not None or self.leader is None:
-            turn_away(self._read_here(messages, now_ns), self.refusal())
+            reject_all(self._serve_follower_reads(messages, now_ns), self.refusal())
             self._follower_housekeeping(now_ns)
             return
         try:
             self.leader.handle(messages, now_ns)
         except Exception:  # the host fences the replica, but cannot reject requests that have left the mailbox
-            turn_away(
+            reject_all(
                 messages,
                 InternalError(f"internal error in {self.name}; the request may or may not have been applied"),
             )
@@ -149,40 +149,40 @@ class Partition(Actor):
     @property
     def holds_leases(self) -> bool:
         """Whether this replica leads and has leases or registered consumers."""
-        state, soft = self.state, self.consumers.soft
+        state, soft = self.state, self.dispatcher.soft
         leased = (each.window.leased_count for each in state.shared.values())
         return self.leader is not None and any((soft, state.usage.consumers, *leased))
 
     def refusal(self) -> PlaitError:
         """Return the error for a request that this replica cannot serve, with a leader hint if one is known."""
         if self.failure is None or isinstance(self.failure, NotLeader):
-            return self._context.whereabouts.refusal(self.name, self.group)
+            return self._context.leader_hints.refusal(self.name, self.group)
         return self.failure
 
-    def confirmed(self) -> Promise[int]:
+    def read_index(self) -> Promise[int]:
         """Start a linearizable read (ReadIndex).
 
         The promise resolves once everything committed before this call is applied. It rejects with NotLeader or
         another error from `Group.read_index`.
         """
-        answer: Promise[int] = Promise()
+        promise: Promise[int] = Promise()
         if self.failure is not None:
-            answer.reject(self.refusal())
-            return answer
+            promise.reject(self.refusal())
+            return promise
 
-        def heard(done: Promise[int]) -> None:
+        def on_result(done: Promise[int]) -> None:
             if done.error is None:
-                answer.resolve(done.result())
+                promise.resolve(done.result())
             else:
-                answer.reject(self.refusal() if isinstance(done.error, NotLeader) else done.error)
+                promise.reject(self.refusal() if isinstance(done.error, NotLeader) else done.error)
 
-        self.group.read_index().then(heard)
-        return answer
+        self.group.read_index().then(on_result)
+        return promise
 
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None:
         """Call `respond` once ReadIndex has confirmed this replica's leadership; otherwise reject `message`."""
 
-        def heard(done: Promise[int]) -> None:
+        def on_result(done: Promise[int]) -> None:
             if done.error is not None:
                 message.promise.reject(done.error)
             elif self.failure is not None or (leader := self.leader) is None:  # stepped down since
@@ -195,22 +195,26 @@ class Partition(Actor):
                     message.promise.reject(InternalError(f"internal error in {self.name}; nothing was read"))
                     raise
 
-        self.confirmed().then(heard)
+        self.read_index().then(on_result)
 
-    def _read_here(self, messages: list[Any], now_ns: int) -> list[Any]:
+    def _serve_follower_reads(self, messages: list[Any], now_ns: int) -> list[Any]:
         """Serve the fetches that allow follower reads, and return the remaining messages.
 
         A follower without a known leader serves none: it may be partitioned from the cluster and stale
         indefinitely.
         """
-        for request in self.readers.expired(now_ns):
-            self.readers.give_up(request)
-        if not self._follows or not self.group.leader_node:
+        for request in self.fetches.pop_expired(now_ns):
+            self.fetches.time_out(request)
+        if not self._is_follower or not self.group.leader_node:
             return messages
         others = []
         for message in messages:
-            if isinstance(message, Fetch) and message.nearest and self._read_gate.look(self.publishing.needs_keys):
-                self.readers.fetch(message, now_ns)
+            if (
+                isinstance(message, Fetch)
+                and message.nearest
+                and self._read_gate.is_open(self.publishes.needs_keys)
+            ):
+                self.fetches.fetch(message, now_ns)
             else:
                 others.append(message)
         return others
@@ -218,10 +222,10 @@ class Partition(Actor):
     # proposing
 
     @property
-    def traffic(self) -> Traffic:
+    def traffic(self) -> TrafficCounters:
         """This partition's traffic counters."""
-        traffic = self.publishing.traffic
-        traffic.redelivered_records = self.consumers.redelivered_records
+        traffic = self.publishes.traffic
+        traffic.redelivered_records = self.dispatcher.redelivered_records
         return traffic
 
     def report_discards(self) -> None:
@@ -231,7 +235,7 @@ class Partition(Actor):
         )
 
     def _dead_lettered(self, moved: Range) -> Promise[None]:
-        self.publishing.traffic.dead_lettered_records += moved[1] - moved[0] + 1
+        self.publishes.traffic.dead_lettered_records += moved[1] - moved[0] + 1
         message = DeadLettered(moved)
         self.post(message, always=True)
         return message.promise
@@ -240,7 +244,7 @@ class Partition(Actor):
 
     def apply(self, entries: Iterable[Entry]) -> None:
         """Apply committed entries, then complete the requests that were waiting for them."""
-        before = self.state.readable_next
+        before = self.state.last_stable_offset
         leader = self.leader
         completed: list[tuple[Waiter, Any]] = []
         for entry in entries:
@@ -253,10 +257,10 @@ class Partition(Actor):
         if leader is not None:
             leader.proposals.notify(completed)
             if self.failure is None:
-                leader.after_apply(self.state.readable_next > before)
+                leader.after_apply(self.state.last_stable_offset > before)
                 return
-        if self.state.readable_next > before:
-            self.readers.wake()
+        if self.state.last_stable_offset > before:
+            self.fetches.wake()
         if self.retention.release_pending and self.alarm_ns is None and not self.stopped:
             now_ns = self._context.clock.monotonic_ns()
             self.host.alarm(max(now_ns, self.retention.next_release_ns), self, Alarm())
@@ -264,18 +268,18 @@ class Partition(Actor):
     def snapshot(self) -> Steps[bytes]:
         return self.state.frozen()
 
-    def restore(self, state: bytes) -> Steps[Become]:
-        return partial(self._become, (yield from PartitionState.restored(state)))
+    def restore(self, state: bytes) -> Steps[RestoreCallback]:
+        return partial(self._install_state, (yield from PartitionState.restored(state)))
 
-    def _become(self, state: PartitionState) -> None:
+    def _install_state(self, state: PartitionState) -> None:
         assert self.leader is None, "a leader never receives a snapshot"
-        remains = self.state.become(state)
-        discard(remains)  # usually frees everything at once
-        if remains:
-            self._context.tasks.spawn(f"{self.name}/discard", discard_all, remains, self._context.clock)
-        self._read_gate.restored()
-        self.consumers.rest()  # cached batches may not match the restored state
-        self.readers.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
+        garbage = self.state.adopt(state)
+        free_chunk(garbage)  # usually frees everything at once
+        if garbage:
+            self._context.tasks.spawn(f"{self.name}/discard", free_all, garbage, self._context.clock)
+        self._read_gate.reset()
+        self.dispatcher.clear_cache()  # cached batches may not match the restored state
+        self.fetches.fail(NotLeader(f"this replica of {self.name} is behind; fetch from the leader"))
         self.retention.release_pending = True
 
     def live_entries(self) -> Sequence[Range]:
@@ -283,28 +287,28 @@ class Partition(Actor):
 
     def role_changed(self, change: RoleChange) -> None:
         """End the current leadership, if any, and start a new one if this replica is now a ready leader."""
-        change = self._settings_barrier.role_for_now(change, self.group, self.role_changed)
+        change = self._settings_barrier.effective_role(change, self.group, self.role_changed)
         now_ns = self._context.clock.monotonic_ns()
         if (leader := self.leader) is not None:
             self.leader = None
-            self.failure = self._why_not(change)
+            self.failure = self._not_serving_error(change)
             leader.stop(self.refusal(), now_ns)
-        self._follows = change.role is Role.FOLLOWER
+        self._is_follower = change.role is Role.FOLLOWER
         if change.role is Role.LEADER and change.ready:
             self.failure, self.leader = None, PartitionLeader(self, self._context, change.term)
             self.leader.start(now_ns)
         else:
-            self.failure = self._why_not(change)
+            self.failure = self._not_serving_error(change)
         if change.role is Role.FENCED:
-            self.readers.fail(self.refusal())
-        self._context.standing(self.group, self.leader is not None)
+            self.fetches.fail(self.refusal())
+        self._context.on_leadership(self.group, self.leader is not None)
         if change.ready or change.role is Role.FENCED:
             self.settled.set()
 
-    def _why_not(self, change: RoleChange) -> PlaitError:
+    def _not_serving_error(self, change: RoleChange) -> PlaitError:
         if change.role is not Role.FENCED:
             return NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again")
-        return self._context.whereabouts.refusal(self.name, self.group)
+        return self._context.leader_hints.refusal(self.name, self.group)
 
     def close(self, error: PlaitError) -> None:
         """Stop the replica and fail every pending request with `error`."""
@@ -312,11 +316,11 @@ class Partition(Actor):
         self.failure = error
         self.stop()  # first, so that messages posted by the rejection callbacks are refused
         self._settings_barrier.close()
-        turn_away(messages, error)
+        reject_all(messages, error)
         if self.leader is not None:
             self.leader.stop(error, self._context.clock.monotonic_ns())
-        self.readers.fail(error)
-        self._context.standing(self.group, False)
+        self.fetches.fail(error)
+        self._context.on_leadership(self.group, False)
         self.group.stop()
         self.settled.set()
 
@@ -328,12 +332,12 @@ class Partition(Actor):
     # Scheduling
 
     def log_time_ms(self, now_ns: int) -> int:
-        return self.log_clock.stamp_ms(now_ns, self._context.clock.wall_ms(), self.state.log_time_ms)
+        return self.log_clock.log_time_ms(now_ns, self._context.clock.wall_ms(), self.state.log_time_ms)
 
     def schedule_turn(self) -> None:
         """Make sure that `handle` runs soon, even if no request arrives."""
         if not self._scheduled:
-            self.post(Look())
+            self.post(Poll())
 
     def advance_alarm(self, deadlines_ns: Iterable[int | None], not_before_ns: int = 0) -> None:
         """Move the alarm to the earliest deadline, unless it is already set for an earlier time."""
@@ -348,7 +352,7 @@ class Partition(Actor):
         if self.retention.is_release_due(now_ns):
             self.retention.release(self.group, now_ns)
         release_ns = self.retention.next_release_ns if self.retention.release_pending else None
-        self.advance_alarm((release_ns, self.readers.next_deadline_ns))
+        self.advance_alarm((release_ns, self.fetches.next_deadline_ns))
 
     def _post_or_reject(self, message: Submit | Locate) -> None:
         self.post(message, always=True)

@@ -20,16 +20,16 @@ from node.partition.browse_cursor import (
     READY,
     STEP_RECORDS,
     STEP_RUNS,
+    Cursor,
     Page,
-    Place,
-    Sought,
-    described,
+    PeekQuery,
+    describe_message,
     has_header,
-    next_piece,
-    word_of,
+    next_span,
+    state_name,
 )
-from node.partition.trace import story
-from node.records.cache import RecordSource
+from node.partition.trace import trace_record
+from node.records.cache import RecordCache
 from node.records.entries import read_envelope
 from node.state.machine import PartitionState
 from plait.wire.batch import RecordRun, iterate_run
@@ -39,13 +39,13 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 from replication.storage.log import GroupLog
 
-LOOKS_MAX = 4
+BROWSE_REQUESTS_MAX = 4
 """Maximum concurrent browse requests per partition. Each may hold a few MiB of the log in memory."""
-LOOKS_RETRY_MS = 100
+BROWSE_RETRY_MS = 100
 """Retry delay suggested to clients that exceed the limit on concurrent browse requests."""
 
 
-class Held(NamedTuple):
+class PendingQuery(NamedTuple):
     """Selects the leases to list."""
 
     subscription: str
@@ -58,14 +58,14 @@ class Held(NamedTuple):
     """List only leases at least this old."""
 
 
-class Traced(NamedTuple):
+class TraceQuery(NamedTuple):
     """Identifies the message to trace."""
 
     subscription: str
     offset: int
 
 
-class Looking:
+class Browser:
     """Serves the browse requests of one partition."""
 
     def __init__(
@@ -74,7 +74,7 @@ class Looking:
         state: PartitionState,
         log: GroupLog,
         tasks: Tasks,
-        stamp_ms: Callable[[], int],
+        log_time_ms: Callable[[], int],
         dead_letter: Callable[[str], str] = lambda subscription: "",
     ) -> None:
         """`log_time_ms` returns the log time; `dead_letter` returns a subscription's dead-letter queue."""
@@ -82,49 +82,53 @@ class Looking:
         self._state = state
         self._log = log
         self._tasks = tasks
-        self._stamp_ms = stamp_ms
+        self._log_time_ms = log_time_ms
         self._dead_letter = dead_letter
-        self._under_way = 0
+        self._in_flight = 0
 
-    def peek(self, sought: Sought, promise: Promise[dict[str, Any]]) -> None:
+    def peek(self, query: PeekQuery, promise: Promise[dict[str, Any]]) -> None:
         """Resolve `promise` with a page of `messages` and the cursor `after` (None on the last page)."""
-        self._begin("peek", self._peek, sought, promise)
+        self._start("peek", self._peek, query, promise)
 
-    def pending(self, held: Held, promise: Promise[dict[str, Any]]) -> None:
+    def pending(self, query: PendingQuery, promise: Promise[dict[str, Any]]) -> None:
         """Resolve `promise` with a page of leased `ranges` and the cursor `after` (None on the last page)."""
-        self._begin("pending", self._pending, held, promise)
+        self._start("pending", self._pending, query, promise)
 
-    def trace(self, traced: Traced, promise: Promise[dict[str, Any]]) -> None:
+    def trace(self, query: TraceQuery, promise: Promise[dict[str, Any]]) -> None:
         """Resolve `promise` with a message's state and history (see `trace_record`), plus `published_ms`."""
-        self._begin("trace", self._trace, traced, promise)
+        self._start("trace", self._trace, query, promise)
 
-    def _begin(
-        self, what: str, look: Callable[[Any], Awaitable[Any]], wanted: Any, promise: Promise[dict[str, Any]]
+    def _start(
+        self,
+        operation: str,
+        handler: Callable[[Any], Awaitable[Any]],
+        query: Any,
+        promise: Promise[dict[str, Any]],
     ) -> None:
-        if self._under_way >= LOOKS_MAX:
+        if self._in_flight >= BROWSE_REQUESTS_MAX:
             promise.reject(
                 Overloaded(
-                    f"{self._name} is already serving {LOOKS_MAX} browse requests; try again",
+                    f"{self._name} is already serving {BROWSE_REQUESTS_MAX} browse requests; try again",
                     reason="looks",
-                    retry_after_ms=LOOKS_RETRY_MS,
+                    retry_after_ms=BROWSE_RETRY_MS,
                 )
             )
             return
-        self._under_way += 1
-        self._tasks.spawn(f"{self._name}/{what}", self._answer, look, wanted, promise)
+        self._in_flight += 1
+        self._tasks.spawn(f"{self._name}/{operation}", self._run, handler, query, promise)
 
-    async def _answer(
-        self, look: Callable[[Any], Awaitable[Any]], wanted: Any, promise: Promise[dict[str, Any]]
+    async def _run(
+        self, handler: Callable[[Any], Awaitable[Any]], query: Any, promise: Promise[dict[str, Any]]
     ) -> None:
         try:
-            promise.resolve(await look(wanted))
+            promise.resolve(await handler(query))
         except PlaitError as error:
             promise.reject(error)
         except Exception as error:  # a bug here must not stop the node or leave the client waiting
             structlog.get_logger("plait.partition").error("look failed", partition=self._name, exc_info=error)
             promise.reject(InternalError(f"internal error in {self._name}; nothing was changed"))
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
     def _shared(self, subscription: str) -> SharedSubscription:
         """Look up a subscription. Do not keep the result across an await: a snapshot may replace it."""
@@ -135,28 +139,28 @@ class Looking:
 
     # Peek
 
-    async def _peek(self, sought: Sought) -> dict[str, Any]:
-        source, page = RecordSource(self._log, self._tasks), Page(min(sought.limit, PEEK_MESSAGES_MAX))
-        place: Place | None = (sought.priority, sought.offset)
-        if sought.order == "offset" and sought.since_ms:
-            place = 0, max(sought.offset, self._state.milestones.before_timestamp(sought.since_ms))
-        while place is not None:
-            await _rest(page)
-            shared = self._shared(sought.subscription)
-            piece = next_piece(shared, sought, place, self._state.next_offset, page)
-            if piece is None:
-                place = None
-            elif page.is_over:
+    async def _peek(self, query: PeekQuery) -> dict[str, Any]:
+        source, page = RecordCache(self._log, self._tasks), Page(min(query.limit, PEEK_MESSAGES_MAX))
+        cursor: Cursor | None = (query.priority, query.offset)
+        if query.order == "offset" and query.since_ms:
+            cursor = 0, max(query.offset, self._state.time_index.before_timestamp(query.since_ms))
+        while cursor is not None:
+            await _yield_if_due(page)
+            shared = self._shared(query.subscription)
+            span = next_span(shared, query, cursor, self._state.next_offset, page)
+            if span is None:
+                cursor = None
+            elif page.is_finished:
                 break
-            elif piece.state is None:
-                place = piece.priority, piece.last + 1
-            elif (run := source.run(piece.first, min(piece.last, piece.first + STEP_RECORDS - 1))) is None:
-                place = piece.priority, await self._load(source, sought.subscription, piece.first)
+            elif span.state is None:
+                cursor = span.priority, span.last + 1
+            elif (run := source.run(span.first, min(span.last, span.first + STEP_RECORDS - 1))) is None:
+                cursor = span.priority, await self._load(source, query.subscription, span.first)
             else:
-                place = piece.priority, self._show(page, sought, shared, piece.state, run)
-        return {"messages": page.found, "after": place, "records_read": page.records_read}
+                cursor = span.priority, self._add_matches(page, query, shared, span.state, run)
+        return {"messages": page.items, "after": cursor, "records_read": page.records_read}
 
-    async def _load(self, source: RecordSource, subscription: str, offset: int) -> int:
+    async def _load(self, source: RecordCache, subscription: str, offset: int) -> int:
         """Load a record from disk and return the offset to resume at, skipping a record that was removed."""
         try:
             await source.load(offset)
@@ -167,80 +171,80 @@ class Looking:
                 raise
             return offset + 1
 
-    def _show(
-        self, page: Page, sought: Sought, shared: SharedSubscription, state: RecordState, run: RecordRun
+    def _add_matches(
+        self, page: Page, query: PeekQuery, shared: SharedSubscription, state: RecordState, run: RecordRun
     ) -> int:
         """Add the matching records of `run` to the page, and return the offset to resume at."""
-        page.read(run)
-        now_ms = self._stamp_ms()
+        page.charge_records(run)
+        now_ms = self._log_time_ms()
         for record in iterate_run(run):
             if page.is_full:
                 return record.offset
-            if not sought.since_ms <= record.timestamp_ms < sought.until_ms:
+            if not query.since_ms <= record.timestamp_ms < query.until_ms:
                 continue
-            if sought.header and not has_header(record, sought.header, sought.value):
+            if query.header and not has_header(record, query.header, query.value):
                 continue
-            word = word_of(shared, record.offset, state, now_ms)
-            if word and sought.state in ("", word) and (sought.order == "offset" or word == READY):
+            name = state_name(shared, record.offset, state, now_ms)
+            if name and query.state in ("", name) and (query.order == "offset" or name == READY):
                 size_bytes = len(record.value or b"") + len(record.key or b"") + len(record.packed_headers)
-                page.add(described(shared, record, state, word), size_bytes)
+                page.add(describe_message(shared, record, state, name), size_bytes)
         return run.last_offset + 1
 
     # Pending leases
 
-    async def _pending(self, held: Held) -> dict[str, Any]:
-        page = Page(min(held.limit, PENDING_RANGES_MAX))
-        offset: int | None = held.offset
-        while offset is not None and not page.is_over:
-            await _rest(page)
-            offset = self._list_held(page, held, offset)
-        return {"ranges": page.found, "after": None if offset is None else (0, offset)}
+    async def _pending(self, query: PendingQuery) -> dict[str, Any]:
+        page = Page(min(query.limit, PENDING_RANGES_MAX))
+        offset: int | None = query.offset
+        while offset is not None and not page.is_finished:
+            await _yield_if_due(page)
+            offset = self._scan_leases(page, query, offset)
+        return {"ranges": page.items, "after": None if offset is None else (0, offset)}
 
-    def _list_held(self, page: Page, held: Held, offset: int) -> int | None:
+    def _scan_leases(self, page: Page, query: PendingQuery, offset: int) -> int | None:
         """Scan up to STEP_RUNS runs for matching leases. Return the offset to resume at, or None at the end."""
-        now_ms, passed, behind = self._stamp_ms(), 0, offset
-        for first, last, state in islice(self._shared(held.subscription).window.runs_from(offset), STEP_RUNS):
+        now_ms, scanned, next_offset = self._log_time_ms(), 0, offset
+        for first, last, state in islice(self._shared(query.subscription).window.runs_from(offset), STEP_RUNS):
             if page.is_full:
-                page.passed(passed)
-                return behind
-            passed, behind = passed + 1, last + 1
-            if state.kind == LEASED and held.consumer in ("", state.consumer):
+                page.charge_runs(scanned)
+                return next_offset
+            scanned, next_offset = scanned + 1, last + 1
+            if state.kind == LEASED and query.consumer in ("", state.consumer):
                 found = record_state.pending(max(first, offset), last, state, now_ms)
-                if found.idle_ms >= held.idle_ms:
-                    page.add(_listed(found), 0)
-        page.passed(passed)
-        return behind if passed == STEP_RUNS else None
+                if found.idle_ms >= query.idle_ms:
+                    page.add(_describe_lease(found), 0)
+        page.charge_runs(scanned)
+        return next_offset if scanned == STEP_RUNS else None
 
     # Trace
 
-    async def _trace(self, traced: Traced) -> dict[str, Any]:
-        offset, next_offset = traced.offset, self._state.next_offset
+    async def _trace(self, query: TraceQuery) -> dict[str, Any]:
+        offset, next_offset = query.offset, self._state.next_offset
         if offset >= next_offset:
             raise NotFound(f"{self._name} has no message {offset} yet; the next one gets offset {next_offset}")
         published_ms = await self._published_ms(offset)
-        dead_letter = self._dead_letter(traced.subscription)
-        found = story(self._shared(traced.subscription), offset, self._stamp_ms(), dead_letter)
+        dead_letter = self._dead_letter(query.subscription)
+        found = trace_record(self._shared(query.subscription), offset, self._log_time_ms(), dead_letter)
         return {**found, "published_ms": published_ms}
 
     async def _published_ms(self, offset: int) -> int | None:
         """Return the log time at which a record was stored, or None if its batch has been removed."""
-        entries = self._log.cached_marks(offset, 1)
+        entries = self._log.cached_from_offset(offset, 1)
         try:
-            found = entries if entries is not None else await self._log.read_marks(offset, 1)
+            found = entries if entries is not None else await self._log.read_from_offset(offset, 1)
         except StorageDamaged:
             return None
-        return read_envelope(found[0].payload).stamp_ms if found and found[0].mark <= offset else None
+        return read_envelope(found[0].payload).log_time_ms if found and found[0].base_offset <= offset else None
 
 
-async def _rest(page: Page) -> None:
+async def _yield_if_due(page: Page) -> None:
     """Yield to the event loop if the current step has used its work budget."""
     if page.step >= 1:
         page.step = 0.0
         await trio.lowlevel.checkpoint()
 
 
-def _listed(held: record_state.Pending) -> dict[str, Any]:
-    found = held._asdict()
-    if held.deadline_ms >= NEVER_MS:
+def _describe_lease(lease: record_state.Pending) -> dict[str, Any]:
+    found = lease._asdict()
+    if lease.deadline_ms >= NEVER_MS:
         del found["deadline_ms"]
     return found

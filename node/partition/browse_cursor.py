@@ -23,11 +23,11 @@ from plait.wire.batch import Record, RecordRun
 
 PAGE_BYTES = 1 << 20
 """Message bytes at which a page is full. The last message may exceed the limit."""
-LOOK_RECORDS = 10_000
+SCAN_RECORDS_MAX = 10_000
 """Records that one browse request reads before it returns a cursor."""
-LOOK_BYTES = 8 << 20
+SCAN_BYTES_MAX = 8 << 20
 """Record bytes that one browse request reads before it returns a cursor."""
-LOOK_RUNS = 200_000
+SCAN_RUNS_MAX = 200_000
 """Runs of records in the same state that one browse request scans before it returns a cursor."""
 STEP_RECORDS = 200
 """Records that a browse request reads before yielding to the event loop."""
@@ -40,7 +40,7 @@ BATCH_AS_RECORDS = 10
 
 READY = "ready"
 WAITING = "waiting"
-KINDS_OF = {
+KINDS_BY_STATE_NAME = {
     READY: (RETURNED,),
     WAITING: (RETURNED,),
     "leased": (LEASED,),
@@ -50,13 +50,13 @@ KINDS_OF = {
     "": (LEASED, RETURNED, DELAYED, HELD, DEAD_LETTER_PENDING),
 }
 """The `RecordState` kinds for each user-facing state name."""
-_WORDS = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_PENDING: "dead-letter"}
+_STATE_NAMES = {LEASED: "leased", DELAYED: "delayed", HELD: "held", DEAD_LETTER_PENDING: "dead-letter"}
 
-Place = tuple[int, int]
+Cursor = tuple[int, int]
 """The (priority, offset) at which a scan resumes. The priority is ignored in offset order."""
 
 
-class Sought(NamedTuple):
+class PeekQuery(NamedTuple):
     """Selects the messages that a peek returns."""
 
     subscription: str
@@ -78,7 +78,7 @@ class Sought(NamedTuple):
     """Only messages with `since_ms <= timestamp < until_ms` match."""
 
 
-class Piece(NamedTuple):
+class StateSpan(NamedTuple):
     """Consecutive records in the same state. A `state` of None marks records to skip."""
 
     first: int
@@ -90,138 +90,138 @@ class Piece(NamedTuple):
 class Page:
     """The results of one browse request, and the work spent on them."""
 
-    __slots__ = ("_bytes_read", "_room", "_runs_passed", "_size_bytes", "found", "records_read", "step")
+    __slots__ = ("_bytes_read", "_remaining", "_runs_scanned", "_size_bytes", "items", "records_read", "step")
 
     def __init__(self, limit: int) -> None:
-        self.found: list[dict[str, Any]] = []
+        self.items: list[dict[str, Any]] = []
         self.records_read = 0
         self.step = 0.0
         """The fraction of a step's work budget used since the last yield to the event loop."""
-        self._room = limit
+        self._remaining = limit
         self._size_bytes = 0
         self._bytes_read = 0
-        self._runs_passed = 0
+        self._runs_scanned = 0
 
     @property
     def is_full(self) -> bool:
         """Whether the page has reached its item or size limit."""
-        return self._room <= 0 or self._size_bytes >= PAGE_BYTES
+        return self._remaining <= 0 or self._size_bytes >= PAGE_BYTES
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the page is full or the request has used its scan budget."""
         return (
             self.is_full
-            or self.records_read >= LOOK_RECORDS
-            or self._bytes_read >= LOOK_BYTES
-            or self._runs_passed >= LOOK_RUNS
+            or self.records_read >= SCAN_RECORDS_MAX
+            or self._bytes_read >= SCAN_BYTES_MAX
+            or self._runs_scanned >= SCAN_RUNS_MAX
         )
 
     def add(self, item: dict[str, Any], size_bytes: int) -> None:
-        self.found.append(item)
-        self._room -= 1
+        self.items.append(item)
+        self._remaining -= 1
         self._size_bytes += size_bytes
 
-    def passed(self, runs: int) -> None:
+    def charge_runs(self, runs: int) -> None:
         """Charge scanned runs to the work budget."""
-        self._runs_passed += runs
+        self._runs_scanned += runs
         self.step += runs / STEP_RUNS
 
-    def read(self, run: RecordRun) -> None:
+    def charge_records(self, run: RecordRun) -> None:
         """Charge the records of `run` to the work budget."""
         self.records_read += run.count
         self._bytes_read += len(run.body)
         self.step += (run.count + BATCH_AS_RECORDS) / STEP_RECORDS + len(run.body) / STEP_BYTES
 
 
-def next_piece(
-    shared: SharedSubscription, sought: Sought, place: Place, next_offset: int, page: Page
-) -> Piece | None:
+def next_span(
+    shared: SharedSubscription, query: PeekQuery, cursor: Cursor, next_offset: int, page: Page
+) -> StateSpan | None:
     """Return the next records to examine in the query's order, or None at the end."""
-    if sought.order == "offset":
-        return by_offset(shared, place[1], next_offset, KINDS_OF[sought.state], page)
-    return by_delivery(shared, place, next_offset)
+    if query.order == "offset":
+        return by_offset(shared, cursor[1], next_offset, KINDS_BY_STATE_NAME[query.state], page)
+    return by_delivery(shared, cursor, next_offset)
 
 
 def by_offset(
     shared: SharedSubscription, offset: int, next_offset: int, kinds: tuple[int, ...], page: Page
-) -> Piece | None:
+) -> StateSpan | None:
     """Return the first records at or after `offset` whose state is one of `kinds`, or None at the end."""
-    passed, behind = 0, offset
+    scanned, scan_end = 0, offset
     for first, last, state in islice(shared.window.runs_from(offset), STEP_RUNS):
-        passed += 1
+        scanned += 1
         if state.kind in kinds:
-            page.passed(passed)
-            return Piece(max(first, offset), last, state)
-        behind = last + 1
-    page.passed(passed)
-    if passed == STEP_RUNS:
-        return Piece(offset, behind - 1, None)
+            page.charge_runs(scanned)
+            return StateSpan(max(first, offset), last, state)
+        scan_end = last + 1
+    page.charge_runs(scanned)
+    if scanned == STEP_RUNS:
+        return StateSpan(offset, scan_end - 1, None)
     first = max(offset, shared.window.end)
-    return Piece(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
+    return StateSpan(first, next_offset - 1, UNDELIVERED) if RETURNED in kinds and first < next_offset else None
 
 
-def by_delivery(shared: SharedSubscription, place: Place, next_offset: int) -> Piece | None:
+def by_delivery(shared: SharedSubscription, cursor: Cursor, next_offset: int) -> StateSpan | None:
     """Return the next ready records in delivery order, or None at the end."""
-    priority, offset = place
-    for level, lane in shared.window.ready.lanes():
+    priority, offset = cursor
+    for level, ready in shared.window.ready.levels():
         if level <= priority:
-            found = next(lane.ranges_from(offset if level == priority else 0), None)
+            found = next(ready.ranges_from(offset if level == priority else 0), None)
             if found is not None:
                 first, last, state = next(shared.window.runs_from(found[0]))
-                return Piece(max(first, found[0]), min(last, found[1]), state, level)
+                return StateSpan(max(first, found[0]), min(last, found[1]), state, level)
     first, last = max(offset if priority == 0 else 0, shared.window.end), next_offset - 1
-    for taken in shared.window.promised.ranges_from(first):  # skip records reserved for a consumer
-        if taken[0] > first:
-            last = min(last, taken[0] - 1)
+    for reserved in shared.window.reserved.ranges_from(first):  # skip records reserved for a consumer
+        if reserved[0] > first:
+            last = min(last, reserved[0] - 1)
             break
-        first = taken[1] + 1
-    return Piece(first, last, UNDELIVERED) if first <= last else None
+        first = reserved[1] + 1
+    return StateSpan(first, last, UNDELIVERED) if first <= last else None
 
 
 def has_header(record: Record, name: str, value: bytes | None) -> bool:
     """Return whether a record has the header `name` with `value`, or with any value if `value` is None."""
     if name.encode() not in record.packed_headers:  # fast path that avoids parsing the headers
         return False
-    return any(each == name and value in (None, held or b"") for each, held in record.headers)
+    return any(each == name and value in (None, actual or b"") for each, actual in record.headers)
 
 
-def word_of(shared: SharedSubscription, offset: int, state: RecordState, now_ms: int) -> str:
+def state_name(shared: SharedSubscription, offset: int, state: RecordState, now_ms: int) -> str:
     """Return a record's user-facing state, or an empty string if it expired or its transaction aborted."""
     if state.kind != RETURNED:
-        return _WORDS[state.kind]
-    if shared.unseen is not None and any(offset in each for each in shared.unseen):
-        return "" if offset in shared.unseen[0] else _WORDS[HELD]
-    specials = shared.window.specials
-    if not specials or offset >= shared.window.end:
+        return _STATE_NAMES[state.kind]
+    if shared.uncommitted is not None and any(offset in each for each in shared.uncommitted):
+        return "" if offset in shared.uncommitted[0] else _STATE_NAMES[HELD]
+    attributes = shared.window.attributes
+    if not attributes or offset >= shared.window.end:
         return READY
-    expires_at_ms = specials.expiry.at(offset)
+    expires_at_ms = attributes.expiry.at(offset)
     if expires_at_ms is not None and expires_at_ms <= now_ms:
         return ""
-    return READY if any(specials.lanes(offset, offset)) else WAITING
+    return READY if any(attributes.priority_runs(offset, offset)) else WAITING
 
 
-def described(shared: SharedSubscription, record: Record, state: RecordState, word: str) -> dict[str, Any]:
+def describe_message(shared: SharedSubscription, record: Record, state: RecordState, name: str) -> dict[str, Any]:
     """Format a message for a peek response, omitting fields that do not apply."""
-    found = {
+    fields = {
         "offset": record.offset,
         "timestamp_ms": record.timestamp_ms,
         "key": record.key,
         "value": record.value,
         "headers": record.packed_headers,
-        "state": word,
+        "state": name,
         "deliveries": state.deliveries,
     }
     if state.deliveries:
-        found["first_delivery_ms"] = state.first_delivery_ms
+        fields["first_delivery_ms"] = state.first_delivery_ms
     if state.kind == LEASED:
-        found |= {"consumer": state.consumer, "lease_id": state.lease_id, "leased_ms": state.leased_ms}
+        fields |= {"consumer": state.consumer, "lease_id": state.lease_id, "leased_ms": state.leased_ms}
     until_ms = state.until_ms
     if state.kind == DELAYED and until_ms == NEVER_MS:  # delayed at publish: the schedule has the time
-        until_ms = shared.window.specials.schedule.at(record.offset) or NEVER_MS
+        until_ms = shared.window.attributes.schedule.at(record.offset) or NEVER_MS
     if until_ms < NEVER_MS:
-        found["until_ms"] = until_ms
-    expires_at_ms = shared.window.specials.expiry.at(record.offset)
+        fields["until_ms"] = until_ms
+    expires_at_ms = shared.window.attributes.expiry.at(record.offset)
     if expires_at_ms is not None:
-        found["expires_at_ms"] = expires_at_ms
-    return found
+        fields["expires_at_ms"] = expires_at_ms
+    return fields

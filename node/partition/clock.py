@@ -12,39 +12,39 @@ SLEW_PERCENT = 5
 _NS_PER_MS = 1_000_000
 
 
-class StampClock:
+class LogClock:
     """Computes a leader's log time from clock readings supplied by the caller."""
 
-    __slots__ = ("_monotonic_ns", "_stamp_ns", "_started")
+    __slots__ = ("_log_time_ns", "_monotonic_ns", "_started")
 
     def __init__(self) -> None:
         self._started = False
         self._monotonic_ns = 0
-        self._stamp_ns = 0
+        self._log_time_ns = 0
 
-    def stamp_ms(self, monotonic_ns: int, wall_ms: int, floor_ms: int) -> int:
+    def log_time_ms(self, monotonic_ns: int, wall_ms: int, floor_ms: int) -> int:
         """Return the current log time, never below `floor_ms` (the last applied log time) or an earlier result.
 
         The first call after `reset` starts from wall time, so that time without a leader counts too.
         """
         if not self._started:
             self._started = True
-            self._stamp_ns = max(wall_ms, floor_ms) * _NS_PER_MS
+            self._log_time_ns = max(wall_ms, floor_ms) * _NS_PER_MS
         else:
             elapsed_ns = max(0, monotonic_ns - self._monotonic_ns)
-            error_ns = wall_ms * _NS_PER_MS - (self._stamp_ns + elapsed_ns)
+            error_ns = wall_ms * _NS_PER_MS - (self._log_time_ns + elapsed_ns)
             slew_ns = elapsed_ns * SLEW_PERCENT // 100
-            self._stamp_ns += elapsed_ns + max(-slew_ns, min(slew_ns, error_ns))
-            self._stamp_ns = max(self._stamp_ns, floor_ms * _NS_PER_MS)
+            self._log_time_ns += elapsed_ns + max(-slew_ns, min(slew_ns, error_ns))
+            self._log_time_ns = max(self._log_time_ns, floor_ms * _NS_PER_MS)
         self._monotonic_ns = max(monotonic_ns, self._monotonic_ns)
-        return self._stamp_ns // _NS_PER_MS
+        return self._log_time_ns // _NS_PER_MS
 
-    def monotonic_ns_at(self, stamp_ms: int) -> int:
+    def monotonic_ns_at(self, log_time_ms: int) -> int:
         """Estimate the monotonic time at which `log_time_ms` is reached, ignoring slew.
 
         A timer set from this may fire early by up to SLEW_PERCENT of its wait, and must then be set again.
         """
-        return self._monotonic_ns + max(0, stamp_ms * _NS_PER_MS - self._stamp_ns)
+        return self._monotonic_ns + max(0, log_time_ms * _NS_PER_MS - self._log_time_ns)
 
     def reset(self) -> None:
         """Restart from wall time, at the beginning of a term."""

@@ -14,18 +14,18 @@ from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
 from cluster.model.features import FEATURES
-from node.groups.leader_hints import Whereabouts
-from node.partition.counters import Traffic
-from node.partition.dead_letter_mover import Send
+from node.groups.leader_hints import LeaderHints
+from node.partition.counters import TrafficCounters
+from node.partition.dead_letter_mover import SendBatch
 from node.partition.discard_log import DiscardLog
-from node.records.validation import Inspection
+from node.records.validation import BatchValidator
 from plait.wire.errors import Unavailable
 from replication.group.driver import Group
-from replication.runtime.actor import Actor, Host, OwnTasks, Promise, rejected
+from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
 from replication.runtime.environment import Clock, Tasks
 
 
-async def _nothing_waits(_: Topic) -> bool:
+async def _no_dead_letters(_: Topic) -> bool:
     return False
 
 
@@ -39,13 +39,13 @@ class PartitionContext:
     pressure: NodePressure
     alone: Callable[[], bool]
     """Returns whether this node hosts the only replicas."""
-    whereabouts: Whereabouts
-    send_dead_letters: Send
+    leader_hints: LeaderHints
+    send_dead_letters: SendBatch
     topic: Callable[[str], Topic | None] = lambda name: None
     """Looks up a topic or queue in the catalogue by name."""
     is_deleted: Callable[[int], bool] = lambda group: False
     """Returns whether a Raft group belonged to a topic or queue that has been deleted."""
-    shared: Callable[[], ClusterSettings] = ClusterSettings
+    cluster_settings: Callable[[], ClusterSettings] = ClusterSettings
     """Returns the current cluster settings."""
     features: Callable[[], int] = lambda: FEATURES
     """Returns the active feature level, which limits what may be written to the log."""
@@ -53,34 +53,36 @@ class PartitionContext:
     """Returns the version of the catalogue from which the partitions' settings come."""
     subscriptions: Callable[[int], tuple[int, dict[str, Subscription]]] = lambda topic_id: (0, {})
     """Returns the catalogue version and a topic's shared subscriptions by name."""
-    apply_elsewhere: Callable[[int, list[Any]], Promise[Any]] = lambda group, command: rejected(
+    submit_to_leader: Callable[[int, list[Any]], Promise[Any]] = lambda group, command: rejected(
         Unavailable("there are no other partitions")
     )
     """Submits a command to a Raft group's leader. The command may be retried, so it must be idempotent."""
-    end_elsewhere: Callable[[int], Promise[Any]] = lambda group: rejected(Unavailable("there are no other nodes"))
+    leader_end_offset: Callable[[int], Promise[Any]] = lambda group: rejected(
+        Unavailable("there are no other nodes")
+    )
     """Requests a partition's end offset, as a `Located`, from the leader of its Raft group."""
-    standing: Callable[[Group, bool], None] = lambda group, leads: None
+    on_leadership: Callable[[Group, bool], None] = lambda group, leads: None
     """Called after each role change with whether this node serves the Raft group as leader."""
-    cleaning: trio.Lock = field(default_factory=trio.Lock)
+    compaction_lock: trio.Lock = field(default_factory=trio.Lock)
     """Limits compaction to one partition per node at a time."""
     delete: Callable[[Topic], Promise[Any]] = lambda topic: rejected(Unavailable("there is no catalogue"))
     """Deletes exactly this topic from the catalogue, never a later one with the same name."""
-    letters_wait: Callable[[Topic], Awaitable[bool]] = _nothing_waits
+    has_pending_dead_letters: Callable[[Topic], Awaitable[bool]] = _no_dead_letters
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
-    inspection: Inspection = field(init=False)
+    validator: BatchValidator = field(init=False)
     """Validates batches before they are offered to a partition."""
     discard_log: DiscardLog = field(init=False)
-    past: Traffic = field(default_factory=Traffic)
+    closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""
 
     def __post_init__(self) -> None:
-        self.inspection = Inspection(self.tasks)
+        self.validator = BatchValidator(self.tasks)
         self.discard_log = DiscardLog(self.host)
 
-    def of(self, partition: Actor) -> PartitionContext:
+    def for_partition(self, partition: Actor) -> PartitionContext:
         """Return a copy whose background tasks belong to `partition`."""
         own = copy(self)
-        own.tasks = OwnTasks(partition, self.tasks)
+        own.tasks = ActorTasks(partition, self.tasks)
         return own
 
     def dead_letter_of(self, topic: Topic, subscription: str) -> str:

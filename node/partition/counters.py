@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
-class Traffic:
+class TrafficCounters:
     """The counters of one partition, or the sum over several."""
 
     batches: int = 0
@@ -21,7 +21,7 @@ class Traffic:
     discarded_records: Counter[str] = field(default_factory=Counter)
     """Records removed without an ack, by reason."""
 
-    def add(self, other: Traffic) -> None:
+    def add(self, other: TrafficCounters) -> None:
         """Add `other` to these counters."""
         self.batches += other.batches
         self.records += other.records

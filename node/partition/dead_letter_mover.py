@@ -8,8 +8,8 @@ from typing import Any, Protocol
 import structlog
 
 from node.partition.publish import Published
-from node.records.cache import RecordSource
-from node.state.dead_letter_outbox import History, Letter, Outbox, pack
+from node.records.cache import RecordCache
+from node.state.dead_letter_outbox import DeadLetterSource, Outbox, StateLookup, pack_dead_letters
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise
@@ -19,41 +19,41 @@ _logger = structlog.get_logger("plait.partition")
 
 MOVE_RETRY_MS = 1_000
 """Delay before retrying a dead-letter or redrive move, for example because the target is full or missing."""
-COMPLAIN_MS = 60_000
+WARNING_INTERVAL_MS = 60_000
 """Minimum interval between warnings about dead letters that are blocked by the same error."""
 
-Send = Callable[[str, int, bytes], Promise[Published]]
+SendBatch = Callable[[str, int, bytes], Promise[Published]]
 """Publishes a batch to another queue. The arguments are the target queue, the source Raft group and the batch."""
 
 
-class GivesUp(Protocol):
+class OutboxOwner(Protocol):
     """The owner of an outbox: a queue partition or a topic's shared subscription."""
 
     @property
     def outbox(self) -> Outbox: ...
     @property
-    def history(self) -> History: ...
+    def delivery_state(self) -> StateLookup: ...
 
 
-class DeadLetters:
+class DeadLetterMover:
     """Drains one outbox on the leader, one batch at a time."""
 
     def __init__(
         self,
-        letter: Letter,
+        origin: DeadLetterSource,
         target: str,
-        state: GivesUp,
-        source: RecordSource,
+        state: OutboxOwner,
+        source: RecordCache,
         tasks: Tasks,
         clock: Clock,
-        send: Send,
+        send: SendBatch,
         moved: Callable[[Range], Promise[None]],
         dropped: Callable[[Range], Promise[Any]] | None = None,
     ) -> None:
         """`moved` commits that a range has reached the target. `dropped` commits that a range was discarded
         instead, which happens only for queues.
         """
-        self._letter = letter
+        self._origin = origin
         self.target = target
         """The dead-letter queue to use if the replicated state names none. May be empty."""
         self._state = state
@@ -67,49 +67,51 @@ class DeadLetters:
         self._moving = False
         self.problem = ""
         """The error that is blocking the move, or an empty string."""
-        self._complaint = ""
-        self._complain_ns = 0  # earliest time to repeat the same warning
+        self._last_warning = ""
+        self._next_warning_ns = 0  # earliest time to repeat the same warning
 
-    def begin(self, term: int) -> None:
+    def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
         self.problem = ""
-        self.look()
+        self.poll()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start the background task if there are dead letters to move."""
-        if self._term and self._state.outbox and not self._moving and self._to:
+        if self._term and self._state.outbox and not self._moving and self._current_target:
             self._moving = True
-            self._tasks.spawn(f"{self._letter.queue}/dead-letters", self._move_all)
+            self._tasks.spawn(f"{self._origin.queue}/dead-letters", self._move_all)
 
     @property
-    def _to(self) -> str:
-        return self._state.outbox.direction.queue or self.target
+    def _current_target(self) -> str:
+        return self._state.outbox.target.queue or self.target
 
     async def _move_all(self) -> None:
         try:
-            while self._state.outbox and (term := self._term) and (target := self._to):
-                direction = self._state.outbox.direction
+            while self._state.outbox and (term := self._term) and (target := self._current_target):
+                direction = self._state.outbox.target
                 try:
-                    batch, moved = await pack(self._source, self._state.outbox, self._letter, self._state.history)
-                    if direction != self._state.outbox.direction:
+                    batch, moved = await pack_dead_letters(
+                        self._source, self._state.outbox, self._origin, self._state.delivery_state
+                    )
+                    if direction != self._state.outbox.target:
                         continue  # the target changed while the batch was being built
                     if term == self._term and batch:
-                        await self._send(target, self._letter.group, batch).wait()
+                        await self._send(target, self._origin.group, batch).wait()
                     # The target has stored the batch. Record that only if the term has not changed.
                     if term == self._term:
                         await (self._moved if batch else self._dropped)(moved).wait()
                     self.problem = ""
                 except PlaitError as error:
                     self.problem = error.message
-                    self._complain(target, str(error))
+                    self._warn(target, str(error))
                     await self._clock.sleep_until(self._clock.monotonic_ns() + MOVE_RETRY_MS * 1_000_000)
         finally:
             self._moving, self.problem = False, ""
-            self._source.forget()
+            self._source.clear()
 
-    def _complain(self, target: str, error: str) -> None:
+    def _warn(self, target: str, error: str) -> None:
         now_ns = self._clock.monotonic_ns()
-        if error != self._complaint or now_ns >= self._complain_ns:
-            self._complaint, self._complain_ns = error, now_ns + COMPLAIN_MS * 1_000_000
-            _logger.warning("dead letters wait", queue=self._letter.queue, target=target, error=error)
+        if error != self._last_warning or now_ns >= self._next_warning_ns:
+            self._last_warning, self._next_warning_ns = error, now_ns + WARNING_INTERVAL_MS * 1_000_000
+            _logger.warning("dead letters wait", queue=self._origin.queue, target=target, error=error)

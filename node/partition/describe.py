@@ -9,7 +9,7 @@ from typing import Any
 
 from cluster.catalogue.subscriptions import Subscription
 from cluster.catalogue.topics import Topic
-from cluster.model.subscription_settings import settings_as_given
+from cluster.model.subscription_settings import non_default_settings
 from cluster.model.topic_settings import settings_to_mapping
 from node.partition.actor import Partition
 from node.state.machine import QUEUE_SUBSCRIPTION
@@ -17,7 +17,7 @@ from replication.machine.interface import Role
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
+class PartitionStats:
     """The statistics of one partition, as reported by one replica."""
 
     partition: dict[str, Any]
@@ -25,26 +25,26 @@ class Figures:
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """(backlog records, leased records, consumers) for each shared subscription."""
 
-    def letters(self, subscription: str) -> int:
+    def pending_dead_letters(self, subscription: str) -> int:
         """Return how many dead letters of a queue or shared subscription have not been moved yet."""
         if subscription == QUEUE_SUBSCRIPTION:
             return int(self.partition.get("dead_letters", 0))
         return int(self.partition.get("subscription_dead_letters", {}).get(subscription, 0))
 
 
-def figures_of(partition: Partition) -> Figures:
+def partition_stats(partition: Partition) -> PartitionStats:
     """Collect the statistics of a local replica."""
     state = partition.state
-    consumers = partition.consumers
+    consumers = partition.dispatcher
     shared = {
         name: (
-            held.backlog_records(state.next_offset),
-            held.window.leased_count + consumers.soft.records(name),
-            consumers.attached(name),
+            subscription.backlog_records(state.next_offset),
+            subscription.window.leased_count + consumers.soft.records(name),
+            consumers.consumer_count(name),
         )
-        for name, held in state.shared.items()
+        for name, subscription in state.shared.items()
     }
-    return Figures(
+    return PartitionStats(
         {
             "partition": partition.number,
             "start": state.start_offset,
@@ -57,8 +57,8 @@ def figures_of(partition: Partition) -> Figures:
             "replicas": sorted(partition.group.membership.members().values()),
             "caught_up": _caught_up(partition),
             "failure": "" if partition.group.role is not Role.FENCED else _failure(partition),
-            **(_subscribed(partition) if state.subscribed else {}),
-            **(_letters(partition) if state.is_queue else {}),
+            **(_subscription_fields(partition) if state.topic_subscriptions else {}),
+            **(_dead_letter_fields(partition) if state.is_queue else {}),
             **_discards(partition),
         },
         shared,
@@ -72,40 +72,40 @@ def _discards(partition: Partition) -> dict[str, Any]:
     return {"subscription_discarded": counts} if counts else {}
 
 
-def _discarded(partitions: Sequence[Figures], subscription: str) -> dict[str, int]:
+def _discarded(partitions: Sequence[PartitionStats], subscription: str) -> dict[str, int]:
     """Sum the discard counters of a queue or shared subscription over its partitions."""
     total: Counter[str] = Counter()
-    for figures in partitions:
-        total.update(figures.partition.get("discarded"))
-        total.update(figures.partition.get("subscription_discarded", {}).get(subscription))
+    for stats in partitions:
+        total.update(stats.partition.get("discarded"))
+        total.update(stats.partition.get("subscription_discarded", {}).get(subscription))
     return dict(sorted(total.items()))
 
 
-def _letters(partition: Partition) -> dict[str, Any]:
+def _dead_letter_fields(partition: Partition) -> dict[str, Any]:
     """Describe a queue's pending dead letters, which its backlog excludes, and any error that blocks them."""
     return {
         "dead_letters": partition.state.outbox.records,
-        "dead_letters_problem": partition.movers.letters_problem,
+        "dead_letters_problem": partition.movers.dead_letter_problem,
     }
 
 
-def _subscribed(partition: Partition) -> dict[str, Any]:
+def _subscription_fields(partition: Partition) -> dict[str, Any]:
     """Describe each shared subscription's offset, records lost to retention, and pending dead letters."""
-    found = partition.state.subscribed
+    found = partition.state.topic_subscriptions
     return {
         "subscriptions": {name: [each.shared.window.floor, each.trimmed_records] for name, each in found.items()},
         "subscription_dead_letters": {name: each.outbox.records for name, each in found.items() if each.outbox},
     }
 
 
-def figures_unknown(number: int, leader: int) -> Figures:
+def empty_stats(number: int, leader: int) -> PartitionStats:
     """Return empty statistics for an unavailable partition. `leader` is 0 if the leader is unknown."""
-    nothing = dict.fromkeys(("start", "end", "backlog_records", "backlog_bytes", "leased", "consumers"), 0)
+    zeros = dict.fromkeys(("start", "end", "backlog_records", "backlog_bytes", "leased", "consumers"), 0)
     unknown: dict[str, Any] = {"replicas": [], "caught_up": []}
-    return Figures({"partition": number, **nothing, "leader": leader, **unknown, "failure": ""})
+    return PartitionStats({"partition": number, **zeros, "leader": leader, **unknown, "failure": ""})
 
 
-def describe_topic(topic: Topic, partitions: Sequence[Figures]) -> dict[str, Any]:
+def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[str, Any]:
     """Describe a topic or queue with its settings and per-partition statistics."""
     return {
         "name": topic.name,
@@ -113,13 +113,13 @@ def describe_topic(topic: Topic, partitions: Sequence[Figures]) -> dict[str, Any
         "id": topic.topic_id,
         "partitions": len(topic.groups),
         "settings": settings_to_mapping(topic.settings),
-        "partitions_detail": [figures.partition for figures in partitions],
+        "partitions_detail": [stats.partition for stats in partitions],
         **({"discarded": _discarded(partitions, QUEUE_SUBSCRIPTION)} if topic.kind == "queue" else {}),
     }
 
 
 def describe_subscriptions(
-    partitions: Sequence[Figures],
+    partitions: Sequence[PartitionStats],
     positions: Mapping[str, Mapping[int, int]],
     shared: Mapping[str, Subscription],
 ) -> list[dict[str, Any]]:
@@ -128,50 +128,52 @@ def describe_subscriptions(
         {
             "subscription": name,
             "kind": "stream",
-            "lag_records": sum(_lag(figures.partition, stored) for figures in partitions),
+            "lag_records": sum(_lag(stats.partition, stored) for stats in partitions),
             "positions": [[number, stored[number]] for number in sorted(stored)],
         }
         for name, stored in sorted(positions.items())
     ]
-    queues = {name for figures in partitions for name in figures.shared if name == QUEUE_SUBSCRIPTION}
+    queues = {name for stats in partitions for name in stats.shared if name == QUEUE_SUBSCRIPTION}
     for name in sorted({*queues, *shared}):  # use the catalogue's names: partitions may lag behind it
-        held = [figures.shared[name] for figures in partitions if name in figures.shared]
+        counts = [stats.shared[name] for stats in partitions if name in stats.shared]
         found.append(
             {
                 "subscription": name,
                 "kind": "shared",
-                "backlog_records": sum(backlog for backlog, _, _ in held),
-                "leased": sum(leased for _, leased, _ in held),
+                "backlog_records": sum(backlog for backlog, _, _ in counts),
+                "leased": sum(leased for _, leased, _ in counts),
                 # A consumer attaches to every partition, so the counts are not summed.
-                "consumers": max((consumers for _, _, consumers in held), default=0),
-                **_of_topic(partitions, shared.get(name)),
+                "consumers": max((consumers for _, _, consumers in counts), default=0),
+                **_topic_subscription_fields(partitions, shared.get(name)),
             }
         )
     return found
 
 
-def _of_topic(partitions: Sequence[Figures], shared: Subscription | None) -> dict[str, Any]:
+def _topic_subscription_fields(
+    partitions: Sequence[PartitionStats], shared: Subscription | None
+) -> dict[str, Any]:
     """Return the fields that a topic's shared subscription has and a queue does not."""
     if shared is None:
         return {}
-    at = [
-        (figures.partition["partition"], *figures.partition["subscriptions"][shared.name])
-        for figures in partitions
-        if shared.name in figures.partition.get("subscriptions", {})
+    progress = [
+        (stats.partition["partition"], *stats.partition["subscriptions"][shared.name])
+        for stats in partitions
+        if shared.name in stats.partition.get("subscriptions", {})
     ]
     return {
-        "positions": [[number, floor] for number, floor, _ in at],
-        "trimmed_records": sum(trimmed for _, _, trimmed in at),
+        "positions": [[number, floor] for number, floor, _ in progress],
+        "trimmed_records": sum(trimmed for _, _, trimmed in progress),
         "discarded": _discarded(partitions, shared.name),
         "durable": shared.settings.durable,
-        "settings": settings_as_given(shared.settings),
+        "settings": non_default_settings(shared.settings),
     }
 
 
 def _lag(partition: Mapping[str, Any], stored: Mapping[int, int]) -> int:
-    at: int = max(stored.get(partition["partition"], 0), partition["start"])
+    offset: int = max(stored.get(partition["partition"], 0), partition["start"])
     end: int = partition["end"]
-    return max(0, end - at)
+    return max(0, end - offset)
 
 
 def _failure(partition: Partition) -> str:

@@ -10,7 +10,7 @@ import structlog
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.machine import Catalogue
 from node.delivery.discard_counts import COMPACTED, DELETED, PURGED, SEEK, DiscardCounts
-from node.partition.counters import Traffic
+from node.partition.counters import TrafficCounters
 from replication.runtime.actor import Actor, Host
 
 _logger = structlog.get_logger("plait.partition")
@@ -28,7 +28,7 @@ class DiscardLog(Actor):
         self._pending: Counter[tuple[str, str, str]] = Counter()
         self._logged: set[tuple[str, str, str]] = set()  # keys with a line in the current interval
 
-    def report(self, topic: str, counts: DiscardCounts, traffic: Traffic, *, leader: bool) -> None:
+    def report(self, topic: str, counts: DiscardCounts, traffic: TrafficCounters, *, leader: bool) -> None:
         """Take a partition's unreported counts. Only a serving leader reports them, so followers and log replay
         count nothing twice."""
         for (subscription, reason), records in counts.unreported.items() if leader else ():

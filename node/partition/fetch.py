@@ -12,9 +12,9 @@ from functools import partial
 
 import trio
 
-from node.records.decompress import open_aside, open_here
+from node.records.decompress import decode_in_thread, decode_inline
 from node.records.entries import batch_of
-from node.records.rewrite import stripped
+from node.records.rewrite import strip_entry
 from node.state.machine import PartitionState
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import BatchInvalid, LimitReached, OffsetOutOfRange, PlaitError
@@ -31,8 +31,8 @@ SCAN_BYTES = 1 << 20
 """Bytes read per step of an offset lookup by timestamp."""
 STRIP_BYTES = 1 << 20
 """Maximum bytes that one fetch reads from the compacted part of a log."""
-LANE = "readers"
-NONE = -1
+THREAD_QUEUE = "readers"
+NOT_FOUND = -1
 """Search result for a batch with no record at or after the timestamp."""
 
 
@@ -78,7 +78,7 @@ class Locate:
     promise: Promise[Located] = field(default_factory=Promise)
 
 
-class Readers:
+class FetchHandler:
     """Serves the fetches and offset lookups of one partition."""
 
     def __init__(self, name: str, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
@@ -89,23 +89,23 @@ class Readers:
         self._waiting: list[tuple[int, int, Fetch]] = []  # heap by (deadline_ns, number)
         self._number = 0
 
-    def is_certain(self, request: Fetch) -> bool:
+    def can_skip_read_index(self, request: Fetch) -> bool:
         """Return whether a fetch is safe without a leadership check.
 
         Even a deposed leader may return committed records or wait. Reporting that there are none needs ReadIndex.
         """
         state = self._state
-        if request.offset == state.readable_next:
+        if request.offset == state.last_stable_offset:
             return request.wait_ms > 0
-        return state.start_offset <= request.offset < state.readable_next
+        return state.start_offset <= request.offset < state.last_stable_offset
 
     def fetch(self, request: Fetch, now_ns: int) -> None:
         """Serve a fetch, or hold it until records arrive or it times out."""
         state, offset = self._state, request.offset
         if not state.start_offset <= offset <= state.next_offset:
             request.promise.reject(self._out_of_range(offset))
-        elif offset < state.readable_next:
-            self._give(request)
+        elif offset < state.last_stable_offset:
+            self._serve(request)
         elif request.wait_ms <= 0:
             request.promise.resolve(self._fetched(offset, []))
         elif not self._has_room():
@@ -124,24 +124,24 @@ class Readers:
         for deadline_ns, number, request in waiting:
             if request.promise.abandoned:
                 continue
-            if request.offset < self._state.readable_next:
-                self._give(request)
+            if request.offset < self._state.last_stable_offset:
+                self._serve(request)
             else:
                 heapq.heappush(self._waiting, (deadline_ns, number, request))
 
-    def expired(self, now_ns: int) -> list[Fetch]:
+    def pop_expired(self, now_ns: int) -> list[Fetch]:
         """Remove and return the fetches whose wait has ended. The caller must pass each to `time_out`."""
-        over: list[Fetch] = []
+        expired: list[Fetch] = []
         while self._waiting and self._waiting[0][0] <= now_ns:
             request = heapq.heappop(self._waiting)[2]
             if not request.promise.abandoned:
-                over.append(request)
-        return over
+                expired.append(request)
+        return expired
 
-    def give_up(self, request: Fetch) -> None:
+    def time_out(self, request: Fetch) -> None:
         """Complete an expired fetch, with no records unless some have just arrived."""
-        if request.offset < self._state.readable_next:
-            self._give(request)
+        if request.offset < self._state.last_stable_offset:
+            self._serve(request)
         else:
             request.promise.resolve(self._fetched(request.offset, []))
 
@@ -158,7 +158,7 @@ class Readers:
 
     def locate(self, request: Locate) -> None:
         """Serve an offset lookup. A search by timestamp runs in a background task."""
-        start, end = self._state.start_offset, self._state.readable_next
+        start, end = self._state.start_offset, self._state.last_stable_offset
         if request.at == "start":
             request.promise.resolve(Located(start, start, end))
         elif request.at == "end":
@@ -174,64 +174,66 @@ class Readers:
             heapq.heapify(self._waiting)
         return len(self._waiting) < WAITING_FETCHES
 
-    def _give(self, request: Fetch) -> None:
+    def _serve(self, request: Fetch) -> None:
         if not request.max_bytes:
             request.promise.resolve(self._fetched(request.offset, []))
             return
         max_bytes = min(request.max_bytes, FETCH_BYTES_MAX)
-        compacted = request.offset < self._state.compacted.end
-        entries = None if compacted else self._log.cached_marks(request.offset, max_bytes)
+        compacted = request.offset < self._state.compaction.end
+        entries = None if compacted else self._log.cached_from_offset(request.offset, max_bytes)
         if entries is None:
             # Fix the end offset now: an uncommitted entry may be overwritten during the read.
-            self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, self._state.readable_next)
+            self._tasks.spawn(f"{self._name}/read", self._read, request, max_bytes, self._state.last_stable_offset)
         else:
             request.promise.resolve(self._fetched(request.offset, entries))
 
     async def _read(self, request: Fetch, max_bytes: int, committed: int) -> None:
-        compacted = request.offset < self._state.compacted.end
+        compacted = request.offset < self._state.compaction.end
         try:
-            entries: Sequence[Entry] = await self._log.read_marks(
+            entries: Sequence[Entry] = await self._log.read_from_offset(
                 request.offset, min(max_bytes, STRIP_BYTES) if compacted else max_bytes
             )
         except PlaitError as error:
             request.promise.reject(error)
             return
-        if entries and request.offset < self._state.compacted.end:  # compaction may have advanced during the read
-            entries = await self._kept(entries)
+        if entries and request.offset < self._state.compaction.end:  # compaction may have advanced during the read
+            entries = await self._strip_compacted(entries)
         if request.offset < self._state.start_offset:  # trimmed during the read, so entries may be missing
             request.promise.reject(self._out_of_range(request.offset))
         else:
             request.promise.resolve(self._fetched(request.offset, entries, committed))
 
-    async def _kept(self, entries: Sequence[Entry]) -> Sequence[Entry]:
+    async def _strip_compacted(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Strip records that compaction has removed but the log files may still contain."""
-        kept = self._state.compacted.kept(entries[0].mark, entries[-1].mark + entries[-1].span - 1)
-        return await self._tasks.offload(LANE, lambda: [stripped(entry, kept) for entry in entries])
+        kept = self._state.compaction.kept(
+            entries[0].base_offset, entries[-1].base_offset + entries[-1].record_count - 1
+        )
+        return await self._tasks.offload(THREAD_QUEUE, lambda: [strip_entry(entry, kept) for entry in entries])
 
     def _fetched(self, offset: int, entries: Sequence[Entry], committed: int | None = None) -> Fetched:
         state = self._state
-        end = state.readable_next
+        end = state.last_stable_offset
         batches: list[Buffer] = []
         for entry in entries:
-            if entry.mark + entry.span > (end if committed is None else committed):
+            if entry.base_offset + entry.record_count > (end if committed is None else committed):
                 break  # uncommitted, or beyond the start of an open transaction
-            if entry.payload and not self._is_gone(entry):  # an empty payload was compacted away
+            if entry.payload and not self._is_removed(entry):  # an empty payload was compacted away
                 batches.append(batch_of(entry.payload))
-            offset = entry.mark + entry.span
+            offset = entry.base_offset + entry.record_count
         return Fetched(state.start_offset, end, offset, batches)
 
-    def _is_gone(self, entry: Entry) -> bool:
+    def _is_removed(self, entry: Entry) -> bool:
         """Return whether a batch was aborted or completely compacted away.
 
         Both are checked because compacting an aborted batch also removes it from the aborted set.
         """
-        first, compacted = entry.mark, self._state.compacted
+        first, compacted = entry.base_offset, self._state.compaction
         if first in self._state.transactions.aborted:
             return True
-        return first < compacted.end and not compacted.kept(first, first + entry.span - 1)
+        return first < compacted.end and not compacted.kept(first, first + entry.record_count - 1)
 
     def _out_of_range(self, offset: int) -> OffsetOutOfRange:
-        start, end = self._state.start_offset, self._state.readable_next
+        start, end = self._state.start_offset, self._state.last_stable_offset
         return OffsetOutOfRange(
             f"offset {offset} is out of range: {self._name} has offsets {start} to {end - 1}; "
             "fetch from the start, the end or a timestamp",
@@ -246,25 +248,25 @@ class Readers:
         except PlaitError as error:
             promise.reject(error)
             return
-        promise.resolve(Located(offset, self._state.start_offset, self._state.readable_next))
+        promise.resolve(Located(offset, self._state.start_offset, self._state.last_stable_offset))
 
     async def _first_at(self, timestamp_ms: int) -> int:
-        offset = max(self._state.milestones.before_timestamp(timestamp_ms), self._state.start_offset)
-        end = self._state.readable_next
+        offset = max(self._state.time_index.before_timestamp(timestamp_ms), self._state.start_offset)
+        end = self._state.last_stable_offset
         while offset < end:
-            entries = self._log.cached_marks(offset, SCAN_BYTES)
+            entries = self._log.cached_from_offset(offset, SCAN_BYTES)
             if entries is None:
-                entries = await self._log.read_marks(offset, SCAN_BYTES)
+                entries = await self._log.read_from_offset(offset, SCAN_BYTES)
             for entry in entries:
-                if entry.mark + entry.span > end:
+                if entry.base_offset + entry.record_count > end:
                     return end
                 batch = batch_of(entry.payload)
                 if read_header(batch).max_timestamp_ms >= timestamp_ms:
                     found = await self._first_in(batch, timestamp_ms)
-                    if found != NONE:
+                    if found != NOT_FOUND:
                         # A malformed record may claim an offset outside its batch.
-                        return min(max(found, offset), entry.mark + entry.span - 1)
-                offset = entry.mark + entry.span
+                        return min(max(found, offset), entry.base_offset + entry.record_count - 1)
+                offset = entry.base_offset + entry.record_count
             if not entries:
                 return end
             await trio.lowlevel.checkpoint()
@@ -276,9 +278,9 @@ class Readers:
         The maximum timestamp in a compressed batch's header is not validated, so there may be no such record.
         """
         work, header = partial(_first_record_at, batch, timestamp_ms), read_header(batch)
-        found = open_here(work, header.count)
+        found = decode_inline(work, header.count)
         try:
-            return found if found is not None else await open_aside(self._tasks, work)
+            return found if found is not None else await decode_in_thread(self._tasks, work)
         except BatchInvalid:  # stored without being decoded; leave the error to the consumer
             return header.base_offset
 
@@ -286,10 +288,10 @@ class Readers:
 def _first_record_at(batch: Buffer, timestamp_ms: int, max_bytes: int) -> int:
     """Search one batch by timestamp. Raises BatchInvalid if it is malformed or decompresses beyond `max_bytes`."""
     records = iterate(batch, max_bytes)
-    return next((record.offset for record in records if record.timestamp_ms >= timestamp_ms), NONE)
+    return next((record.offset for record in records if record.timestamp_ms >= timestamp_ms), NOT_FOUND)
 
 
-class Wholeness:
+class FollowerReadGate:
     """Blocks follower reads of a compacted topic until the follower has a record for every key.
 
     A follower may receive files and snapshots that lack compacted records before it applies the records that
@@ -297,28 +299,28 @@ class Wholeness:
     only once it has applied that far.
     """
 
-    def __init__(self, state: PartitionState, ask_end: Callable[[], Promise[Located]]) -> None:
+    def __init__(self, state: PartitionState, request_end: Callable[[], Promise[Located]]) -> None:
         """`request_end` requests the end offset from the leader."""
         self._state = state
-        self._ask_end = ask_end
-        self._from: int | None = None
+        self._request_end = request_end
+        self._required_offset: int | None = None
         """The offset that this replica must reach; None until the leader has responded."""
-        self._asked: Promise[Located] | None = None
+        self._request: Promise[Located] | None = None
 
-    def restored(self) -> None:
+    def reset(self) -> None:
         """Block reads again after a snapshot has been restored."""
-        self._from = self._asked = None
+        self._required_offset = self._request = None
 
-    def look(self, compacted: bool) -> bool:
+    def is_open(self, compacted: bool) -> bool:
         """Return whether follower reads are safe, requesting the leader's end offset if it is needed."""
         if not compacted:
             return True
-        if self._from is None and self._asked is None:
-            self._asked = self._ask_end()
-            self._asked.then(self._heard)
-        return self._from is not None and self._state.readable_next >= self._from
+        if self._required_offset is None and self._request is None:
+            self._request = self._request_end()
+            self._request.then(self._on_response)
+        return self._required_offset is not None and self._state.last_stable_offset >= self._required_offset
 
-    def _heard(self, asked: Promise[Located]) -> None:
-        if asked is self._asked:  # otherwise a snapshot was restored after the request
-            self._asked = None
-            self._from = asked.result().offset if asked.error is None else None
+    def _on_response(self, request: Promise[Located]) -> None:
+        if request is self._request:  # otherwise a snapshot was restored after the request
+            self._request = None
+            self._required_offset = request.result().offset if request.error is None else None

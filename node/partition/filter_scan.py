@@ -11,8 +11,8 @@ from typing import Any
 
 from node.delivery.inflight_window import WINDOW_RANGES_MAX
 from node.records.entries import batch_of
-from node.records.filtering import Turns, unwanted_of
-from node.state.subscriptions import Subscribed
+from node.records.filtering import ScanPacer, unmatched_ranges
+from node.state.subscriptions import TopicSubscription
 from node.structures.ranges import Range, extend
 from plait.wire.errors import PlaitError, StorageDamaged
 from plait.wire.filters import Matcher
@@ -20,23 +20,23 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
 from replication.storage.log import GroupLog
 
-SIFT_BYTES = 1 << 20
+FILTER_SCAN_BYTES = 1 << 20
 """Log bytes that a filter scan reads per step, unless one batch alone is larger."""
-SIFT_RANGES = 500
+FILTER_RANGES_MAX = 500
 """Maximum record ranges in one filter command."""
-SIFT_AHEAD_RECORDS = 10_000
+FILTER_AHEAD_RECORDS = 10_000
 """Number of matching, unleased records at which a filter scan pauses."""
-SIFT_AGAIN_MS = 1_000
+FILTER_RETRY_MS = 1_000
 """Delay before a filter scan retries after an error."""
 
 
-class Sifting:
+class FilterScanner:
     """Runs the filter scan of one subscription on a partition's leader."""
 
     def __init__(
         self,
         name: str,
-        subscribed: Subscribed,
+        subscribed: TopicSubscription,
         matcher: Matcher,
         log: GroupLog,
         tasks: Tasks,
@@ -58,7 +58,7 @@ class Sifting:
         self._active = False
         self._running = False
 
-    def look(self, active: bool) -> None:
+    def poll(self, active: bool) -> None:
         """Start scanning if there is work. `active` means that this replica leads and consumers are attached."""
         self._active = active
         if not self._running and self._has_work():
@@ -67,48 +67,48 @@ class Sifting:
 
     def _has_work(self) -> bool:
         shared = self._subscribed.shared
-        ahead = shared.window.ready.count + shared.window.until - shared.window.end
-        most = WINDOW_RANGES_MAX // 2
+        ahead = shared.window.ready.count + shared.window.filtered_until - shared.window.end
+        ranges_max = WINDOW_RANGES_MAX // 2
         return (
             self._active
-            and shared.window.until < self._end()
-            and ahead < SIFT_AHEAD_RECORDS
-            and (shared.window.range_count < most or shared.window.sifted_ranges < most)
+            and shared.window.filtered_until < self._end()
+            and ahead < FILTER_AHEAD_RECORDS
+            and (shared.window.range_count < ranges_max or shared.window.filtered_range_count < ranges_max)
         )
 
     async def _run(self) -> None:
         try:
             while self._has_work():
                 try:
-                    await self._step(self._subscribed.sifted)
+                    await self._step(self._subscribed.filtered_until)
                 except PlaitError:  # the read failed, or leadership was lost and the scan is about to stop
-                    await self._clock.sleep_until(self._clock.monotonic_ns() + SIFT_AGAIN_MS * 1_000_000)
+                    await self._clock.sleep_until(self._clock.monotonic_ns() + FILTER_RETRY_MS * 1_000_000)
         finally:
             self._running = False
 
     async def _step(self, first: int) -> None:
         """Scan one chunk starting at `first` and commit the result. Raises PlaitError."""
-        behind, unwanted = await self._sift(first, self._end())
-        while first < behind and self._has_work():
-            part, unwanted = unwanted[:SIFT_RANGES], unwanted[SIFT_RANGES:]
-            until = part[-1][1] + 1 if unwanted else behind
+        scan_end, unmatched = await self._scan(first, self._end())
+        while first < scan_end and self._has_work():
+            part, unmatched = unmatched[:FILTER_RANGES_MAX], unmatched[FILTER_RANGES_MAX:]
+            until = part[-1][1] + 1 if unmatched else scan_end
             if not await self._submit([first, until, [list(each) for each in part]]).wait():
                 return  # a seek or trim moved the subscription
             first = until
 
-    async def _sift(self, first: int, end: int) -> tuple[int, list[Range]]:
+    async def _scan(self, first: int, end: int) -> tuple[int, list[Range]]:
         """Return the offset after the scanned records, and the ranges that do not match the filter."""
-        entries = self._log.cached_marks(first, SIFT_BYTES)
+        entries = self._log.cached_from_offset(first, FILTER_SCAN_BYTES)
         if entries is None:
-            entries = await self._log.read_marks(first, SIFT_BYTES)
-        at, unwanted, turns = first, list[Range](), Turns(self._tasks)
+            entries = await self._log.read_from_offset(first, FILTER_SCAN_BYTES)
+        offset, unmatched, time_slice = first, list[Range](), ScanPacer(self._tasks)
         for entry in entries:
-            if entry.mark + entry.span > end:
+            if entry.base_offset + entry.record_count > end:
                 break  # uncommitted, or beyond the start of an open transaction
-            for low, high in await unwanted_of(batch_of(entry.payload), self._matcher, turns):
+            for low, high in await unmatched_ranges(batch_of(entry.payload), self._matcher, time_slice):
                 if high >= first:
-                    extend(unwanted, max(low, first), high)
-            at = entry.mark + entry.span
-        if at <= first:
+                    extend(unmatched, max(low, first), high)
+            offset = entry.base_offset + entry.record_count
+        if offset <= first:
             raise StorageDamaged(f"{self._name} has no record at offset {first} on disk")
-        return at, unwanted
+        return offset, unmatched

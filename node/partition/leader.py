@@ -13,14 +13,14 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE, FIRST_FEATURE, check_features
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ignore_result
-from node.dispatch.consumer import UNPLACED
-from node.dispatch.dispatcher import Consumers
-from node.partition.clock import StampClock
+from node.dispatch.consumer import UNRANKED
+from node.dispatch.dispatcher import Dispatcher
+from node.partition.clock import LogClock
 from node.partition.context import PartitionContext
-from node.partition.delivery_policy import Serving
-from node.partition.fetch import Fetch, Locate, Readers
+from node.partition.delivery_policy import DeliveryPolicy
+from node.partition.fetch import Fetch, FetchHandler, Locate
 from node.partition.lease_expiry import LeaseExpiry
-from node.partition.log_cleaner import Cleaner
+from node.partition.log_cleaner import LogCleaner
 from node.partition.mailbox import (
     Alarm,
     Attach,
@@ -28,20 +28,20 @@ from node.partition.mailbox import (
     ClientsGone,
     ConsumersGone,
     DeadLettered,
-    Leave,
-    Look,
+    Detach,
     NodesChanged,
+    Poll,
     SettingsChanged,
     Submit,
     SubscriptionsChanged,
 )
 from node.partition.movers import Movers
 from node.partition.proposal_queue import ProposalQueue
-from node.partition.publish import Publish, Publishing, eviction_command
-from node.partition.queue_lifecycle import Tenure
+from node.partition.publish import Publish, PublishHandler, eviction_command
+from node.partition.queue_lifecycle import QueueLifecycle
 from node.partition.retention import Retention
 from node.partition.settings_barrier import configure_commands
-from node.partition.subscription_sync import Subscribing
+from node.partition.subscription_sync import SubscriptionSync
 from node.records.entries import COMMANDS_SINCE, Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError, Unavailable
@@ -56,20 +56,20 @@ class LeaderReplica(Protocol):
     topic: Topic
     group: Group
     state: PartitionState
-    log_clock: StampClock
+    log_clock: LogClock
     admission: PartitionAdmission
-    publishing: Publishing
-    readers: Readers
-    consumers: Consumers
-    policy: Serving
-    lifecycle: Tenure
+    publishes: PublishHandler
+    fetches: FetchHandler
+    dispatcher: Dispatcher
+    policy: DeliveryPolicy
+    lifecycle: QueueLifecycle
     movers: Movers
-    subscribing: Subscribing
-    cleaner: Cleaner
+    subscription_sync: SubscriptionSync
+    cleaner: LogCleaner
     retention: Retention
 
     def log_time_ms(self, now_ns: int) -> int: ...
-    def confirmed(self) -> Promise[int]: ...
+    def read_index(self) -> Promise[int]: ...
     def when_confirmed(self, message: Fetch | Locate, respond: Callable[[], None]) -> None: ...
     def schedule_turn(self) -> None: ...
     def advance_alarm(self, deadlines_ns: Iterable[int | None], not_before_ns: int = 0) -> None: ...
@@ -84,18 +84,18 @@ class PartitionLeader:
         self._term = term
         self._stopped = False
         self._state = state = replica.state
-        self._publishing = replica.publishing
-        self._publishing.evict = self._evict
-        self._readers = replica.readers
-        self._consumers = consumers = replica.consumers
+        self._publishes = replica.publishes
+        self._publishes.evict = self._evict
+        self._fetches = replica.fetches
+        self._dispatcher = dispatcher = replica.dispatcher
         self._policy = replica.policy
         self._lifecycle = replica.lifecycle
         self._retention = replica.retention
-        self.proposals = ProposalQueue(replica.name, term, context, state, replica.publishing, consumers.soft)
+        self.proposals = ProposalQueue(replica.name, term, context, state, replica.publishes, dispatcher.soft)
         self._expiry = LeaseExpiry(
             context,
             state,
-            consumers,
+            dispatcher,
             self.proposals,
             lambda: len(replica.topic.groups),
             self._request_housekeeping,
@@ -105,36 +105,36 @@ class PartitionLeader:
         """Reset the replica's leader-side state, start its background tasks and queue the first commands."""
         replica = self._replica
         replica.log_clock.reset()
-        self._publishing.begin(replica.log_time_ms(now_ns))
+        self._publishes.begin_term(replica.log_time_ms(now_ns))
         self._retention.postpone_release(now_ns)
         self._configure()
-        self._lifecycle.begin(self._term, self._publishing.stamp_ms, alone=self._context.alone())
-        self._lifecycle.look()
+        self._lifecycle.set_term(self._term, self._publishes.log_time_ms, alone=self._context.alone())
+        self._lifecycle.poll()
         self._expiry.release_dead_nodes()
-        replica.movers.begin(self._term)
-        replica.subscribing.begin(self._term)
-        replica.cleaner.begin(self._term)
+        replica.movers.set_term(self._term)
+        replica.subscription_sync.set_term(self._term)
+        replica.cleaner.set_term(self._term)
         replica.schedule_turn()
 
     def stop(self, error: PlaitError, now_ns: int) -> None:
         """Fail every pending request, detach all consumers and tell the background tasks to stop."""
         self._stopped = True
-        self._publishing.reset(error, now_ns)
+        self._publishes.reset(error, now_ns)
         self.proposals.fail(error)
-        self._readers.fail(error)
-        self._consumers.fail(error)
-        self._lifecycle.begin(0, 0, alone=True)
-        self._replica.movers.begin(0)
-        self._replica.subscribing.begin(0)
-        self._replica.cleaner.begin(0)
+        self._fetches.fail(error)
+        self._dispatcher.fail(error)
+        self._lifecycle.set_term(0, 0, alone=True)
+        self._replica.movers.set_term(0)
+        self._replica.subscription_sync.set_term(0)
+        self._replica.cleaner.set_term(0)
 
     def handle(self, messages: list[Any], now_ns: int) -> None:
         """Run one turn: handle the messages, grant leases, and propose the resulting entries together."""
-        self._publishing.stamp_ms = self._replica.log_time_ms(now_ns)
+        self._publishes.log_time_ms = self._replica.log_time_ms(now_ns)
         for message in messages:
             self._handle_message(message, now_ns)
         self._grant()
-        if self.proposals.flush(self._replica.group) and self._consumers.chose_enough:
+        if self.proposals.flush(self._replica.group) and self._dispatcher.budget_exhausted:
             self._replica.schedule_turn()
         self.set_alarm(now_ns)
 
@@ -142,14 +142,14 @@ class PartitionLeader:
         """Resume the fetches, publishes, deliveries and background tasks that applied entries may unblock."""
         now_ns = self._context.clock.monotonic_ns()
         if has_new_records:
-            self._readers.wake()
+            self._fetches.wake()
         if self._replica.admission.waiting:
-            self._publishing.tick(now_ns)
-        self._replica.movers.look()
-        self._lifecycle.look()
-        if self._state.subscribed or self._state.resubscribed:
-            self._replica.subscribing.act()
-        if self._publishing.proposals or self.proposals.commands or self._consumers:
+            self._publishes.tick(now_ns)
+        self._replica.movers.poll()
+        self._lifecycle.poll()
+        if self._state.topic_subscriptions or self._state.subscriptions_changed:
+            self._replica.subscription_sync.poll()
+        if self._publishes.proposals or self.proposals.commands or self._dispatcher:
             self._replica.schedule_turn()
         else:
             self.set_alarm(now_ns)
@@ -157,19 +157,19 @@ class PartitionLeader:
     def _handle_message(self, message: Any, now_ns: int) -> None:
         match message:
             case Publish():
-                self._publishing.offer(message, now_ns)
+                self._publishes.offer(message, now_ns)
             case Submit():
                 self._submit(message)
             case Fetch():
-                if self._readers.is_certain(message):
-                    self._readers.fetch(message, now_ns)
+                if self._fetches.can_skip_read_index(message):
+                    self._fetches.fetch(message, now_ns)
                 else:
-                    self._replica.when_confirmed(message, lambda: self._readers.fetch(message, now_ns))
+                    self._replica.when_confirmed(message, lambda: self._fetches.fetch(message, now_ns))
             case Locate():
-                self._replica.when_confirmed(message, lambda: self._readers.locate(message))
+                self._replica.when_confirmed(message, lambda: self._fetches.locate(message))
             case Attach():
                 self._attach(message)
-            case Leave():
+            case Detach():
                 self._detach(message.consumers)
             case ConsumersGone():
                 self._release_consumers(message)
@@ -178,20 +178,20 @@ class PartitionLeader:
             case SettingsChanged():
                 self._configure()
                 self._retention.next_trim_ns = now_ns
-                self.proposals.add_all(self._lifecycle.missing(self._consumers.ids()))
+                self.proposals.add_all(self._lifecycle.registration_commands(self._dispatcher.ids()))
             case SubscriptionsChanged():
-                self._replica.subscribing.look()
+                self._replica.subscription_sync.reconcile()
             case ClientGone():
-                self._publishing.release_client(message.client)
+                self._publishes.release_client(message.client)
             case ClientsGone():
-                self._publishing.release_clients(message.prefix)
+                self._publishes.release_clients(message.prefix)
             case Alarm():
                 self._on_alarm(now_ns)
             case DeadLettered():
                 command = [Command.DEAD_LETTERED, QUEUE_SUBSCRIPTION, *message.moved]
-                self.proposals.add(command, message.promise.answer)
-            case Look():
-                self._consumers.go_on()
+                self.proposals.add(command, message.promise.complete)
+            case Poll():
+                self._dispatcher.resume()
 
     def _submit(self, message: Submit) -> None:
         try:
@@ -202,8 +202,8 @@ class PartitionLeader:
         if message.command[0] == Command.CLAIM:
             self._claim(message)
         else:
-            waiter = message.promise.answer
-            for command, on_result in self._consumers.soft.settling(message.command, waiter):
+            waiter = message.promise.complete
+            for command, on_result in self._dispatcher.soft.split_ack(message.command, waiter):
                 self.proposals.add(command, on_result)
 
     def _configure(self, _: Any = None) -> None:
@@ -214,7 +214,7 @@ class PartitionLeader:
                 self.proposals.add(command, self._configure if command is commands[-1] else ignore_result)
 
     def _evict(self, outcome: Evict) -> None:
-        self.proposals.add(eviction_command(self._state, outcome, self._publishing))
+        self.proposals.add(eviction_command(self._state, outcome, self._publishes))
 
     # Consumers and leases
 
@@ -229,62 +229,62 @@ class PartitionLeader:
             )
             return
         try:
-            command = self._lifecycle.attach(consumer, [*self._consumers.ids(), *self._consumers.soft.holders()])
+            command = self._lifecycle.attach(consumer, [*self._dispatcher.ids(), *self._dispatcher.soft.holders()])
         except PlaitError as error:
             message.promise.reject(error)
             return
-        if command is None and consumer.consumer_id in self._consumers.soft.holders():
+        if command is None and consumer.consumer_id in self._dispatcher.soft.holders():
             self._lifecycle.expect(consumer)
             # Any command makes the soft leases durable, so they can be redelivered from the replicated state.
-            command = self._expiry.due_command(self._publishing.stamp_ms)
+            command = self._expiry.due_command(self._publishes.log_time_ms)
         if command is None:
             self._admit(message, shared)
         else:
             self.proposals.add(command, partial(self._on_attach_applied, message, shared))
 
     def _on_attach_applied(self, message: Attach, shared: SharedSubscription, result: Any) -> None:
-        error = self._lifecycle.attended(message.consumer, result)
+        error = self._lifecycle.finish_attach(message.consumer, result)
         if error is not None:
             message.promise.reject(error)
         else:
             self._admit(message, shared)
 
     def _admit(self, message: Attach, shared: SharedSubscription) -> None:
-        if self._policy.single and message.consumer.terms.since_ms == UNPLACED:
+        if self._policy.single and message.consumer.options.since_ms == UNRANKED:
             # Advance the replicated log time, so that later leaders rank new consumers after this one.
-            self.proposals.add(self._expiry.due_command(self._publishing.stamp_ms))
-        shared.gaps = self._state.compacted
-        self._consumers.add(message.consumer, shared, message.delivered, self._publishing.stamp_ms)
-        if self._state.subscribed:
-            self._replica.subscribing.act()
+            self.proposals.add(self._expiry.due_command(self._publishes.log_time_ms))
+        shared.gaps = self._state.compaction
+        self._dispatcher.add(message.consumer, shared, message.delivered, self._publishes.log_time_ms)
+        if self._state.topic_subscriptions:
+            self._replica.subscription_sync.poll()
         message.promise.resolve(None)
 
     def _detach(self, consumers: Iterable[str]) -> None:
         for name in consumers:
             self._lifecycle.leave(name)
-            consumer = self._consumers.find(name)
+            consumer = self._dispatcher.find(name)
             if consumer is not None:
-                self._consumers.remove(consumer)
+                self._dispatcher.remove(consumer)
 
     def _release_consumers(self, message: ConsumersGone) -> None:
         commands = self._expiry.release_commands(message.consumers, message.loss)
         self._detach(message.consumers)
         if message.cancelled:
-            self._lifecycle.cancelled(message.consumers, message.promise)
-        self.proposals.add_all(commands, message.promise.answer)
+            self._lifecycle.on_cancelled(message.consumers, message.promise)
+        self.proposals.add_all(commands, message.promise.complete)
 
     def _claim(self, message: Submit) -> None:
         """Propose CLAIM. The consumer must be attached, so that its leases are released when it disconnects."""
         _, subscription, name, lease_ms, ranges, idle_ms, limit, counts = message.command
-        if self._consumers.find(name) is None:
+        if self._dispatcher.find(name) is None:
             error = f"the consumer is not attached to {self._replica.name}; nothing was claimed; try again"
             message.promise.reject(Unavailable(error))
             return
 
-        def claimed(result: Any) -> None:
+        def on_claimed(result: Any) -> None:
             if not isinstance(result, PlaitError):
-                self._consumers.hand_out(name, subscription, *result)
-            message.promise.answer(result)
+                self._dispatcher.deliver_lease(name, subscription, *result)
+            message.promise.complete(result)
 
         arguments = [
             lease_ms or self._replica.topic.settings.lease_ms,
@@ -292,22 +292,22 @@ class PartitionLeader:
             idle_ms,
             0 if self._policy.paused else limit,
         ]
-        self.proposals.add([Command.CLAIM, subscription, name, *arguments, counts], claimed)
+        self.proposals.add([Command.CLAIM, subscription, name, *arguments, counts], on_claimed)
 
     def _grant(self) -> None:
-        self._consumers.report_timeouts(enabled=self._context.features() >= ACCOUNTING_FEATURE)
+        self._dispatcher.report_timeouts(enabled=self._context.features() >= ACCOUNTING_FEATURE)
         leases, soft_leases = self._policy.grant(
-            self._consumers, self._publishing, self._state, self._replica.topic.settings
+            self._dispatcher, self._publishes, self._state, self._replica.topic.settings
         )
         self.proposals.commands += leases
         if soft_leases:
-            self._replica.confirmed().then(
-                partial(self._on_leadership_confirmed, self._consumers.soft.ask(soft_leases))
+            self._replica.read_index().then(
+                partial(self._on_leadership_confirmed, self._dispatcher.soft.add_unconfirmed(soft_leases))
             )
 
     def _on_leadership_confirmed(self, confirmation: int, done: Promise[int]) -> None:
-        self.proposals.commands += self._policy.lease_softly(
-            self._consumers, confirmation, leads=done.error is None
+        self.proposals.commands += self._policy.deliver_soft_leases(
+            self._dispatcher, confirmation, leads=done.error is None
         )
         if not self._stopped:  # no applied entry will trigger the next turn
             self._replica.schedule_turn()
@@ -315,19 +315,19 @@ class PartitionLeader:
     # Timers
 
     def _on_alarm(self, now_ns: int) -> None:
-        log_time_ms = self._publishing.stamp_ms
-        for request in self._readers.expired(now_ns):
-            self._replica.when_confirmed(request, partial(self._readers.give_up, request))
-        self._publishing.tick(now_ns)
+        log_time_ms = self._publishes.log_time_ms
+        for request in self._fetches.pop_expired(now_ns):
+            self._replica.when_confirmed(request, partial(self._fetches.time_out, request))
+        self._publishes.tick(now_ns)
         self._expiry.expire(log_time_ms)
-        if (command := self._lifecycle.count(log_time_ms, self._consumers.ids)) is not None:
-            self.proposals.add(command, self._lifecycle.counted)
+        if (command := self._lifecycle.idle_command(log_time_ms, self._dispatcher.ids)) is not None:
+            self.proposals.add(command, self._lifecycle.on_idle_result)
         if self._retention.is_release_due(now_ns):
-            self._consumers.rest()
+            self._dispatcher.clear_cache()
             self._retention.release(self._replica.group, now_ns)
             self._expiry.retry()
         self.proposals.add_all(self._retention.trim(self._replica.topic, now_ns, log_time_ms))
-        self._replica.cleaner.look(log_time_ms)
+        self._replica.cleaner.poll(log_time_ms)
 
     def _request_housekeeping(self) -> None:
         self._retention.release_pending = True
@@ -335,12 +335,12 @@ class PartitionLeader:
     def set_alarm(self, now_ns: int) -> None:
         """Set the partition's alarm to the leader's earliest deadline."""
         deadlines = [
-            self._readers.next_deadline_ns,
+            self._fetches.next_deadline_ns,
             self._replica.admission.next_deadline_ns(),
             self._next_housekeeping_ns(),
-            self._policy.next_ns if self._consumers else None,
+            self._policy.next_ns if self._dispatcher else None,
         ]
-        log_times = [self._lifecycle.next_ms(), self._consumers.soft.due_ms, self._consumers.retry_ms]
+        log_times = [self._lifecycle.next_ms(), self._dispatcher.soft.due_ms, self._dispatcher.retry_ms]
         log_times += self._expiry.deadlines_ms()
         clock = self._replica.log_clock
         deadlines += [clock.monotonic_ns_at(due_ms) + NS_PER_MS for due_ms in log_times if due_ms is not None]
@@ -356,7 +356,7 @@ class PartitionLeader:
             if due_ms is None
             else max(self._retention.next_trim_ns, self._replica.log_clock.monotonic_ns_at(due_ms))
         )
-        clean_ms = self._replica.cleaner.due_ms(self._publishing.stamp_ms)
+        clean_ms = self._replica.cleaner.due_ms(self._publishes.log_time_ms)
         if clean_ms is None:
             return due_ns
         clean_ns = self._replica.log_clock.monotonic_ns_at(clean_ms)

@@ -8,8 +8,8 @@ from typing import Any
 
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.delivery.record_state import CRASHED, EXCUSED, Blame, Loss
-from node.dispatch.command_chunks import FIRST_RUNS
-from node.dispatch.dispatcher import Consumers
+from node.dispatch.command_chunks import FIRST_STEP_RUNS
+from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
 from node.partition.proposal_queue import ProposalQueue
 from node.records.entries import Command
@@ -24,7 +24,7 @@ class LeaseExpiry:
         self,
         context: PartitionContext,
         state: PartitionState,
-        consumers: Consumers,
+        dispatcher: Dispatcher,
         proposals: ProposalQueue,
         partition_count: Callable[[], int],
         schedule_retry: Callable[[], None],
@@ -32,7 +32,7 @@ class LeaseExpiry:
         """`schedule_retry` asks the leader to call `retry` later."""
         self._context = context
         self._state = state
-        self._consumers = consumers
+        self._dispatcher = dispatcher
         self._proposals = proposals
         self._partition_count = partition_count
         self._schedule_retry = schedule_retry
@@ -49,19 +49,19 @@ class LeaseExpiry:
             self._due_in_flight = True
             self._proposals.add(self.due_command(log_time_ms), self._on_due_result)
             for shared in self._state.shared.values():
-                shared.foresee(log_time_ms, FIRST_RUNS)
+                shared.anticipate_due(log_time_ms, FIRST_STEP_RUNS)
 
     def due_command(self, log_time_ms: int) -> list[Any]:
         """Build DUE. A timeout is excused if the consumer could not reach a leader to extend its lease."""
         timeouts = (shared.first_timeout(log_time_ms) for shared in self._state.shared.values())
-        detached = any(each is not None and self._consumers.find(each.consumer) is None for each in timeouts)
+        detached = any(each is not None and self._dispatcher.find(each.consumer) is None for each in timeouts)
         return self._with_loss([Command.DUE], EXCUSED if detached else CRASHED)
 
     def release_commands(self, consumers: list[str], loss: Loss) -> list[list[Any]]:
         """Build the commands that requeue the records leased to `consumers`. Call this before detaching them."""
-        if not (self._proposals or self._consumers.soft):  # otherwise any of them may have an unapplied lease
+        if not (self._proposals or self._dispatcher.soft):  # otherwise any of them may have an unapplied lease
             known = {consumer for shared in self._state.shared.values() for consumer in shared.consumers()}
-            known.update(self._consumers.ids(), self._state.usage.consumers)
+            known.update(self._dispatcher.ids(), self._state.usage.consumers)
             consumers = [consumer for consumer in consumers if consumer in known]
         return [self._with_loss([Command.CONSUMER_GONE, each], loss) for each in consumers]
 
@@ -70,15 +70,15 @@ class LeaseExpiry:
 
         A node with a consumer that is still attached may have been declared dead wrongly, and is checked again.
         """
-        incarnation_of = self._context.whereabouts.newest_start
+        incarnation_of = self._context.leader_hints.min_live_incarnation
 
         def stale_nodes(consumers: Iterable[str]) -> set[int]:
             owners = {tuple(int(part) for part in consumer.split(".")[:2]) for consumer in consumers}
             return {node for node, incarnation in owners if incarnation < incarnation_of(node)}
 
-        stale = stale_nodes(chain(self._state.usage.consumers, self._consumers.soft.holders()))
+        stale = stale_nodes(chain(self._state.usage.consumers, self._dispatcher.soft.holders()))
         stale.update(*(stale_nodes(shared.consumers()) for shared in self._state.shared.values()))
-        attached = stale & stale_nodes(self._consumers.ids())
+        attached = stale & stale_nodes(self._dispatcher.ids())
         self._needs_retry = bool(attached)
         if attached:
             self._schedule_retry()

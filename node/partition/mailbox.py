@@ -22,7 +22,7 @@ class Attach:
 
 
 @dataclass(slots=True)
-class Leave:
+class Detach:
     """Detach consumers without releasing their leases."""
 
     consumers: list[str]
@@ -84,7 +84,7 @@ class SubscriptionsChanged:
 
 
 @dataclass(slots=True)
-class Look:
+class Poll:
     """Run a turn to grant leases and resume paused deliveries."""
 
 
@@ -93,7 +93,7 @@ class Alarm:
     """The partition's timer fired."""
 
 
-def turn_away(messages: list[Any], error: PlaitError) -> None:
+def reject_all(messages: list[Any], error: PlaitError) -> None:
     """Reject the promise of every message that has one."""
     for message in messages:
         promise = getattr(message, "promise", None)

@@ -8,12 +8,12 @@ from typing import Any
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import Settings
 from node.partition.context import PartitionContext
-from node.partition.dead_letter_mover import DeadLetters
+from node.partition.dead_letter_mover import DeadLetterMover
 from node.partition.mailbox import Submit
-from node.partition.redrive_mover import Redriving
-from node.records.cache import RecordSource
+from node.partition.redrive_mover import RedriveMover
+from node.records.cache import RecordCache
 from node.records.entries import Command
-from node.state.dead_letter_outbox import Letter
+from node.state.dead_letter_outbox import DeadLetterSource
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.machine.interface import Range
 from replication.runtime.actor import Promise
@@ -34,54 +34,54 @@ class Movers:
         post: Callable[[Submit], None],
     ) -> None:
         """`dead_lettered` commits that a range has been moved. `post` sends to the partition's mailbox."""
-        self.redriving: Redriving | None = None
-        self._dead_letters: DeadLetters | None = None
+        self.redrive: RedriveMover | None = None
+        self._dead_letters: DeadLetterMover | None = None
         self._term = 0
         self._post = post
         if topic.kind != "queue":
             return
-        letter = Letter(topic.name, topic.groups[number])
-        self.redriving = Redriving(letter, state, log, context, self._submit)
-        self._make_dead_letters: Callable[[str], DeadLetters] = lambda target: DeadLetters(
-            letter,
+        origin = DeadLetterSource(topic.name, topic.groups[number])
+        self.redrive = RedriveMover(origin, state, log, context, self._submit)
+        self._make_dead_letters: Callable[[str], DeadLetterMover] = lambda target: DeadLetterMover(
+            origin,
             target,
             state,
-            RecordSource(log, context.tasks),
+            RecordCache(log, context.tasks),
             context.tasks,
             context.clock,
             context.send_dead_letters,
             dead_lettered,
-            lambda gone: self._submit([Command.LETTERS_DROPPED, QUEUE_SUBSCRIPTION, *gone]),
+            lambda gone: self._submit([Command.DROP_DEAD_LETTER_CYCLE, QUEUE_SUBSCRIPTION, *gone]),
         )
-        self.go_by(topic.settings)
+        self.apply_settings(topic.settings)
 
-    def go_by(self, settings: Settings) -> None:
+    def apply_settings(self, settings: Settings) -> None:
         """Update the dead-letter target, creating the mover when one is first configured."""
         target = settings.dead_letter
         if self._dead_letters is not None:
             self._dead_letters.target = target or ""
-        elif target is not None and self.redriving is not None:
+        elif target is not None and self.redrive is not None:
             self._dead_letters = self._make_dead_letters(target)
-            self._dead_letters.begin(self._term)
+            self._dead_letters.set_term(self._term)
 
-    def begin(self, term: int) -> None:
+    def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
-        for mover in (self._dead_letters, self.redriving):
+        for mover in (self._dead_letters, self.redrive):
             if mover is not None:
-                mover.begin(term)
+                mover.set_term(term)
 
     @property
-    def letters_problem(self) -> str:
+    def dead_letter_problem(self) -> str:
         """The error that is blocking dead letters on the leader, or an empty string."""
         return self._dead_letters.problem if self._dead_letters is not None else ""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start each mover that has work."""
         if self._dead_letters is not None:
-            self._dead_letters.look()
-        if self.redriving is not None:
-            self.redriving.look()
+            self._dead_letters.poll()
+        if self.redrive is not None:
+            self.redrive.poll()
 
     def _submit(self, command: list[Any]) -> Promise[Any]:
         message = Submit(command)

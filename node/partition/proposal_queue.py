@@ -10,10 +10,10 @@ from typing import Any
 
 import structlog
 
-from node.dispatch.command_chunks import Waiter, Waiting, have, have_all, ignore_result, in_entries
+from node.dispatch.command_chunks import QueuedCommand, Waiter, enqueue, enqueue_all, ignore_result, pack_entries
 from node.dispatch.soft_leases import SoftLeases
 from node.partition.context import PartitionContext
-from node.partition.publish import Publish, Publishing
+from node.partition.publish import Publish, PublishHandler
 from node.records.entries import KIND_COMMANDS, encode_commands
 from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown, PlaitError
@@ -32,16 +32,16 @@ class ProposalQueue:
         term: int,
         context: PartitionContext,
         state: PartitionState,
-        publishing: Publishing,
+        publishes: PublishHandler,
         soft: SoftLeases,
     ) -> None:
         self._name = name
         self._term = term
         self._context = context
         self._state = state
-        self._publishing = publishing
+        self._publishes = publishes
         self._soft = soft
-        self.commands: list[Waiting] = []
+        self.commands: list[QueuedCommand] = []
         """Commands for the next `flush`."""
         self.in_flight: deque[tuple[int, list[Waiter]]] = deque()
         """The log index of each proposed entry, in order, with one waiter per batch or command in the entry."""
@@ -51,28 +51,28 @@ class ProposalQueue:
 
     def add(self, command: list[Any], waiter: Waiter = ignore_result) -> None:
         """Queue a command. `waiter` is called once, with the result or a PlaitError."""
-        have(self.commands, command, waiter, self._context.features())
+        enqueue(self.commands, command, waiter, self._context.features())
 
     def add_all(self, commands: list[list[Any]], waiter: Waiter = ignore_result) -> None:
         """Queue several commands. `waiter` is called after the last one, with None or a PlaitError."""
-        have_all(self.commands, commands, waiter, self._context.features())
+        enqueue_all(self.commands, commands, waiter, self._context.features())
 
     def flush(self, group: Group) -> bool:
         """Propose the admitted batches, then the queued commands. Return whether anything was appended.
 
         This order lets the leases of new records commit in the same Raft round as the records.
         """
-        publishing = self._publishing
+        publishes = self._publishes
         proposals: list[Proposal] = []
         waiters: list[list[Waiter]] = []
-        for proposal, publish in publishing.proposals:
+        for proposal, publish in publishes.proposals:
             proposals.append(proposal)
             waiters.append([partial(self._on_published, publish)])
-        ordered = self._soft.in_order(self.commands, publishing.stamp_ms)
-        for chunk in in_entries(ordered, self._state.costs, self._state.cut):
+        ordered = self._soft.order_commands(self.commands, publishes.log_time_ms)
+        for chunk in pack_entries(ordered, self._state.cost, self._state.split_item):
             commands = [command for command, _ in chunk]
-            payload = encode_commands(publishing.stamp_ms, commands, self._context.features())
-            proposals.append(Proposal(KIND_COMMANDS, publishing.proposed_next, 0, payload))
+            payload = encode_commands(publishes.log_time_ms, commands, self._context.features())
+            proposals.append(Proposal(KIND_COMMANDS, publishes.proposed_next, 0, payload))
             waiters.append([waiter for _, waiter in chunk])
         self.commands.clear()
         if not proposals:
@@ -80,11 +80,11 @@ class ProposalQueue:
         try:
             first = group.propose(proposals, self._term)
         except PlaitError as error:  # leadership or quorum was lost; nothing was appended
-            publishing.withdraw()
+            publishes.withdraw()
             self.notify((waiter, error) for waiter in chain.from_iterable(waiters))
             return False
         self.in_flight.extend(enumerate(waiters, first))
-        publishing.proposals.clear()
+        publishes.proposals.clear()
         return True
 
     def pop_applied(self, entry: Entry, results: Iterable[Any]) -> Iterable[tuple[Waiter, Any]]:
@@ -116,7 +116,7 @@ class ProposalQueue:
     def _on_published(self, publish: Publish, result: Any) -> None:
         now_ns = self._context.clock.monotonic_ns()
         if isinstance(result, PlaitError):
-            self._publishing.lost(publish, result, now_ns)
+            self._publishes.on_failed(publish, result, now_ns)
         else:
             base_offset, log_time_ms = result
-            self._publishing.committed(publish, base_offset, log_time_ms, now_ns)
+            self._publishes.on_committed(publish, base_offset, log_time_ms, now_ns)

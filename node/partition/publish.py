@@ -12,18 +12,18 @@ from functools import partial
 from typing import Any
 
 from cluster.admission.limits import NO_BACKLOG, Backlog
-from cluster.admission.outcomes import Admit, Answer, Evict, Permit, Refuse
+from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, WaitResult
 from cluster.admission.partition import PartitionAdmission
-from cluster.model.features import DEPTH_FEATURE, FEATURES, SPECIALS_FEATURE, check_features
+from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES, check_features
 from cluster.model.topic_settings import QueueSettings
-from node.delivery.attributes import Special
-from node.partition.counters import Traffic
-from node.records.decompress import BATCH_OPEN_BYTES
-from node.records.delivery_options import Wish, asked_of, specials_of, wishes_of
+from node.delivery.attributes import RecordAttributes
+from node.partition.counters import TrafficCounters
+from node.records.decompress import DECODED_BYTES_MAX
+from node.records.delivery_options import OptionRun, option_runs_of, parse_options, resolve_attributes
 from node.records.entries import KIND_BATCH, Command, encode_batch
-from node.records.validation import LOOK_HERE_RECORDS, check_keys
+from node.records.validation import INLINE_VALIDATE_RECORDS, check_keys
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
-from node.state.forward_dedup import NO_ORIGIN, Forgotten, Origin, Stored
+from node.state.forward_dedup import NO_FORWARD_ID, Forgotten, ForwardId, Stored
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from node.state.producers import Duplicate, InFlight, SpeculativeProducers
 from plait.wire.batch import BatchHeader, assigned
@@ -34,18 +34,18 @@ from replication.runtime.environment import Buffer
 
 PUBLISH_WAIT_MS = 25_000
 """Default and maximum time that a publish waits for admission before it is rejected."""
-SPECIALS_MAX = 2_000_000
+RECORDS_WITH_OPTIONS_MAX = 2_000_000
 """Maximum unsettled records with delivery options per partition. Further such publishes are rejected."""
-WISHES_MAX = 5_000
+OPTION_CHANGES_MAX = 5_000
 """Maximum changes of delivery options between consecutive records of a batch, which replicas apply in one step."""
-SPECIALS_RETRY_MS = 1_000
+OPTIONS_RETRY_MS = 1_000
 """Retry delay suggested when a partition has too many records with delivery options or deduplication ids."""
 
-LETTERS_RECORDS_MIN = 10_000
+OUTBOX_RECORDS_MIN = 10_000
 """A bounded queue rejects publishes once its pending dead letters reach both this count and its record limit."""
-LETTERS_BYTES_MIN = 64 << 20
+OUTBOX_BYTES_MIN = 64 << 20
 """A bounded queue rejects publishes once its pending dead letters reach both this size and its byte limit."""
-LETTERS_RETRY_MS = 500
+OUTBOX_RETRY_MS = 500
 """Retry delay suggested when a queue has too many pending dead letters."""
 
 
@@ -71,26 +71,26 @@ class Publish:
     header: BatchHeader
     client: str
     """The connection that admission charges, prefixed with its node if the publish was forwarded."""
-    origin: Origin = NO_ORIGIN
+    origin: ForwardId = NO_FORWARD_ID
     """The forwarded request id, which deduplicates retries between nodes."""
     promise: Promise[Published] = field(default_factory=Promise)
-    through: int = 0
+    via_node: int = 0
     """The id of the forwarding node, or 0 for a local client."""
     wait_ms: int = PUBLISH_WAIT_MS
     """Maximum wait for admission."""
     permit: Permit | None = None
     throttle_ms: int = 0
-    followers: list[tuple[Promise[Published], bool]] = field(default_factory=list)
+    retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)
     """Retries that arrived while this publish was in flight, each with the `duplicate` flag for its result."""
-    asked: list[Wish] | None = None
+    header_options: list[OptionRun] | None = None
     """The delivery options in the records' headers, or None if the batch was not inspected (see `validator`)."""
-    refusal: Exception | None = None
+    validation_error: Exception | None = None
     """A validation error to reject the publish with, unless it is a retry of an accepted batch."""
-    wishes: Sequence[Wish] = ()
+    options: Sequence[OptionRun] = ()
     """The records' delivery options combined with the queue's settings."""
 
 
-class Publishing:
+class PublishHandler:
     """Tracks a partition's publishes from arrival to commit."""
 
     def __init__(
@@ -113,40 +113,40 @@ class Publishing:
         self._producers = SpeculativeProducers(state.producers)
         self._waiting: dict[int, Publish] = {}  # by admission ticket
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
-        self._by_origin: dict[Origin, Publish] = {}  # waiting or proposed publishes
+        self._by_origin: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
         self.proposed_next = state.next_offset  # the offset after the last proposed record
-        self._unplaced: deque[int] = deque()  # base offsets of batches that cannot be leased until applied
+        self._unleasable: deque[int] = deque()  # base offsets of batches that cannot be leased until applied
         self.proposals: list[tuple[Proposal, Publish]] = []
-        self.stamp_ms = 0
-        self.traffic = Traffic()
+        self.log_time_ms = 0
+        self.traffic = TrafficCounters()
 
-    def begin(self, stamp_ms: int) -> None:
+    def begin_term(self, log_time_ms: int) -> None:
         """Reset for a new term. The whole log must have been applied."""
-        self.stamp_ms = stamp_ms
+        self.log_time_ms = log_time_ms
         self._producers = SpeculativeProducers(self._state.producers)
         self.proposed_next = self._state.next_offset
-        self._unplaced.clear()
+        self._unleasable.clear()
 
     @property
     def leasable_next(self) -> int:
         """The offset below which records can be leased in offset order, even if they are not applied yet."""
-        return self._unplaced[0] if self._unplaced else self.proposed_next
+        return self._unleasable[0] if self._unleasable else self.proposed_next
 
     def offer(self, publish: Publish, now_ns: int) -> None:
         """Process a publish. On return it is completed, waiting, or queued in `proposals`."""
-        if self._was_taken(publish) or self._is_repetition(publish):
+        if self._handle_forwarded_retry(publish) or self._handle_duplicate(publish):
             return
-        if publish.refusal is not None:
-            publish.promise.reject(publish.refusal)
+        if publish.validation_error is not None:
+            publish.promise.reject(publish.validation_error)
             return
-        if self._state.outbox and (error := self._look_at_letters(publish)) is not None:
+        if self._state.outbox and (error := self._check_outbox_limit(publish)) is not None:
             publish.promise.reject(error)
             return
-        if self.settings is not None and (error := self._look_at_wishes(publish, self.settings)) is not None:
+        if self.settings is not None and (error := self._resolve_options(publish, self.settings)) is not None:
             publish.promise.reject(error)
             return
-        if self.needs_keys and (error := self._look_at_keys(publish)) is not None:
+        if self.needs_keys and (error := self._validate_keys(publish)) is not None:
             publish.promise.reject(error)
             return
         header = publish.header
@@ -158,50 +158,50 @@ class Publishing:
             len(publish.batch),
             self.backlog(),
             publish.wait_ms,
-            publish.through,
+            publish.via_node,
         )
         if isinstance(outcome, (Admit, Evict, Refuse)):
             self._decide(publish, outcome, now_ns)
         else:
             self._waiting[outcome.ticket] = publish
-            if publish.origin != NO_ORIGIN:
+            if publish.origin != NO_FORWARD_ID:
                 self._by_origin[publish.origin] = publish
 
-    def question(self, publish: Publish) -> Callable[[int], list[Wish] | None] | None:
+    def validator(self, publish: Publish) -> Callable[[int], list[OptionRun] | None] | None:
         """Return the potentially slow check to run before `offer`, or None if the batch needs none.
 
         The caller stores the check's result in `publish.header_options`.
         """
         if self.settings is not None:
-            return partial(asked_of, publish.batch, publish.header)
+            return partial(parse_options, publish.batch, publish.header)
         if self.needs_keys and publish.header.producer_id < OUTBOX_PRODUCERS:
-            return partial(_with_keys, publish.batch, publish.header)
+            return partial(_require_keys, publish.batch, publish.header)
         return None
 
     def tick(self, now_ns: int) -> None:
         """Admit waiting publishes that now fit, and reject those that have timed out."""
-        self._answer(self._admission.tick(now_ns, self.backlog()), now_ns)
+        self._resume_waiting(self._admission.tick(now_ns, self.backlog()), now_ns)
 
-    def committed(self, publish: Publish, base_offset: int, stamp_ms: int, now_ns: int) -> None:
+    def on_committed(self, publish: Publish, base_offset: int, log_time_ms: int, now_ns: int) -> None:
         """Acknowledge an applied batch. Call `tick` after the last of the batches that were applied together."""
         traffic = self.traffic
         traffic.batches += 1
         traffic.records += publish.header.count
         traffic.size_bytes += len(publish.batch)
-        self._placed(publish)
+        self._mark_leasable(publish)
         self._forget(publish)
-        published = Published(self._partition, base_offset, stamp_ms, publish.throttle_ms, False)
+        published = Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, False)
         publish.promise.resolve(published)
-        for follower, duplicate in publish.followers:
-            follower.resolve(Published(self._partition, base_offset, stamp_ms, publish.throttle_ms, duplicate))
-        self._give_back(publish, now_ns)
+        for retry, duplicate in publish.retries:
+            retry.resolve(Published(self._partition, base_offset, log_time_ms, publish.throttle_ms, duplicate))
+        self._release_permit(publish, now_ns)
 
     def release_client(self, client: str) -> None:
         """Drop a disconnected client's waiting publishes. Those already proposed still commit."""
         self._admission.cancel_owner(client)
-        gone = Closed("the client disconnected; its publish was not stored")
+        error = Closed("the client disconnected; its publish was not stored")
         for ticket in [ticket for ticket, publish in self._waiting.items() if publish.client == client]:
-            self._drop(self._waiting.pop(ticket), gone)
+            self._reject(self._waiting.pop(ticket), error)
 
     def release_clients(self, prefix: str) -> None:
         """Drop the waiting publishes of all clients whose names start with `prefix`."""
@@ -214,25 +214,25 @@ class Publishing:
         waiting, self._waiting = self._waiting, {}
         for ticket, publish in waiting.items():
             self._admission.cancel(ticket)
-            self._drop(publish, error)
+            self._reject(publish, error)
         proposals, self.proposals = self.proposals, []
         for _, publish in proposals:
-            self.lost(publish, error, now_ns)
+            self.on_failed(publish, error, now_ns)
 
     def withdraw(self) -> None:
         """Discard `proposals` and roll back the offsets and sequence numbers assigned to them."""
         for _, publish in reversed(self.proposals):
             self.proposed_next -= publish.header.count
-            if self._unplaced and self._unplaced[-1] == self.proposed_next:
-                self._unplaced.pop()
+            if self._unleasable and self._unleasable[-1] == self.proposed_next:
+                self._unleasable.pop()
             if publish.header.producer_id >= 0:
                 self._producers.withdraw()
         self.proposals.clear()
 
-    def lost(self, publish: Publish, error: PlaitError, now_ns: int) -> None:
+    def on_failed(self, publish: Publish, error: PlaitError, now_ns: int) -> None:
         """Reject an admitted publish and release its permit."""
-        self._drop(publish, error)
-        self._give_back(publish, now_ns)
+        self._reject(publish, error)
+        self._release_permit(publish, now_ns)
 
     def backlog(self) -> Backlog:
         """Return the backlog to check against the queue's limits, or NO_BACKLOG if it has no limits."""
@@ -240,18 +240,18 @@ class Publishing:
             return NO_BACKLOG
         return Backlog(self._state.backlog_records(), self._state.backlog_bytes())
 
-    def _was_taken(self, publish: Publish) -> bool:
+    def _handle_forwarded_retry(self, publish: Publish) -> bool:
         """Give a forwarded retry the result of the original request. Return False if `publish` is not a retry."""
         origin = publish.origin
-        if origin == NO_ORIGIN:
+        if origin == NO_FORWARD_ID:
             return False
         first = self._by_origin.get(origin)
         if first is not None:
-            first.followers.append((publish.promise, False))
+            first.retries.append((publish.promise, False))
             return True
-        found = self._state.origins.find(origin)
+        found = self._state.forward_dedup.find(origin)
         if isinstance(found, Stored):
-            stored = Published(self._partition, found.base_offset, found.stamp_ms, 0, False)
+            stored = Published(self._partition, found.base_offset, found.log_time_ms, 0, False)
             publish.promise.resolve(stored)
         elif isinstance(found, Forgotten):
             publish.promise.reject(
@@ -264,7 +264,7 @@ class Publishing:
             )
         return found is not None
 
-    def _is_repetition(self, publish: Publish) -> bool:
+    def _handle_duplicate(self, publish: Publish) -> bool:
         header = publish.header
         if header.producer_id < 0:
             return False
@@ -275,30 +275,30 @@ class Publishing:
             )
             return True
         if isinstance(found, InFlight):
-            self._in_flight[found.key].followers.append((publish.promise, True))
+            self._in_flight[found.key].retries.append((publish.promise, True))
             return True
         return False
 
-    def _give_back(self, publish: Publish, now_ns: int) -> None:
+    def _release_permit(self, publish: Publish, now_ns: int) -> None:
         """Release the admission permit. The next `tick`, which admission schedules, serves waiting publishes."""
         if publish.permit is not None:
-            self._admission.give_back(now_ns, publish.permit)
+            self._admission.release_permit(now_ns, publish.permit)
 
-    def _answer(self, answers: list[Answer], now_ns: int) -> None:
+    def _resume_waiting(self, answers: list[WaitResult], now_ns: int) -> None:
         for answer in answers:
             self._decide(self._waiting.pop(answer.ticket), answer.outcome, now_ns)
 
     def _decide(self, publish: Publish, outcome: Admit | Evict | Refuse, now_ns: int) -> None:
         if isinstance(outcome, Refuse):
-            self._drop(publish, outcome.error(self._name, self._partition))
+            self._reject(publish, outcome.error(self._name, self._partition))
             return
         publish.permit, publish.throttle_ms = outcome.permit, outcome.throttle_ms
-        if publish.promise.abandoned and not publish.followers:
-            self._drop(publish, Closed("the publish was cancelled and not stored"))
-            self._give_back(publish, now_ns)
+        if publish.promise.abandoned and not publish.retries:
+            self._reject(publish, Closed("the publish was cancelled and not stored"))
+            self._release_permit(publish, now_ns)
             return
         if not self._begin_sequence(publish):
-            self._give_back(publish, now_ns)
+            self._release_permit(publish, now_ns)
             return
         if isinstance(outcome, Evict):
             self.evict(outcome)
@@ -308,17 +308,17 @@ class Publishing:
         """Register the batch's producer sequence. If it is a duplicate or invalid, handle it and return False."""
         if publish.header.producer_id < 0:
             return True
-        if self._is_repetition(publish):  # the original was admitted while this retry waited
+        if self._handle_duplicate(publish):  # the original was admitted while this retry waited
             self._forget(publish)
-            for follower, _ in publish.followers:
-                publish.promise.then(follower.take)
+            for retry, _ in publish.retries:
+                publish.promise.then(retry.complete_from)
             return False
         try:
             if publish.header.is_transactional:
-                self._state.transactions.check(self._name, publish.header, len(publish.wishes))
+                self._state.transactions.check(self._name, publish.header, len(publish.options))
             self._producers.begin(publish.header, self.proposed_next)
         except PlaitError as error:
-            self._drop(publish, error)
+            self._reject(publish, error)
             return False
         self._in_flight[_key(publish.header)] = publish
         return True
@@ -326,16 +326,16 @@ class Publishing:
     def _propose(self, publish: Publish) -> None:
         header = publish.header
         parts = assigned(publish.batch, self.proposed_next, 0)
-        specials = self._specials(publish)
-        payload = encode_batch(self.stamp_ms, publish.origin, parts, specials)
-        if publish.origin != NO_ORIGIN:
+        attributes = self._attributes(publish)
+        payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes)
+        if publish.origin != NO_FORWARD_ID:
             self._by_origin[publish.origin] = publish
         self.proposals.append((Proposal(KIND_BATCH, self.proposed_next, header.count, payload), publish))
         self.proposed_next += header.count
 
-    def _look_at_keys(self, publish: Publish) -> PlaitError | None:
+    def _validate_keys(self, publish: Publish) -> PlaitError | None:
         """Return an error if a record for a compacted topic has no key. Dead letters are exempt."""
-        if publish.header.producer_id >= OUTBOX_PRODUCERS or publish.asked is not None:
+        if publish.header.producer_id >= OUTBOX_PRODUCERS or publish.header_options is not None:
             return None
         try:
             check_keys(publish.batch, publish.header)
@@ -343,7 +343,7 @@ class Publishing:
             return error
         return None
 
-    def _look_at_letters(self, publish: Publish) -> PlaitError | None:
+    def _check_outbox_limit(self, publish: Publish) -> PlaitError | None:
         """Return Overloaded if a bounded queue has too many pending dead letters.
 
         Incoming dead letters are exempt, or two queues that dead-letter to each other would deadlock.
@@ -352,8 +352,8 @@ class Publishing:
             return None
         limits, records = self._admission.limits, self._state.outbox.records
         size_bytes = records * self._state.mean_record_bytes()
-        if (limits.backlog_records is None or records < max(limits.backlog_records, LETTERS_RECORDS_MIN)) and (
-            limits.backlog_bytes is None or size_bytes < max(limits.backlog_bytes, LETTERS_BYTES_MIN)
+        if (limits.backlog_records is None or records < max(limits.backlog_records, OUTBOX_RECORDS_MIN)) and (
+            limits.backlog_bytes is None or size_bytes < max(limits.backlog_bytes, OUTBOX_BYTES_MIN)
         ):
             return None
         return Overloaded(
@@ -361,57 +361,59 @@ class Publishing:
             "was stored: make sure that the dead-letter queue exists and has room, or configure another "
             "one",
             reason="dead-letters",
-            retry_after_ms=LETTERS_RETRY_MS,
+            retry_after_ms=OUTBOX_RETRY_MS,
         )
 
-    def _look_at_wishes(self, publish: Publish, settings: QueueSettings) -> PlaitError | None:
+    def _resolve_options(self, publish: Publish, settings: QueueSettings) -> PlaitError | None:
         """Set `publish.options`. Return an error if the delivery options are invalid or exceed a limit."""
         try:
-            publish.wishes = wishes_of(publish.batch, publish.header, settings, publish.asked)
-            if publish.wishes:
-                check_features(SPECIALS_FEATURE, self.features())
+            publish.options = option_runs_of(publish.batch, publish.header, settings, publish.header_options)
+            if publish.options:
+                check_features(ATTRIBUTES_FEATURE, self.features())
         except PlaitError as error:
             return error
         state = self._state
-        if not publish.wishes:
+        if not publish.options:
             return None
-        if len(publish.wishes) > WISHES_MAX:
+        if len(publish.options) > OPTION_CHANGES_MAX:
             return BadRequest(
-                f"the batch changes delivery options {len(publish.wishes):,} times between consecutive "
-                f"messages, and {WISHES_MAX:,} is the limit; nothing was stored: publish them in smaller "
+                f"the batch changes delivery options {len(publish.options):,} times between consecutive "
+                f"messages, and {OPTION_CHANGES_MAX:,} is the limit; nothing was stored: publish them in smaller "
                 "batches"
             )
-        names = state.dedup.is_full(self.stamp_ms) and any(wish.delivery.dedup for wish in publish.wishes)
-        if names or state.specials >= SPECIALS_MAX:
+        dedup_full = state.dedup.is_full(self.log_time_ms) and any(
+            options.delivery.dedup for options in publish.options
+        )
+        if dedup_full or state.attributed_records >= RECORDS_WITH_OPTIONS_MAX:
             return Overloaded(
                 f"{self._name} has reached its limit for messages with delivery options "
-                f"({state.specials:,} now) or deduplication ids ({len(state.dedup):,} now); nothing was "
+                f"({state.attributed_records:,} now) or deduplication ids ({len(state.dedup):,} now); nothing was "
                 "stored; try again later",
                 reason="specials",
-                retry_after_ms=SPECIALS_RETRY_MS,
+                retry_after_ms=OPTIONS_RETRY_MS,
             )
         return None
 
-    def _specials(self, publish: Publish) -> Sequence[Special]:
+    def _attributes(self, publish: Publish) -> Sequence[RecordAttributes]:
         if publish.header.is_transactional:
-            self._unplaced.append(self.proposed_next)
-        if not publish.wishes or self.settings is None:
+            self._unleasable.append(self.proposed_next)
+        if not publish.options or self.settings is None:
             return ()
-        specials = list(specials_of(publish.wishes, self.stamp_ms, self.settings))
-        if any(not each.is_plain for each in specials) and not publish.header.is_transactional:
-            self._unplaced.append(self.proposed_next)
-        return specials
+        attributes = list(resolve_attributes(publish.options, self.log_time_ms, self.settings))
+        if any(not each.is_plain for each in attributes) and not publish.header.is_transactional:
+            self._unleasable.append(self.proposed_next)
+        return attributes
 
-    def _placed(self, publish: Publish) -> None:
+    def _mark_leasable(self, publish: Publish) -> None:
         """Let `leasable_next` advance past a batch that has been applied."""
-        if publish.wishes or publish.header.is_transactional:
-            while self._unplaced and self._unplaced[0] < self._state.next_offset:
-                self._unplaced.popleft()
+        if publish.options or publish.header.is_transactional:
+            while self._unleasable and self._unleasable[0] < self._state.next_offset:
+                self._unleasable.popleft()
 
-    def _drop(self, publish: Publish, error: PlaitError) -> None:
+    def _reject(self, publish: Publish, error: PlaitError) -> None:
         """Reject a publish and the retries that are waiting for it."""
         self._forget(publish)
-        for promise in (publish.promise, *(follower for follower, _ in publish.followers)):
+        for promise in (publish.promise, *(retry for retry, _ in publish.retries)):
             promise.reject(error)
 
     def _forget(self, publish: Publish) -> None:
@@ -425,18 +427,18 @@ def _key(header: BatchHeader) -> tuple[int, int, int]:
     return header.producer_id, header.producer_epoch, header.base_sequence
 
 
-def _with_keys(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish] | None:
+def _require_keys(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[OptionRun] | None:
     """Check that every record has a key, and return an empty list of delivery options.
 
     Return None if the batch has too many records to check on the event loop. Raises PlaitError.
     """
-    if header.count > LOOK_HERE_RECORDS and open_bytes < BATCH_OPEN_BYTES:
+    if header.count > INLINE_VALIDATE_RECORDS and open_bytes < DECODED_BYTES_MAX:
         return None
     check_keys(batch, header, open_bytes)
     return []
 
 
-def eviction_command(state: PartitionState, outcome: Evict, publishing: Publishing) -> list[Any]:
+def eviction_command(state: PartitionState, outcome: Evict, publishes: PublishHandler) -> list[Any]:
     """Build the command that drops or dead-letters the oldest records of a full queue.
 
     The incoming records are never evicted, so a queue whose other records are all leased stays over its limit.
@@ -445,5 +447,5 @@ def eviction_command(state: PartitionState, outcome: Evict, publishing: Publishi
     """
     by_bytes = -(-outcome.size_bytes // max(1, state.mean_record_bytes()))
     kind = Command.DEAD_LETTER if outcome.to_dead_letter else Command.DROP
-    keeps = [outcome.keeps] if publishing.features() >= DEPTH_FEATURE else []
-    return [kind, QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishing.proposed_next, *keeps]
+    keeps = [outcome.backlog_target] if publishes.features() >= EXTENDED_OPERATIONS_FEATURE else []
+    return [kind, QUEUE_SUBSCRIPTION, max(outcome.records, by_bytes), publishes.proposed_next, *keeps]

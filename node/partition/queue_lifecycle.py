@@ -20,27 +20,27 @@ from node.dispatch.consumer import Consumer
 from node.partition.context import PartitionContext
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.state.queue_usage import HAS_ONE, HAS_OTHERS, IS_OVER
+from node.state.queue_usage import HAS_EXCLUSIVE, HAS_OTHERS, QUEUE_EXPIRED
 from plait.wire.errors import InUse, NotFound, PlaitError, Unavailable
 from replication.runtime.actor import Promise
 
 _logger = structlog.get_logger("plait.partition")
 
-COUNTS = 4
+IDLE_STEPS = 4
 """Number of steps in which an unused queue's idle time is replicated. A leader change loses at most one step."""
-RETURN_MS = 3_000
+REATTACH_GRACE_MS = 3_000
 """How long a new leader waits for existing consumers to reattach before it accepts an exclusive consumer."""
-CUT_OFF_MS = 60_000
+RECONNECT_GRACE_MS = 60_000
 """How long an `auto_delete` queue outlives its last consumer's connection, and how long a new leader waits before
 expiring any queue. A node with 10,000 queues takes about a quarter of this time to start.
 """
-DELETE_AGAIN_MS = 500
+DELETE_RETRY_MS = 500
 """Delay before retrying the deletion of an expired queue."""
-LETTERS_AGAIN_MS = 250
+DEAD_LETTER_POLL_MS = 250
 """Interval at which an unused queue checks whether its dead letters have been moved."""
 
 
-class Tenure:
+class QueueLifecycle:
     """Enforces consumer exclusivity and deletes an unused queue. Active only on a queue's first partition."""
 
     def __init__(
@@ -49,129 +49,133 @@ class Tenure:
         number: int,
         state: PartitionState,
         context: PartitionContext,
-        due: Callable[[], None],
+        reschedule: Callable[[], None],
     ) -> None:
         """`reschedule` is called when the result of `next_ms` may have changed."""
         self._topic = topic
-        self._decides = number == 0 and topic.kind == "queue"
+        self._is_first_partition = number == 0 and topic.kind == "queue"
         self._state = state
         self._context = context
         self._clock = context.clock
-        self._due = due
+        self._reschedule = reschedule
         self._term = 0
-        self._served_ms = 0
+        self._term_start_ms = 0
         """The log time at which this term began."""
-        self._stays_ms = 0
+        self._keep_until_ms = 0
         """The log time before which the queue must not expire, so that clients can reconnect."""
-        self._returned_ns = 0
+        self._reattach_deadline_ns = 0
         """When the previous leader's consumers are assumed to have reattached."""
-        self._coming: dict[str, Consumer] = {}
+        self._attaching: dict[str, Consumer] = {}
         """Consumers whose attach is waiting for a command to be applied."""
-        self._counting = False
+        self._idle_check_in_flight = False
         self._deleting = False
         self._cancelled_ms = -1
         """The log time at which a consumer last cancelled explicitly."""
         self._auto_delete = False
         self._expires_ms: int | None = None
-        self._has_letters = False
-        self._letters_out_ms = -1
+        self._has_dead_letter_queue = False
+        self._drained_ms = -1
         """The value of `usage.counted_ms` when the queue was last found to have no pending dead letters."""
-        self.go_by(topic.settings)
+        self.apply_settings(topic.settings)
 
-    def go_by(self, settings: Settings) -> None:
-        if isinstance(settings, QueueSettings) and self._decides:
+    def apply_settings(self, settings: Settings) -> None:
+        if isinstance(settings, QueueSettings) and self._is_first_partition:
             self._auto_delete, self._expires_ms = settings.auto_delete, settings.expires_ms
-            self._has_letters = settings.dead_letter is not None
+            self._has_dead_letter_queue = settings.dead_letter is not None
 
-    def begin(self, term: int, stamp_ms: int, *, alone: bool) -> None:
+    def set_term(self, term: int, log_time_ms: int, *, alone: bool) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0. `alone` means a single-node cluster."""
         self._term = term
-        self._served_ms = stamp_ms
-        self._stays_ms = stamp_ms + CUT_OFF_MS if self._state.log_time_ms else 0
-        self._coming.clear()
-        self._counting = False
-        self._letters_out_ms = -1
-        was_led = self._state.log_time_ms > 0 and not alone
-        self._returned_ns = self._clock.monotonic_ns() + RETURN_MS * 1_000_000 if was_led else 0
+        self._term_start_ms = log_time_ms
+        self._keep_until_ms = log_time_ms + RECONNECT_GRACE_MS if self._state.log_time_ms else 0
+        self._attaching.clear()
+        self._idle_check_in_flight = False
+        self._drained_ms = -1
+        had_leader = self._state.log_time_ms > 0 and not alone
+        self._reattach_deadline_ns = (
+            self._clock.monotonic_ns() + REATTACH_GRACE_MS * 1_000_000 if had_leader else 0
+        )
 
     # Consumers
 
     @property
-    def notes(self) -> bool:
+    def tracks_consumers(self) -> bool:
         """Whether every consumer must be registered in the replicated state."""
         return self._auto_delete or self._expires_ms is not None
 
-    def attach(self, consumer: Consumer, here: list[str]) -> list[Any] | None:
+    def attach(self, consumer: Consumer, attached: list[str]) -> list[Any] | None:
         """Check that a consumer may attach, and return the command to apply first, if any.
 
         Raises NotFound if the queue has expired, and InUse or Unavailable on an exclusivity conflict.
         """
-        if not self._decides:
+        if not self._is_first_partition:
             return None
-        name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.terms.exclusive
-        if usage.over:
-            raise self._refusal(IS_OVER)
+        name, usage, exclusive = consumer.consumer_id, self._state.usage, consumer.options.exclusive
+        if usage.expired:
+            raise self._refusal(QUEUE_EXPIRED)
         if usage.exclusive not in ("", name):
-            raise self._refusal(HAS_ONE)
-        if any(other != name and coming.terms.exclusive for other, coming in self._coming.items()):
+            raise self._refusal(HAS_EXCLUSIVE)
+        if any(other != name and attaching.options.exclusive for other, attaching in self._attaching.items()):
             raise Unavailable(f"an exclusive consumer is attaching to {self._topic.name}; try again")
         if exclusive and usage.exclusive != name:
-            self._check_alone(name, here)
-        if usage.exclusive == name if exclusive else not self.notes or name in usage.consumers:
+            self._check_exclusive(name, attached)
+        if usage.exclusive == name if exclusive else not self.tracks_consumers or name in usage.consumers:
             return None
         self.expect(consumer)
-        return [Command.ATTEND, name, exclusive]
+        return [Command.ATTACH, name, exclusive]
 
     def expect(self, consumer: Consumer) -> None:
         """Mark a consumer as attaching until `finish_attach` or `leave` is called."""
-        self._coming[consumer.consumer_id] = consumer
+        self._attaching[consumer.consumer_id] = consumer
 
-    def missing(self, here: list[str]) -> list[list[Any]]:
+    def registration_commands(self, attached: list[str]) -> list[list[Any]]:
         """Build commands that register attached consumers after auto-delete or expiry has been enabled."""
-        if not self.notes:
+        if not self.tracks_consumers:
             return []
-        return [[Command.ATTEND, name, False] for name in here if name not in self._state.usage.consumers]
+        return [[Command.ATTACH, name, False] for name in attached if name not in self._state.usage.consumers]
 
-    def attended(self, consumer: Consumer, result: Any) -> PlaitError | None:
+    def finish_attach(self, consumer: Consumer, result: Any) -> PlaitError | None:
         """Handle the result of an attach command. Return an error if the consumer must be rejected."""
-        came = self._coming.get(consumer.consumer_id) is consumer
-        if came:
-            del self._coming[consumer.consumer_id]
+        still_attaching = self._attaching.get(consumer.consumer_id) is consumer
+        if still_attaching:
+            del self._attaching[consumer.consumer_id]
         if isinstance(result, PlaitError):
             return result
         if result:
             return self._refusal(result)
-        return None if came else Unavailable("the consumer left before it was attached")
+        return None if still_attaching else Unavailable("the consumer left before it was attached")
 
     def leave(self, name: str) -> None:
         """Cancel a consumer's pending attach, if it has one."""
-        self._coming.pop(name, None)
+        self._attaching.pop(name, None)
 
-    def cancelled(self, consumers: Sequence[str], gone: Promise[None]) -> None:
+    def on_cancelled(self, consumers: Sequence[str], gone: Promise[None]) -> None:
         """Record an explicit cancel once `gone` completes, so that auto-delete skips its grace period."""
 
-        def noted(_: Promise[None]) -> None:
-            if self._state.usage.left in consumers:  # otherwise another consumer left later and may reconnect
+        def on_result(_: Promise[None]) -> None:
+            if (
+                self._state.usage.last_detached in consumers
+            ):  # otherwise another consumer left later and may reconnect
                 self._cancelled_ms = self._state.usage.counted_ms
 
-        gone.then(noted)
+        gone.then(on_result)
 
-    def _check_alone(self, name: str, here: list[str]) -> None:
+    def _check_exclusive(self, name: str, attached: list[str]) -> None:
         """Raise InUse if the queue has other consumers, or Unavailable if others may still reattach."""
-        if self._clock.monotonic_ns() < self._returned_ns:
+        if self._clock.monotonic_ns() < self._reattach_deadline_ns:
             raise Unavailable(
                 f"the leader of {self._topic.name} is new and is waiting for existing consumers to "
                 "reattach; try again"
             )
         holders = self._state.shared[QUEUE_SUBSCRIPTION].consumers()
-        if any(other != name for other in (*here, *self._coming, *holders, *self._state.usage.consumers)):
+        if any(other != name for other in (*attached, *self._attaching, *holders, *self._state.usage.consumers)):
             raise self._refusal(HAS_OTHERS)
 
-    def _refusal(self, why: int) -> PlaitError:
+    def _refusal(self, reason: int) -> PlaitError:
         queue = self._topic.name
-        if why == IS_OVER:
+        if reason == QUEUE_EXPIRED:
             return NotFound(f"{queue} is being deleted because it was unused; create it again")
-        if why == HAS_OTHERS:
+        if reason == HAS_OTHERS:
             return InUse(f"{queue} has consumers, so an exclusive consumer cannot attach")
         return InUse(f"{queue} has an exclusive consumer, so no other consumer can attach")
 
@@ -180,56 +184,56 @@ class Tenure:
     def next_ms(self) -> int | None:
         """Return the log time at which `idle_command` is next due, or None if nothing is scheduled."""
         usage = self._state.usage
-        if not self.notes or usage.consumers or usage.over or self._counting:
+        if not self.tracks_consumers or usage.consumers or usage.expired or self._idle_check_in_flight:
             return None
         if self._auto_delete and usage.consumed:
             if usage.counted_ms == self._cancelled_ms:
                 return 0
-            return max(usage.counted_ms, self._served_ms) + CUT_OFF_MS
+            return max(usage.counted_ms, self._term_start_ms) + RECONNECT_GRACE_MS
         if self._expires_ms is None:
             return None
-        counted_ms = max(usage.counted_ms, self._served_ms)
-        part_ms = max(0, min(self._expires_ms - usage.unused_ms, -(-self._expires_ms // COUNTS)))
-        return max(counted_ms + part_ms, self._stays_ms)
+        counted_ms = max(usage.counted_ms, self._term_start_ms)
+        part_ms = max(0, min(self._expires_ms - usage.unused_ms, -(-self._expires_ms // IDLE_STEPS)))
+        return max(counted_ms + part_ms, self._keep_until_ms)
 
-    def count(self, stamp_ms: int, here: Callable[[], list[str]]) -> list[Any] | None:
+    def idle_command(self, log_time_ms: int, attached: Callable[[], list[str]]) -> list[Any] | None:
         """Return the UNUSED command that records the queue's idle time, if it is due.
 
         If a consumer is still attached, its node was wrongly declared dead; return a command that registers it
         again.
         """
         due_ms = self.next_ms()
-        if due_ms is None or due_ms > stamp_ms:
+        if due_ms is None or due_ms > log_time_ms:
             return None
-        self._counting = True
-        for name in here():
-            return [Command.ATTEND, name, False]
+        self._idle_check_in_flight = True
+        for name in attached():
+            return [Command.ATTACH, name, False]
         counted_ms = self._state.usage.counted_ms
-        if self._has_letters and (self._letters_out_ms != counted_ms or self._state.outbox):
+        if self._has_dead_letter_queue and (self._drained_ms != counted_ms or self._state.outbox):
             name = f"{self._topic.name}/last-letters"
-            self._context.tasks.spawn(name, self._let_letters_out, self._term, counted_ms)
+            self._context.tasks.spawn(name, self._wait_for_dead_letters, self._term, counted_ms)
             return None
         ends_now = self._auto_delete and self._state.usage.consumed
-        return [Command.UNUSED, self._served_ms, 0 if ends_now else self._expires_ms]
+        return [Command.UNUSED, self._term_start_ms, 0 if ends_now else self._expires_ms]
 
-    def counted(self, _: Any) -> None:
+    def on_idle_result(self, _: Any) -> None:
         """Allow the next `idle_command`, whether the last one was applied or failed."""
-        self._counting = False
+        self._idle_check_in_flight = False
 
-    async def _let_letters_out(self, term: int, counted_ms: int) -> None:
+    async def _wait_for_dead_letters(self, term: int, counted_ms: int) -> None:
         """Wait until no partition has pending dead letters, the queue is used again, or the term ends."""
         while term == self._term and counted_ms == self._state.usage.counted_ms:
-            if not self._state.outbox and not await self._context.letters_wait(self._topic):
-                self._letters_out_ms = counted_ms
+            if not self._state.outbox and not await self._context.has_pending_dead_letters(self._topic):
+                self._drained_ms = counted_ms
                 break
-            await self._clock.sleep_until(self._clock.monotonic_ns() + LETTERS_AGAIN_MS * 1_000_000)
+            await self._clock.sleep_until(self._clock.monotonic_ns() + DEAD_LETTER_POLL_MS * 1_000_000)
         if term == self._term:
-            self._counting = False
-            self._due()
+            self._idle_check_in_flight = False
+            self._reschedule()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start deleting the queue if it has expired."""
-        if self._state.usage.over and self._term and not self._deleting:
+        if self._state.usage.expired and self._term and not self._deleting:
             self._deleting = True
             self._context.tasks.spawn(f"{self._topic.name}/delete", self._delete)
 
@@ -243,6 +247,6 @@ class Tenure:
                     return
                 except PlaitError as error:
                     _logger.warning("queue is not deleted yet", queue=self._topic.name, error=str(error))
-                await self._clock.sleep_until(self._clock.monotonic_ns() + DELETE_AGAIN_MS * 1_000_000)
+                await self._clock.sleep_until(self._clock.monotonic_ns() + DELETE_RETRY_MS * 1_000_000)
         finally:
             self._deleting = False

@@ -12,17 +12,17 @@ from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
 from node.partition.context import PartitionContext
 from node.partition.dead_letter_mover import MOVE_RETRY_MS
-from node.records.cache import RecordSource
+from node.records.cache import RecordCache
 from node.records.entries import Command
-from node.state.dead_letter_outbox import MOVE_RECORDS, Letter, kept, pack_head
+from node.state.dead_letter_outbox import MOVE_RECORDS, DeadLetterSource, kept_headers, pack_head
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.state.redrive import Order
+from node.state.redrive import RedriveSpec
 from node.structures.ranges import Range, extend
 from plait.wire.batch import iterate_run
 from plait.wire.dead_letters import read_deaths
 from plait.wire.errors import NotFound, Overloaded, PlaitError
 from plait.wire.partitioning import partition_for_key
-from plait.wire.priority_batch import home_of
+from plait.wire.priority_batch import partitioning_key
 from replication.runtime.actor import Promise
 from replication.storage.log import GroupLog
 
@@ -30,24 +30,24 @@ _logger = structlog.get_logger("plait.partition")
 
 WAITING_RECORDS_MAX = 4 * MOVE_RECORDS
 """Number of selected but not yet moved records at which a redrive stops selecting more."""
-TAKE_RANGES_MAX = 64
+SELECT_RANGES_MAX = 64
 """Maximum record ranges that one redrive step selects. Adjacent records with different targets count separately.
 """
-NO_DEATH = "no dead letter"
+NOT_A_DEAD_LETTER = "no dead letter"
 NO_QUEUE = "its queue is gone"
-OF_A_TOPIC = "it comes from a topic"
-NOT_OURS = "its queue has other dead letters"
+FROM_TOPIC = "it comes from a topic"
+OTHER_DEAD_LETTER_QUEUE = "its queue has other dead letters"
 """Reasons for skipping a record. These texts are stored in the log and returned to clients, so they must not
 change.
 """
 
 
-class Redriving:
+class RedriveMover:
     """Runs a partition's redrive in one background task, one batch at a time."""
 
     def __init__(
         self,
-        letter: Letter,
+        origin: DeadLetterSource,
         state: PartitionState,
         log: GroupLog,
         context: PartitionContext,
@@ -56,7 +56,7 @@ class Redriving:
         """`submit` proposes a command and resolves with its result."""
         self.problem = ""
         """The error that is blocking the redrive, or an empty string."""
-        self._letter = letter
+        self._origin = origin
         self._state = state
         self._log = log
         self._context = context
@@ -64,17 +64,17 @@ class Redriving:
         self._term = 0
         self._running = False
 
-    def begin(self, term: int) -> None:
+    def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
-        self.look()
+        self.poll()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start the background task if a redrive is unfinished."""
-        if self._term and not self._running and not self._state.redrive.is_over:
+        if self._term and not self._running and not self._state.redrive.is_finished:
             self._running = True
             self._context.tasks.spawn(
-                f"{self._letter.queue}/redrive", self._run, RecordSource(self._log, self._context.tasks)
+                f"{self._origin.queue}/redrive", self._run, RecordCache(self._log, self._context.tasks)
             )
 
     def status(self) -> dict[str, Any]:
@@ -82,14 +82,14 @@ class Redriving:
         redrive = self._state.redrive
         return {**redrive.status(), "problem": self.problem} if redrive.number else {}
 
-    async def _run(self, source: RecordSource) -> None:
+    async def _run(self, source: RecordCache) -> None:
         clock = self._context.clock
         try:
-            while (term := self._term) and not self._state.redrive.is_over:
+            while (term := self._term) and not self._state.redrive.is_finished:
                 before = self._progress
-                self.problem = await self._take_and_move(source, term)
+                self.problem = await self._select_and_move(source, term)
                 if self.problem and self._progress == before:
-                    _logger.warning("redrive waits", queue=self._letter.queue, error=self.problem)
+                    _logger.warning("redrive waits", queue=self._origin.queue, error=self.problem)
                     await clock.sleep_until(clock.monotonic_ns() + MOVE_RETRY_MS * NS_PER_MS)
         finally:
             self._running = False
@@ -98,13 +98,13 @@ class Redriving:
     @property
     def _progress(self) -> tuple[int, int, int, bool]:
         redrive = self._state.redrive
-        return redrive.number, redrive.at, redrive.moved, redrive.passed_on
+        return redrive.number, redrive.scan_offset, redrive.moved, redrive.passed_on
 
-    async def _take_and_move(self, source: RecordSource, term: int) -> str:
+    async def _select_and_move(self, source: RecordCache, term: int) -> str:
         """Select more records and move one batch to each target. Return the last error message, if any."""
         problem = ""
         try:
-            await self._take(source, term)
+            await self._select(source, term)
         except PlaitError as error:
             problem = error.message
         for target in list(self._state.redrive.outboxes):
@@ -112,65 +112,65 @@ class Redriving:
                 await self._move(source, term, target)
             except PlaitError as error:  # one failing target must not block the others
                 problem = f"{target}: {error.message}"
-        if self._state.redrive.is_to_pass_on and term == self._term:
+        if self._state.redrive.must_pass_on and term == self._term:
             try:
-                await self._pass_on(term)
+                await self._start_next_partition(term)
             except PlaitError as error:
                 problem = f"the next partition: {error.message}"
         return problem
 
-    async def _pass_on(self, term: int) -> None:
+    async def _start_next_partition(self, term: int) -> None:
         """Start the redrive on the next partition with the remaining limit. Raises PlaitError."""
-        redrive, topic = self._state.redrive, self._context.topic(self._letter.queue)
+        redrive, topic = self._state.redrive, self._context.topic(self._origin.queue)
         groups = topic.groups if topic is not None else ()
-        if self._letter.group in groups[:-1]:
-            following = groups[groups.index(self._letter.group) + 1]
-            order = redrive.order._replace(limit=redrive.left)
+        if self._origin.group in groups[:-1]:
+            following = groups[groups.index(self._origin.group) + 1]
+            order = redrive.spec._replace(limit=redrive.remaining)
             command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(order)]
-            await self._context.apply_elsewhere(following, command).wait()
+            await self._context.submit_to_leader(following, command).wait()
         if term == self._term:
             await self._submit([Command.REDRIVE_PASSED, QUEUE_SUBSCRIPTION, redrive.number]).wait()
 
-    async def _take(self, source: RecordSource, term: int) -> None:
+    async def _select(self, source: RecordCache, term: int) -> None:
         """Read the next records and commit each one's target queue and partition, which is chosen by key."""
         redrive, shared = self._state.redrive, self._state.shared[QUEUE_SUBSCRIPTION]
-        if not redrive.is_looking or redrive.waiting >= WAITING_RECORDS_MAX:
+        if not redrive.is_scanning or redrive.waiting >= WAITING_RECORDS_MAX:
             return
-        if shared.window.range_room < MOVE_RECORDS:
+        if shared.window.free_range_capacity < MOVE_RECORDS:
             raise Overloaded(
                 "the skipped messages form too many separate ranges: consume or purge some of them",
                 reason="ranges",
             )
-        number, at, order, left = redrive.number, redrive.at, redrive.order, redrive.left
+        number, at, order, left = redrive.number, redrive.scan_offset, redrive.spec, redrive.remaining
         first = max(at, shared.window.floor)
-        until = min(redrive.before, first + MOVE_RECORDS)
+        until = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
-        stayed: dict[str, int] = {}
+        skipped: dict[str, int] = {}
         for offset, origins, key in await _read(
-            source, shared.window.free(first, until - 1) if first < until else []
+            source, shared.window.free_ranges(first, until - 1) if first < until else []
         ):
             if order.origin and order.origin not in origins[:1]:
                 continue
             if not left:
                 until = offset
                 break
-            target, why = self._whither(order, origins)
+            target, reason = self._choose_target(order, origins)
             if target is None:
-                stayed[why] = stayed.get(why, 0) + 1
+                skipped[reason] = skipped.get(reason, 0) + 1
                 continue
             partition = partition_for_key(key, len(target.groups)) if key is not None else 0
             name = f"{target.name}/{partition}/{target.groups[partition]}"
             extend(picks.setdefault(name, []), offset, offset)
             left -= 1
-            if sum(map(len, picks.values())) == TAKE_RANGES_MAX:
+            if sum(map(len, picks.values())) == SELECT_RANGES_MAX:
                 until = offset + 1
                 break
         if term == self._term:
             chosen = [[target, ranges] for target, ranges in picks.items()]
-            command = [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, number, at, until, chosen, list(stayed.items())]
+            command = [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())]
             await self._submit(command).wait()
 
-    def _whither(self, order: Order, origins: Sequence[str]) -> tuple[Topic | None, str]:
+    def _choose_target(self, order: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
         """Return a message's target queue, or None and the reason to skip it.
 
         `origins` lists the queues that dead-lettered the message, newest first. If this queue is among them, the
@@ -181,16 +181,16 @@ class Redriving:
             if target is None:
                 raise NotFound(f"the redrive target {order.target} no longer exists")
             return target, ""
-        refused = ""
-        before = [former for later, former in pairwise(origins) if later == self._letter.queue]
+        first_reason = ""
+        before = [former for later, former in pairwise(origins) if later == self._origin.queue]
         for origin in (*origins[:1], *before):
-            queue, why = self._home(order, origin)
+            queue, reason = self._source_queue(order, origin)
             if queue is not None:
                 return queue, ""
-            refused = refused or why
-        return None, refused or NO_DEATH
+            first_reason = first_reason or reason
+        return None, first_reason or NOT_A_DEAD_LETTER
 
-    def _home(self, order: Order, origin: str) -> tuple[Topic | None, str]:
+    def _source_queue(self, order: RedriveSpec, origin: str) -> tuple[Topic | None, str]:
         """Return the queue named `origin`, or None and the reason why it is not a valid target.
 
         A producer can forge the origin header, so the queue must be in the requester's namespace and must use this
@@ -200,21 +200,21 @@ class Redriving:
         if queue is None:
             return None, NO_QUEUE
         if queue.kind != "queue":  # every subscription would get the message again
-            return None, OF_A_TOPIC
-        return (queue, "") if queue.settings.dead_letter == self._letter.queue else (None, NOT_OURS)
+            return None, FROM_TOPIC
+        return (queue, "") if queue.settings.dead_letter == self._origin.queue else (None, OTHER_DEAD_LETTER_QUEUE)
 
-    async def _move(self, source: RecordSource, term: int, target: str) -> None:
+    async def _move(self, source: RecordCache, term: int, target: str) -> None:
         """Move the next batch for a target, if there is one."""
         redrive = self._state.redrive
         outbox = redrive.outboxes.get(target)
         if not outbox:
             return
-        number, group = redrive.number, self._letter.group
+        number, group = redrive.number, self._origin.group
         if self._context.is_deleted(int(target.rpartition("/")[2])):
             if term == self._term:
                 await self._submit([Command.REDRIVE_BACK, QUEUE_SUBSCRIPTION, number, target]).wait()
             return
-        batch, moved = await pack_head(source, outbox, redrive.producer_id(group), kept)
+        batch, moved = await pack_head(source, outbox, redrive.producer_id(group), kept_headers)
         if term == self._term:
             await self._context.send_dead_letters(target, group, batch).wait()
         # The target has stored the batch. Record that only if the term has not changed.
@@ -222,15 +222,15 @@ class Redriving:
             await self._submit([Command.REDRIVEN, QUEUE_SUBSCRIPTION, number, target, *moved]).wait()
 
 
-async def _read(source: RecordSource, ranges: list[Range]) -> list[tuple[int, list[str], bytes | None]]:
+async def _read(source: RecordCache, ranges: list[Range]) -> list[tuple[int, list[str], bytes | None]]:
     """Read each record's offset, dead-letter origins (newest first), and key or message group."""
     found: list[tuple[int, list[str], bytes | None]] = []
     for first, last in ranges:
         while first <= last:
             runs, following = source.runs(first, last)
             for record in chain.from_iterable(iterate_run(run) for run in runs):
-                origins = [death.queue for death in read_deaths(record.headers)]
-                key = record.key if record.key is not None else home_of(record.headers)
+                origins = [event.queue for event in read_deaths(record.headers)]
+                key = record.key if record.key is not None else partitioning_key(record.headers)
                 found.append((record.offset, origins, key))
             if following <= last:
                 await source.load(following)

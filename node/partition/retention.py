@@ -9,11 +9,11 @@ import structlog
 
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
-from cluster.model.features import DEPTH_FEATURE
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
 from node.partition.context import PartitionContext
 from node.records.entries import Command
-from node.records.rewrite import condensed
+from node.records.rewrite import shrink_entry
 from node.state.machine import PartitionState
 from replication.group.driver import Group
 from replication.storage.log import GroupLog
@@ -26,7 +26,7 @@ RELEASE_INTERVAL_MS = 2_000
 RETENTION_INTERVAL_MS = 5_000
 """Minimum interval between retention checks of a topic partition."""
 
-LETTERS_KEPT_TIMES = 2
+DEAD_LETTER_RETENTION_FACTOR = 2
 """Factor by which a topic may exceed its retention time and size to keep dead letters that are not moved yet."""
 
 TRIMS_MAX = 1_000
@@ -62,8 +62,8 @@ class Retention:
         """Let storage reclaim the log entries that the state no longer refers to."""
         self.postpone_release(now_ns)
         self.release_pending = False
-        if self._context.features() >= DEPTH_FEATURE:  # older nodes cannot read rewritten batches
-            self._log.condense = condensed
+        if self._context.features() >= EXTENDED_OPERATIONS_FEATURE:  # older nodes cannot read rewritten batches
+            self._log.compact_entry = shrink_entry
         group.release()
 
 
@@ -74,14 +74,14 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
     """
     start_offset = state.retention_point(topic.settings, log_time_ms)
     commands: list[list[Any]] = [[Command.TRIM, offset] for offset in _trim_steps(state, start_offset)]
-    lost = state.retention_point(topic.settings, log_time_ms, LETTERS_KEPT_TIMES)
-    for name, subscribed in state.subscribed.items() if commands else ():
+    lost = state.retention_point(topic.settings, log_time_ms, DEAD_LETTER_RETENTION_FACTOR)
+    for name, subscribed in state.topic_subscriptions.items() if commands else ():
         first = subscribed.outbox.first_offset(lost)
         if first < lost:
             _logger.warning(
                 "dead letters lost, nobody takes them", topic=topic.name, subscription=name, first=first
             )
-            commands[0] = [Command.TRIM_LETTERS, commands[0][1], lost]
+            commands[0] = [Command.TRIM_DEAD_LETTERS, commands[0][1], lost]
             break
     return commands
 
@@ -93,6 +93,6 @@ def _trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
         if offset >= start_offset:
             return
         offset = min(
-            [start_offset, *(shared.window.behind_runs(offset, runs) for shared in state.shared.values())]
+            [start_offset, *(shared.window.offset_after_runs(offset, runs) for shared in state.shared.values())]
         )
         yield offset

@@ -13,23 +13,23 @@ from typing import Any
 
 from cluster.admission.rates import NS_PER_MS
 from cluster.catalogue.topics import Topic
-from cluster.model.features import DEPTH_FEATURE, SPECIALS_FEATURE
+from cluster.model.features import ATTRIBUTES_FEATURE, EXTENDED_OPERATIONS_FEATURE
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.record_state import Rules
-from node.groups.controlled_shutdown import choose_heir
+from node.groups.controlled_shutdown import choose_successor
 from node.partition.context import PartitionContext
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.group.driver import Group
 from replication.machine.interface import RoleChange
 
-CATALOGUE_LOOK_MS = 20
+CATALOGUE_POLL_MS = 20
 """Interval at which a new leader checks whether its node's catalogue has caught up."""
-CATALOGUE_LOOKS_MAX = 25
+CATALOGUE_POLLS_MAX = 25
 """Number of failed catalogue checks after which a new leader tries to transfer its leadership."""
 
 
-class Heeding:
+class SettingsBarrier:
     """Delays a replica's leadership until the local catalogue has the version that the partition requires."""
 
     __slots__ = ("_context", "_state", "_waiting")
@@ -39,7 +39,9 @@ class Heeding:
         self._state = state
         self._waiting: RoleChange | None = None
 
-    def role_for_now(self, change: RoleChange, group: Group, later: Callable[[RoleChange], None]) -> RoleChange:
+    def effective_role(
+        self, change: RoleChange, group: Group, on_ready: Callable[[RoleChange], None]
+    ) -> RoleChange:
         """Return `change`, marked as not ready if the catalogue is behind.
 
         In that case `on_ready` is called once the catalogue catches up, unless the role changes first.
@@ -47,7 +49,7 @@ class Heeding:
         self._waiting = change if change.ready and self._is_behind() else None
         if self._waiting is None:
             return change
-        self._context.tasks.spawn("heeding", self._wait, change, group, later)
+        self._context.tasks.spawn("heeding", self._wait, change, group, on_ready)
         return replace(change, ready=False)
 
     def close(self) -> None:
@@ -55,18 +57,20 @@ class Heeding:
         self._waiting = None
 
     def _is_behind(self) -> bool:
-        return self._context.catalogue_version() < self._state.heeded_version
+        return self._context.catalogue_version() < self._state.barrier_version
 
-    async def _wait(self, change: RoleChange, group: Group, later: Callable[[RoleChange], None]) -> None:
-        clock, asked, looks = self._context.clock, Counter[int](), 0
+    async def _wait(self, change: RoleChange, group: Group, on_ready: Callable[[RoleChange], None]) -> None:
+        clock, attempts, polls = self._context.clock, Counter[int](), 0
         while self._waiting is change and self._is_behind():
-            looks += 1
-            if looks % CATALOGUE_LOOKS_MAX == 0 and (heir := choose_heir(group, lambda node: True, asked)):
-                asked[heir.node] += 1
-                group.transfer(heir.replica)  # success arrives as a role change
-            await clock.sleep_until(clock.monotonic_ns() + CATALOGUE_LOOK_MS * NS_PER_MS)
+            polls += 1
+            if polls % CATALOGUE_POLLS_MAX == 0 and (
+                successor := choose_successor(group, lambda node: True, attempts)
+            ):
+                attempts[successor.node] += 1
+                group.transfer(successor.replica)  # success arrives as a role change
+            await clock.sleep_until(clock.monotonic_ns() + CATALOGUE_POLL_MS * NS_PER_MS)
         if self._waiting is change:
-            later(change)
+            on_ready(change)
 
 
 def configure_commands(topic: Topic, state: PartitionState, context: PartitionContext) -> list[list[Any]]:
@@ -76,15 +80,17 @@ def configure_commands(topic: Topic, state: PartitionState, context: PartitionCo
     """
     settings, outbox = topic.settings, state.outbox
     version = context.catalogue_version()
-    if not isinstance(settings, QueueSettings) or version < outbox.direction.version:
+    if not isinstance(settings, QueueSettings) or version < outbox.target.version:
         return []
     features = context.features()
-    has_letters = settings.dead_letter is not None
-    rules = Rules(settings.max_deliveries or 0, has_letters, settings.expired == "dead-letter")
+    has_dead_letter_queue = settings.dead_letter is not None
+    rules = Rules(settings.max_deliveries or 0, has_dead_letter_queue, settings.expired == "dead-letter")
     commands: list[list[Any]] = []
-    if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= SPECIALS_FEATURE:
+    if rules != state.shared[QUEUE_SUBSCRIPTION].rules and features >= ATTRIBUTES_FEATURE:
         commands.append([Command.CONFIGURE, QUEUE_SUBSCRIPTION, list(rules)])
     target = settings.dead_letter or ""
-    if (commands or target != outbox.direction.queue or (outbox and not target)) and features >= DEPTH_FEATURE:
-        commands.append([Command.DIRECT, target, version])
+    if (
+        commands or target != outbox.target.queue or (outbox and not target)
+    ) and features >= EXTENDED_OPERATIONS_FEATURE:
+        commands.append([Command.SET_DEAD_LETTER_TARGET, target, version])
     return commands

@@ -17,17 +17,17 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import ACCOUNTING_FEATURE
 from node.delivery.record_state import Rules
 from node.delivery.subscription import LeaseItem
-from node.dispatch.dispatcher import Consumers
+from node.dispatch.dispatcher import Dispatcher
 from node.partition.context import PartitionContext
-from node.partition.counters import Traffic
-from node.partition.dead_letter_mover import DeadLetters
+from node.partition.counters import TrafficCounters
+from node.partition.dead_letter_mover import DeadLetterMover
 from node.partition.fetch import Locate, Located
-from node.partition.filter_scan import Sifting
+from node.partition.filter_scan import FilterScanner
 from node.partition.mailbox import Submit
-from node.records.cache import RecordSource
+from node.records.cache import RecordCache
 from node.records.entries import Command
 from node.records.filtering import matcher_of
-from node.state.dead_letter_outbox import Letter
+from node.state.dead_letter_outbox import DeadLetterSource
 from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import NotFound, NotLeader
@@ -36,13 +36,13 @@ from replication.runtime.actor import Promise, rejected
 from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
-LETTERS_SHIFT = 32
+SUBSCRIPTION_ID_SHIFT = 32
 """A subscription publishes dead letters under the pseudo group number `(subscription id << shift) + Raft group`,
 which cannot collide with a queue's.
 """
 
 
-class Subscribing:
+class SubscriptionSync:
     """Creates and deletes one partition's shared subscriptions, and runs their filters and dead-letter movers."""
 
     def __init__(
@@ -52,116 +52,125 @@ class Subscribing:
         number: int,
         state: PartitionState,
         log: GroupLog,
-        consumers: Consumers,
-        traffic: Traffic,
+        dispatcher: Dispatcher,
+        traffic: TrafficCounters,
         post: Callable[[Submit | Locate], None],
     ) -> None:
         self._name = f"{topic.name}/{number}"
         self._topic = topic
         self._number = number
         self._state = state
-        self._consumers = consumers
+        self._dispatcher = dispatcher
         self._traffic = traffic
         self._post = post
         self._context = context
         self._log = log
         self._term = 0
-        self._letters: dict[int, DeadLetters] = {}  # by subscription id
-        self._sifting: dict[int, Sifting] = {}  # by subscription id
-        consumers.unreadable = self._pass_over
-        self._under_way: dict[int, Promise[bool]] = {}  # pending SHARE commands, by subscription id
+        self._movers: dict[int, DeadLetterMover] = {}  # by subscription id
+        self._scanners: dict[int, FilterScanner] = {}  # by subscription id
+        dispatcher.on_undecodable = self._drop_undecodable
+        self._in_flight: dict[int, Promise[bool]] = {}  # pending SHARE commands, by subscription id
 
-    def begin(self, term: int) -> None:
+    def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
         self._term = term
-        for letters in self._letters.values():
-            letters.begin(0)
-        for sifting in self._sifting.values():
-            sifting.look(False)
-        self._letters.clear()  # they refer to state that a snapshot may replace before the next term
-        self._sifting.clear()
+        for mover in self._movers.values():
+            mover.set_term(0)
+        for scanner in self._scanners.values():
+            scanner.poll(False)
+        self._movers.clear()  # they refer to state that a snapshot may replace before the next term
+        self._scanners.clear()
         if term:
-            self._state.resubscribed = False
-            self.look()
+            self._state.subscriptions_changed = False
+            self.reconcile()
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Create and delete subscriptions to match the catalogue. Does nothing on a follower."""
         if not self._term:
             return
-        version, there = self._context.subscriptions(self._topic.topic_id)
-        for wanted in there.values():
-            self.subscribe(wanted).then(self._complain)
-        for name, subscribed in self._state.subscribed.items():
-            found = there.get(name)
+        version, existing = self._context.subscriptions(self._topic.topic_id)
+        for subscription in existing.values():
+            self.subscribe(subscription).then(self._warn_on_error)
+        for name, subscribed in self._state.topic_subscriptions.items():
+            found = existing.get(name)
             if subscribed.subscription_id <= version and (
                 found is None or found.subscription_id > subscribed.subscription_id
             ):
-                self._unshare(name, subscribed.subscription_id)
+                self._delete(name, subscribed.subscription_id)
 
-    def subscribe(self, wanted: Subscription) -> Promise[bool]:
+    def subscribe(self, subscription: Subscription) -> Promise[bool]:
         """Create a subscription on this partition unless it exists.
 
         Rejects with NotLeader, NotFound if it has been deleted, or an error from looking up its start time.
         """
-        number = wanted.subscription_id
-        found = self._state.subscribed.get(wanted.name)
+        number = subscription.subscription_id
+        found = self._state.topic_subscriptions.get(subscription.name)
         if found is not None and found.subscription_id >= number:
-            self._keep(wanted)
+            self._start_tasks(subscription)
             done: Promise[bool] = Promise()
             done.resolve(True)
             return done
-        promise = self._under_way.get(number)
-        if promise is None and self._is_over(wanted):
-            promise = rejected(NotFound(f"subscription {wanted.name} was deleted; nothing was done"))
+        promise = self._in_flight.get(number)
+        if promise is None and self._is_deleted(subscription):
+            promise = rejected(NotFound(f"subscription {subscription.name} was deleted; nothing was done"))
         if promise is None:
-            settings = wanted.settings
+            settings = subscription.settings
             rules = Rules(settings.max_deliveries or 0, settings.dead_letter is not None)
-            command = [Command.SHARE, wanted.name, number, 0, list(rules), settings.filter is not None]
-            promise = self._under_way[number] = self._placed(command, *self._start_of(wanted))
-            promise.then(partial(self._subscribed, wanted))
+            command = [
+                Command.CREATE_SUBSCRIPTION,
+                subscription.name,
+                number,
+                0,
+                list(rules),
+                settings.filter is not None,
+            ]
+            promise = self._in_flight[number] = self._submit_with_offset(command, *self._start_of(subscription))
+            promise.then(partial(self._on_subscribed, subscription))
         return promise
 
     def seek(self, name: str, subscription_id: int, start: str | int, start_ms: int | None) -> Promise[int]:
         """Seek to an offset or timestamp. Resolves with the new offset, or rejects with NotFound."""
-        sought: Promise[int] = Promise()
+        promise: Promise[int] = Promise()
 
-        def answered(done: Promise[Any]) -> None:
+        def on_result(done: Promise[Any]) -> None:
             if done.error is not None:
-                sought.reject(done.error)
+                promise.reject(done.error)
             elif done.value is None:
-                sought.reject(NotFound(f"subscription {name!r} does not exist; nothing was changed"))
+                promise.reject(NotFound(f"subscription {name!r} does not exist; nothing was changed"))
             else:
-                sought.resolve(done.value)
+                promise.resolve(done.value)
 
-        self._placed([Command.SEEK, name, subscription_id, 0], _offset_of(start), start_ms).then(answered)
-        return sought
+        self._submit_with_offset([Command.SEEK, name, subscription_id, 0], _offset_of(start), start_ms).then(
+            on_result
+        )
+        return promise
 
-    def act(self) -> None:
+    def poll(self) -> None:
         """Clean up deleted subscriptions and start background work, after an apply or a consumer's attach."""
         state = self._state
-        if state.resubscribed:
-            state.resubscribed = False
-            self._consumers.keep(state.shared)
-            there = {subscribed.subscription_id for subscribed in state.subscribed.values()}
-            for number in [number for number in self._letters if number not in there]:
-                self._letters.pop(number).begin(0)
-            for number in [number for number in self._sifting if number not in there]:
-                self._sifting.pop(number).look(False)
-        for letters in self._letters.values():
-            letters.look()
-        if self._sifting:
-            for name, subscribed in state.subscribed.items():
-                if subscribed.subscription_id in self._sifting:
-                    consumed = self._consumers.attached(name) > 0
-                    self._sifting[subscribed.subscription_id].look(consumed)
+        if state.subscriptions_changed:
+            state.subscriptions_changed = False
+            self._dispatcher.retain_subscriptions(state.shared)
+            existing = {subscribed.subscription_id for subscribed in state.topic_subscriptions.values()}
+            for number in [number for number in self._movers if number not in existing]:
+                self._movers.pop(number).set_term(0)
+            for number in [number for number in self._scanners if number not in existing]:
+                self._scanners.pop(number).poll(False)
+        for mover in self._movers.values():
+            mover.poll()
+        if self._scanners:
+            for name, subscribed in state.topic_subscriptions.items():
+                if subscribed.subscription_id in self._scanners:
+                    consumed = self._dispatcher.consumer_count(name) > 0
+                    self._scanners[subscribed.subscription_id].poll(consumed)
 
-    def _start_of(self, wanted: Subscription) -> tuple[int, int | None]:
+    def _start_of(self, subscription: Subscription) -> tuple[int, int | None]:
         """Return a subscription's start offset, and its start timestamp, which takes precedence if set."""
-        if self._number >= wanted.partitions:
+        if self._number >= subscription.partitions:
             return 0, None  # the partition was added after the subscription
-        return _offset_of(wanted.settings.start), wanted.settings.start_ms
+        return _offset_of(subscription.settings.start), subscription.settings.start_ms
 
-    def _placed(self, command: list[Any], offset: int, start_ms: int | None) -> Promise[Any]:
+    def _submit_with_offset(self, command: list[Any], offset: int, start_ms: int | None) -> Promise[Any]:
         """Submit a command with `command[3]` set to `offset`, or to the offset at `start_ms` if that is given.
 
         The state machine clamps the offset to the log's range.
@@ -169,79 +178,79 @@ class Subscribing:
         if start_ms is None:
             command[3] = offset
             return self._submit(command)
-        answer: Promise[Any] = Promise()
+        promise: Promise[Any] = Promise()
 
         def located(done: Promise[Located]) -> None:
             if done.error is not None:
-                answer.reject(done.error)
+                promise.reject(done.error)
             else:
                 command[3] = done.result().offset
-                self._submit(command).then(answer.take)
+                self._submit(command).then(promise.complete_from)
 
         locate = Locate(start_ms)
         self._post(locate)
         locate.promise.then(located)
-        return answer
+        return promise
 
-    def _subscribed(self, wanted: Subscription, done: Promise[bool]) -> None:
-        self._under_way.pop(wanted.subscription_id, None)
-        if done.error is None and self._is_over(wanted):  # deleted while SHARE was in flight
-            self._unshare(wanted.name, wanted.subscription_id)
+    def _on_subscribed(self, subscription: Subscription, done: Promise[bool]) -> None:
+        self._in_flight.pop(subscription.subscription_id, None)
+        if done.error is None and self._is_deleted(subscription):  # deleted while SHARE was in flight
+            self._delete(subscription.name, subscription.subscription_id)
         elif done.error is None:
-            self._keep(wanted)
+            self._start_tasks(subscription)
 
-    def _unshare(self, name: str, subscription_id: int) -> None:
+    def _delete(self, name: str, subscription_id: int) -> None:
         """Delete a subscription, after a settings barrier that keeps a stale leader from recreating it."""
-        self._submit([Command.HEED, self._context.catalogue_version()])
-        self._submit([Command.UNSHARE, name, subscription_id])
+        self._submit([Command.SETTINGS_BARRIER, self._context.catalogue_version()])
+        self._submit([Command.DELETE_SUBSCRIPTION, name, subscription_id])
 
-    def _is_over(self, wanted: Subscription) -> bool:
+    def _is_deleted(self, subscription: Subscription) -> bool:
         """Return whether the local catalogue shows that the subscription has been deleted."""
-        version, there = self._context.subscriptions(self._topic.topic_id)
-        found = there.get(wanted.name)
-        return wanted.subscription_id <= version and (
-            found is None or found.subscription_id != wanted.subscription_id
+        version, existing = self._context.subscriptions(self._topic.topic_id)
+        found = existing.get(subscription.name)
+        return subscription.subscription_id <= version and (
+            found is None or found.subscription_id != subscription.subscription_id
         )
 
-    def _keep(self, wanted: Subscription) -> None:
+    def _start_tasks(self, subscription: Subscription) -> None:
         """Start an existing subscription's filter scanner and dead-letter mover, if it needs them."""
-        state, number = self._state, wanted.subscription_id
-        subscribed = state.subscribed.get(wanted.name)
+        state, number = self._state, subscription.subscription_id
+        subscribed = state.topic_subscriptions.get(subscription.name)
         if subscribed is None or subscribed.subscription_id != number:
             return
-        target, topic, context = wanted.settings.dead_letter, self._topic, self._context
-        if wanted.settings.filter is not None and number not in self._sifting:
-            self._sifting[number] = Sifting(
-                f"{self._name}/{wanted.name}",
+        target, topic, context = subscription.settings.dead_letter, self._topic, self._context
+        if subscription.settings.filter is not None and number not in self._scanners:
+            self._scanners[number] = FilterScanner(
+                f"{self._name}/{subscription.name}",
                 subscribed,
-                matcher_of(wanted.settings.filter),
+                matcher_of(subscription.settings.filter),
                 self._log,
                 context.tasks,
                 context.clock,
-                lambda: state.readable_next,
-                lambda found: self._submit([Command.SIFT, wanted.name, number, *found]),
+                lambda: state.last_stable_offset,
+                lambda found: self._submit([Command.FILTER, subscription.name, number, *found]),
             )
             # Consumers may have attached before the local catalogue had the subscription.
-            self._sifting[number].look(self._consumers.attached(wanted.name) > 0)
-        if target is not None and number not in self._letters:
-            group = (number << LETTERS_SHIFT) + topic.groups[self._number]
-            letters = self._letters[number] = DeadLetters(
-                Letter(topic.name, group, wanted.name),
+            self._scanners[number].poll(self._dispatcher.consumer_count(subscription.name) > 0)
+        if target is not None and number not in self._movers:
+            group = (number << SUBSCRIPTION_ID_SHIFT) + topic.groups[self._number]
+            mover = self._movers[number] = DeadLetterMover(
+                DeadLetterSource(topic.name, group, subscription.name),
                 target,
                 subscribed,
-                RecordSource(self._log, context.tasks),
+                RecordCache(self._log, context.tasks),
                 context.tasks,
                 context.clock,
                 context.send_dead_letters,
-                partial(self._lettered, wanted.name, number),
+                partial(self._on_dead_lettered, subscription.name, number),
             )
-            letters.begin(self._term)
+            mover.set_term(self._term)
 
-    def _lettered(self, name: str, number: int, moved: Range) -> Promise[None]:
+    def _on_dead_lettered(self, name: str, number: int, moved: Range) -> Promise[None]:
         self._traffic.dead_lettered_records += moved[1] - moved[0] + 1
-        return self._submit([Command.LETTERED, name, number, *moved])
+        return self._submit([Command.TOPIC_DEAD_LETTERED, name, number, *moved])
 
-    def _pass_over(self, name: str, item: LeaseItem) -> None:
+    def _drop_undecodable(self, name: str, item: LeaseItem) -> None:
         command = Command.DROP_UNDECODABLE if self._context.features() >= ACCOUNTING_FEATURE else Command.ACK
         self._submit([command, name, [list(item)]])  # if this fails, the lease expires and the drop is retried
 
@@ -250,7 +259,7 @@ class Subscribing:
         self._post(message)
         return message.promise
 
-    def _complain(self, done: Promise[bool]) -> None:
+    def _warn_on_error(self, done: Promise[bool]) -> None:
         if done.error is not None and not isinstance(done.error, NotLeader):
             _logger.warning("subscription waits", partition=self._name, error=str(done.error))
 

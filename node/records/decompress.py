@@ -9,33 +9,33 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from plait.wire.errors import BatchInvalid
-from plait.wire.records import OPEN_BYTES_MAX
+from plait.wire.records import DECOMPRESSED_BYTES_MAX
 from replication.runtime.environment import Tasks
 
 T = TypeVar("T")
 
-BATCH_OPEN_BYTES = OPEN_BYTES_MAX
+DECODED_BYTES_MAX = DECOMPRESSED_BYTES_MAX
 """Maximum decompressed size of a stored batch, independent of the node's current settings."""
-OPEN_HERE_BYTES = 128 << 10
+INLINE_BYTES_MAX = 128 << 10
 """Maximum decompressed size of a batch decoded on the event loop."""
-OPEN_HERE_RECORDS = 10_000
+INLINE_RECORDS_MAX = 10_000
 """Maximum records in a batch decoded on the event loop."""
-LANE = "opening"
+THREAD_QUEUE = "opening"
 
 
-def open_here(work: Callable[[int], T], records: int) -> T | None:
+def decode_inline(work: Callable[[int], T], records: int) -> T | None:
     """Call `work` with the inline decompression limit, and return its result.
 
     Returns None if the batch is too large or damaged. Use `decode_in_thread` in that case.
     """
-    if records > OPEN_HERE_RECORDS:
+    if records > INLINE_RECORDS_MAX:
         return None
     try:
-        return work(OPEN_HERE_BYTES)
+        return work(INLINE_BYTES_MAX)
     except BatchInvalid:
         return None
 
 
-async def open_aside(tasks: Tasks, work: Callable[[int], T]) -> T:
+async def decode_in_thread(tasks: Tasks, work: Callable[[int], T]) -> T:
     """Call `work` in a thread with the full decompression limit. Raises BatchInvalid."""
-    return await tasks.offload(LANE, lambda: work(BATCH_OPEN_BYTES))
+    return await tasks.offload(THREAD_QUEUE, lambda: work(DECODED_BYTES_MAX))

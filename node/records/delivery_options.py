@@ -11,15 +11,15 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from cluster.model.topic_settings import QueueSettings
-from node.delivery.attributes import Special
-from node.records.decompress import BATCH_OPEN_BYTES
-from plait.wire.batch import BatchHeader, header_runs, open_body, read_headers, whole
+from node.delivery.attributes import RecordAttributes
+from node.records.decompress import DECODED_BYTES_MAX
+from plait.wire.batch import BatchHeader, as_bytes, decompress_body, header_runs, read_headers
 from plait.wire.delivery import PREFIX, Delivery, read_delivery
 from plait.wire.errors import BadRequest
 from replication.runtime.environment import Buffer
 
 
-class Wish(NamedTuple):
+class OptionRun(NamedTuple):
     """Consecutive records with the same delivery options, given by their indexes in the batch."""
 
     first: int
@@ -27,82 +27,84 @@ class Wish(NamedTuple):
     delivery: Delivery
 
 
-PLAIN = Delivery()
+NO_OPTIONS = Delivery()
 
-READ_HERE_RECORDS = 250
+INLINE_PARSE_RECORDS = 250
 """Maximum records whose delivery options are parsed on the event loop."""
 INLINE_HEADER_BYTES = 32 << 10
 """Maximum encoded header bytes searched for delivery options on the event loop."""
 
 
-def wishes_of(
-    batch: Buffer, header: BatchHeader, settings: QueueSettings, asked: list[Wish] | None = None
-) -> list[Wish]:
+def option_runs_of(
+    batch: Buffer, header: BatchHeader, settings: QueueSettings, parsed: list[OptionRun] | None = None
+) -> list[OptionRun]:
     """Return a batch's option runs. The list is empty if it has none and the queue has no default delay or TTL.
 
     `parsed` is an earlier result of `parse_options`, if any. Raises BadRequest or BatchInvalid.
     """
-    found = asked_of(batch, header, BATCH_OPEN_BYTES) if asked is None else asked
+    found = parse_options(batch, header, DECODED_BYTES_MAX) if parsed is None else parsed
     timed = settings.delay_ms or settings.message_ttl_ms is not None
-    return found or ([Wish(0, header.last_offset_delta, PLAIN)] if timed else [])
+    return found or ([OptionRun(0, header.last_offset_delta, NO_OPTIONS)] if timed else [])
 
 
-def asked_of(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[Wish] | None:
+def parse_options(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) -> list[OptionRun] | None:
     """Parse the delivery options in a batch's headers, decompressing at most `max_decoded_bytes`.
 
     With a limit below DECODED_BYTES_MAX, returns None if parsing would be too slow for the event loop.
     """
-    body = whole(open_body(batch, header, open_bytes))
+    body = as_bytes(decompress_body(batch, header, max_decoded_bytes))
     if PREFIX not in body:
         return []
-    if header.count > READ_HERE_RECORDS and open_bytes < BATCH_OPEN_BYTES:
+    if header.count > INLINE_PARSE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
         return None
-    found: list[Wish] = []
-    known: dict[bytes, Delivery] = {}  # cache by encoded headers, which most records share
+    found: list[OptionRun] = []
+    cache: dict[bytes, Delivery] = {}  # cache by encoded headers, which most records share
     runs = header_runs(body, header.count)
-    if open_bytes < BATCH_OPEN_BYTES and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
+    if max_decoded_bytes < DECODED_BYTES_MAX and sum(len(headers) for _, headers in runs) > INLINE_HEADER_BYTES:
         return None
-    for (first, headers), (behind, _) in pairwise((*runs, (header.count, b""))):
-        delivery = known.get(headers)
+    for (first, headers), (stop, _) in pairwise((*runs, (header.count, b""))):
+        delivery = cache.get(headers)
         if delivery is None:
-            delivery = known[headers] = _read(headers, first)
+            delivery = cache[headers] = _read(headers, first)
         if delivery.dedup:  # each record is deduplicated separately
-            found.extend(Wish(place, place, delivery) for place in range(first, behind))
+            found.extend(OptionRun(index, index, delivery) for index in range(first, stop))
         elif found and found[-1].delivery == delivery:
-            found[-1] = Wish(found[-1].first, behind - 1, delivery)
+            found[-1] = OptionRun(found[-1].first, stop - 1, delivery)
         else:
-            found.append(Wish(first, behind - 1, delivery))
+            found.append(OptionRun(first, stop - 1, delivery))
     return found
 
 
-def _read(headers: bytes, place: int) -> Delivery:
+def _read(headers: bytes, index: int) -> Delivery:
     try:
-        return read_delivery(read_headers(headers)) or PLAIN
+        return read_delivery(read_headers(headers)) or NO_OPTIONS
     except BadRequest as error:
-        raise BadRequest(f"record {place} of the batch: {error.message}") from error
+        raise BadRequest(f"record {index} of the batch: {error.message}") from error
 
 
-def specials_of(wishes: Sequence[Wish], stamp_ms: int, settings: QueueSettings) -> Iterator[Special]:
+def resolve_attributes(
+    option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
+) -> Iterator[RecordAttributes]:
     """Resolve delivery options and queue defaults at the given log time, omitting records without attributes."""
-    for first, last, delivery in wishes:
+    for first, last, delivery in option_runs:
         delay_ms = delivery.delay_ms
         if delay_ms is None:
             delay_ms = 0 if delivery.deliver_at_ms else settings.delay_ms
-        deliver_at_ms = max(delivery.deliver_at_ms, stamp_ms + delay_ms)
+        deliver_at_ms = max(delivery.deliver_at_ms, log_time_ms + delay_ms)
         ttl_ms = _least(delivery.ttl_ms, settings.message_ttl_ms)
         expires_at_ms = _least(delivery.expires_at_ms or None, None if ttl_ms is None else deliver_at_ms + ttl_ms)
-        special = Special(
+        attrs = RecordAttributes(
             first,
             last,
-            deliver_at_ms if deliver_at_ms > stamp_ms else 0,
+            deliver_at_ms if deliver_at_ms > log_time_ms else 0,
             expires_at_ms or 0,
             delivery.priority,
             delivery.group,
             delivery.dedup,
-            stamp_ms + settings.dedup_window_ms if delivery.dedup else 0,
+            log_time_ms + settings.dedup_window_ms if delivery.dedup else 0,
         )
-        if any(special[2:]):
-            yield special
+        if any(attrs[2:]):
+            yield attrs
 
 
 def _least(one: int | None, other: int | None) -> int | None:

@@ -17,8 +17,14 @@ from typing import Any, NamedTuple
 
 import cbor2
 
-from cluster.model.features import ACCOUNTING_FEATURE, DEPTH_FEATURE, FEATURES, FIRST_FEATURE, SPECIALS_FEATURE
-from node.delivery.attributes import Special
+from cluster.model.features import (
+    ACCOUNTING_FEATURE,
+    ATTRIBUTES_FEATURE,
+    EXTENDED_OPERATIONS_FEATURE,
+    FEATURES,
+    FIRST_FEATURE,
+)
+from node.delivery.attributes import RecordAttributes
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
 
@@ -30,10 +36,10 @@ VERSION = 1
 VERSION_DISCARDS = 2
 """The version of command entries from ACCOUNTING_FEATURE on. The layout is the same, but replicas count discards.
 """
-VERSION_SPECIALS = 2
+VERSION_ATTRIBUTES = 2
 """The version of batch entries with attributes. Higher versions come from newer nodes and cannot be applied."""
 
-SPECIALS = 0x01
+HAS_ATTRIBUTES = 0x01
 """Batch entry flag: record attributes (node/delivery/attributes.py) precede the batch."""
 
 LEASE_POSITIONS = 65_536
@@ -91,25 +97,25 @@ class Command(IntEnum):
     """(until, tombstones, before_ms): finish a compaction pass that left unique keys and `tombstones` tombstones
     below `until`. Passes older than `before_ms` may be forgotten.
     """
-    DIRECT = 30
+    SET_DEAD_LETTER_TARGET = 30
     """(queue, catalogue version): set the dead-letter queue. An empty name discards a chunk of the outbox. The
     version also covers an accompanying CONFIGURE.
     """
-    ATTEND = 31
+    ATTACH = 31
     """(consumer, exclusive): register a consumer of the queue (node/state/queue_usage.py)."""
     UNUSED = 32
     """(served_ms, limit_ms): add to the queue's idle time, and expire the queue at the limit."""
     TOUCH = 33
     """(): reset the queue's idle time."""
-    SHARE = 35
+    CREATE_SUBSCRIPTION = 35
     """(subscription, id, offset, rules, has_filter): create a topic's shared subscription."""
-    UNSHARE = 36
+    DELETE_SUBSCRIPTION = 36
     """(subscription, id): delete the subscription, unless a newer one has its name."""
     SEEK = 37
     """(subscription, id, offset): restart the subscription at the offset."""
-    SIFT = 38
+    FILTER = 38
     """(subscription, id, first, end, ranges): mark [first, end) as filtered, and drop the non-matching ranges."""
-    LETTERED = 39
+    TOPIC_DEAD_LETTERED = 39
     """(subscription, id, first, last): like DEAD_LETTERED, for a topic's subscription."""
     PURGE = 20
     """(subscription, first, before, leased): drop a chunk of [first, before), optionally including leased records.
@@ -133,7 +139,7 @@ class Command(IntEnum):
 
     BEGIN_TRANSACTION = 45
     """(producer id, epoch, until_ms): open a transaction, unless `until_ms` has passed."""
-    TAKE_IN_TRANSACTION = 46
+    ACK_IN_TRANSACTION = 46
     """(producer id, epoch, subscription, items): acknowledge records if the transaction commits."""
     END_TRANSACTION = 47
     """(producer id, epoch, committed, until_ms, budget): apply one step of a commit or abort."""
@@ -155,44 +161,46 @@ class Command(IntEnum):
     RELEASE = 68
     """(subscription, items): requeue leased records without counting the delivery."""
 
-    LETTERS_DROPPED = 70
+    DROP_DEAD_LETTER_CYCLE = 70
     """(subscription, first, last): discard the head of the outbox to break a dead-letter cycle."""
-    TRIM_LETTERS = 71
+    TRIM_DEAD_LETTERS = 71
     """(offset, lost): like TRIM, after dropping the pending dead letters below `lost`."""
     REDRIVE_PASSED = 72
     """(subscription, number): confirm that the next partition received the redrive's unused limit."""
-    HEED = 73
+    SETTINGS_BARRIER = 73
     """(catalogue version): forbid leaders to serve with older settings (node/partition/settings_barrier.py)."""
 
 
 COMMANDS_SINCE: dict[int, int] = {
-    Command.REJECT: SPECIALS_FEATURE,
+    Command.REJECT: ATTRIBUTES_FEATURE,
     Command.RELEASE: ACCOUNTING_FEATURE,
-    Command.BEGIN_TRANSACTION: DEPTH_FEATURE,
-    Command.TAKE_IN_TRANSACTION: DEPTH_FEATURE,
-    Command.END_TRANSACTION: DEPTH_FEATURE,
+    Command.BEGIN_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
+    Command.ACK_IN_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
+    Command.END_TRANSACTION: EXTENDED_OPERATIONS_FEATURE,
     Command.DROP_UNDECODABLE: ACCOUNTING_FEATURE,
-    Command.COMPACT: DEPTH_FEATURE,
-    Command.COMPACTED: DEPTH_FEATURE,
-    Command.DIRECT: DEPTH_FEATURE,
-    Command.ATTEND: DEPTH_FEATURE,
-    Command.UNUSED: DEPTH_FEATURE,
-    Command.TOUCH: DEPTH_FEATURE,
-    **dict.fromkeys(range(Command.SHARE, Command.LETTERED + 1), DEPTH_FEATURE),
-    Command.PURGE: DEPTH_FEATURE,
-    Command.CLAIM: DEPTH_FEATURE,
-    Command.REDRIVE: DEPTH_FEATURE,
-    Command.REDRIVE_STEP: DEPTH_FEATURE,
-    Command.REDRIVEN: DEPTH_FEATURE,
-    Command.REDRIVE_STOP: DEPTH_FEATURE,
-    Command.REDRIVE_BACK: DEPTH_FEATURE,
-    Command.MAKE_DURABLE: DEPTH_FEATURE,
-    Command.ACK_SOFT: DEPTH_FEATURE,
-    Command.LETTERS_DROPPED: DEPTH_FEATURE,
-    Command.TRIM_LETTERS: DEPTH_FEATURE,
-    Command.REDRIVE_PASSED: DEPTH_FEATURE,
-    Command.HEED: DEPTH_FEATURE,
-    **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), DEPTH_FEATURE),
+    Command.COMPACT: EXTENDED_OPERATIONS_FEATURE,
+    Command.COMPACTED: EXTENDED_OPERATIONS_FEATURE,
+    Command.SET_DEAD_LETTER_TARGET: EXTENDED_OPERATIONS_FEATURE,
+    Command.ATTACH: EXTENDED_OPERATIONS_FEATURE,
+    Command.UNUSED: EXTENDED_OPERATIONS_FEATURE,
+    Command.TOUCH: EXTENDED_OPERATIONS_FEATURE,
+    **dict.fromkeys(
+        range(Command.CREATE_SUBSCRIPTION, Command.TOPIC_DEAD_LETTERED + 1), EXTENDED_OPERATIONS_FEATURE
+    ),
+    Command.PURGE: EXTENDED_OPERATIONS_FEATURE,
+    Command.CLAIM: EXTENDED_OPERATIONS_FEATURE,
+    Command.REDRIVE: EXTENDED_OPERATIONS_FEATURE,
+    Command.REDRIVE_STEP: EXTENDED_OPERATIONS_FEATURE,
+    Command.REDRIVEN: EXTENDED_OPERATIONS_FEATURE,
+    Command.REDRIVE_STOP: EXTENDED_OPERATIONS_FEATURE,
+    Command.REDRIVE_BACK: EXTENDED_OPERATIONS_FEATURE,
+    Command.MAKE_DURABLE: EXTENDED_OPERATIONS_FEATURE,
+    Command.ACK_SOFT: EXTENDED_OPERATIONS_FEATURE,
+    Command.DROP_DEAD_LETTER_CYCLE: EXTENDED_OPERATIONS_FEATURE,
+    Command.TRIM_DEAD_LETTERS: EXTENDED_OPERATIONS_FEATURE,
+    Command.REDRIVE_PASSED: EXTENDED_OPERATIONS_FEATURE,
+    Command.SETTINGS_BARRIER: EXTENDED_OPERATIONS_FEATURE,
+    **dict.fromkeys(range(Command.DUE_STEP, Command.NODE_RESTARTED_STEP + 1), EXTENDED_OPERATIONS_FEATURE),
 }
 """The feature level that the cluster needs before each command may be written (cluster/model/features.py)."""
 
@@ -202,28 +210,31 @@ class Envelope(NamedTuple):
 
     version: int
     flags: int
-    stamp_ms: int
-    origin_incarnation: int
-    origin_request: int
+    log_time_ms: int
+    forward_incarnation: int
+    forward_request: int
 
 
 def encode_batch(
-    stamp_ms: int, origin: tuple[int, int], batch_parts: Sequence[Buffer], specials: Sequence[Special] = ()
+    log_time_ms: int,
+    forward_id: tuple[int, int],
+    batch_parts: Sequence[Buffer],
+    attributes: Sequence[RecordAttributes] = (),
 ) -> bytes:
     """Build the payload of a batch entry. This is the only place where the publish path copies a batch."""
-    if not specials:
-        return b"".join((_ENVELOPE.pack(VERSION, 0, stamp_ms, *origin), *batch_parts))
-    told = cbor2.dumps([list(special) for special in specials])
-    head = _ENVELOPE.pack(VERSION_SPECIALS, SPECIALS, stamp_ms, *origin)
-    return b"".join((head, _LENGTH.pack(len(told)), told, *batch_parts))
+    if not attributes:
+        return b"".join((_ENVELOPE.pack(VERSION, 0, log_time_ms, *forward_id), *batch_parts))
+    encoded = cbor2.dumps([list(attrs) for attrs in attributes])
+    head = _ENVELOPE.pack(VERSION_ATTRIBUTES, HAS_ATTRIBUTES, log_time_ms, *forward_id)
+    return b"".join((head, _LENGTH.pack(len(encoded)), encoded, *batch_parts))
 
 
 def read_envelope(payload: Buffer) -> Envelope:
     """Decode the envelope of a batch entry. Raises NewerVersion for an unknown version."""
     envelope = Envelope(*_ENVELOPE.unpack_from(payload))
-    if envelope.version > VERSION_SPECIALS:
+    if envelope.version > VERSION_ATTRIBUTES:
         raise NewerVersion(
-            f"batch entry has version {envelope.version}, but this node reads up to {VERSION_SPECIALS}; "
+            f"batch entry has version {envelope.version}, but this node reads up to {VERSION_ATTRIBUTES}; "
             "upgrade this node"
         )
     return envelope
@@ -232,26 +243,26 @@ def read_envelope(payload: Buffer) -> Envelope:
 def batch_of(payload: Buffer) -> memoryview:
     """Return a zero-copy view of the batch in a batch entry."""
     view = memoryview(payload)
-    if view[1] & SPECIALS:
+    if view[1] & HAS_ATTRIBUTES:
         return view[ENVELOPE_BYTES + _LENGTH.size + _LENGTH.unpack_from(view, ENVELOPE_BYTES)[0] :]
     return view[ENVELOPE_BYTES:]
 
 
-def specials_in(payload: Buffer) -> list[Special]:
+def read_attributes(payload: Buffer) -> list[RecordAttributes]:
     """Decode a batch entry's record attributes, whose ranges are indexes within the batch."""
     view = memoryview(payload)
-    if not view[1] & SPECIALS:
+    if not view[1] & HAS_ATTRIBUTES:
         return []
-    behind = ENVELOPE_BYTES + _LENGTH.size
+    start = ENVELOPE_BYTES + _LENGTH.size
     (length,) = _LENGTH.unpack_from(view, ENVELOPE_BYTES)
-    return [Special(*each) for each in cbor2.loads(view[behind : behind + length])]
+    return [RecordAttributes(*each) for each in cbor2.loads(view[start : start + length])]
 
 
-def encode_commands(stamp_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:
+def encode_commands(log_time_ms: int, commands: Sequence[Sequence[Any]], features: int = FEATURES) -> bytes:
     """Build the payload of a command entry. The caller must check that feature level `features` allows them."""
     is_known = all(COMMANDS_SINCE.get(command[0], FIRST_FEATURE) <= features for command in commands)
     assert is_known, "a command needs a higher feature level and would stop replicas on older nodes"
-    return cbor2.dumps([VERSION_DISCARDS if features >= ACCOUNTING_FEATURE else VERSION, stamp_ms, commands])
+    return cbor2.dumps([VERSION_DISCARDS if features >= ACCOUNTING_FEATURE else VERSION, log_time_ms, commands])
 
 
 def counts_discards(payload: Buffer) -> bool:
@@ -261,9 +272,9 @@ def counts_discards(payload: Buffer) -> bool:
 
 def decode_commands(payload: Buffer) -> tuple[int, list[list[Any]]]:
     """Decode a command entry into (log time, commands). Raises NewerVersion for an unknown version."""
-    version, stamp_ms, commands = cbor2.loads(bytes(payload))
+    version, log_time_ms, commands = cbor2.loads(bytes(payload))
     if version > VERSION_DISCARDS:
         raise NewerVersion(
             f"command entry has version {version}, but this node reads up to {VERSION_DISCARDS}; upgrade this node"
         )
-    return stamp_ms, commands
+    return log_time_ms, commands

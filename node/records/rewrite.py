@@ -8,35 +8,37 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from node.records.decompress import BATCH_OPEN_BYTES
+from node.records.decompress import DECODED_BYTES_MAX
 from node.records.entries import KIND_BATCH, batch_of
 from plait.wire.errors import BatchInvalid
-from plait.wire.sparse_batch import thinned
+from plait.wire.sparse_batch import retain_records
 from replication.machine.interface import Entry, Range
-from replication.storage.ranges import touches
+from replication.storage.ranges import overlaps
 
 
-def condensed(entry: Entry, live: Sequence[Range]) -> Entry:
+def shrink_entry(entry: Entry, live: Sequence[Range]) -> Entry:
     """Return the entry with only its live records, at the same log position.
 
     Returns the original if the result would not be smaller or the batch is undecodable.
     """
-    left = stripped(entry, live)
-    return left if len(left.payload) < len(entry.payload) else entry
+    rewritten = strip_entry(entry, live)
+    return rewritten if len(rewritten.payload) < len(entry.payload) else entry
 
 
-def stripped(entry: Entry, live: Sequence[Range]) -> Entry:
+def strip_entry(entry: Entry, live: Sequence[Range]) -> Entry:
     """Return the entry with only its live records, even if that is larger. With none, the payload is empty."""
     if entry.kind != KIND_BATCH:
         return entry
-    if not touches(live, entry.mark, entry.mark + entry.span - 1):
-        return Entry(entry.index, entry.term, entry.kind, entry.mark, entry.span, b"")
+    if not overlaps(live, entry.base_offset, entry.base_offset + entry.record_count - 1):
+        return Entry(entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count, b"")
     batch = batch_of(entry.payload)
     try:
-        left = thinned(batch, live, BATCH_OPEN_BYTES)
+        rewritten = retain_records(batch, live, DECODED_BYTES_MAX)
     except BatchInvalid:
         return entry
-    if left is None:
+    if rewritten is None:
         return entry
     head = memoryview(entry.payload)[: len(entry.payload) - len(batch)]
-    return Entry(entry.index, entry.term, entry.kind, entry.mark, entry.span, b"".join((head, left)))
+    return Entry(
+        entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count, b"".join((head, rewritten))
+    )

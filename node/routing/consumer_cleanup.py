@@ -12,71 +12,71 @@ from typing import Any
 
 from replication.runtime.actor import Actor, Host, Promise
 
-DEPARTED_MAX = 100_000
+PENDING_MAX = 100_000
 """Maximum unreported consumers. The leases of further consumers are left to time out."""
 REPORT_CONSUMERS = 1_000
 """Maximum consumers per report."""
-FIRST_MS = 20
+INITIAL_DELAY_MS = 20
 """Delay before the first report, which gives the group time to elect a leader."""
-AGAIN_MS = 250
+RETRY_MS = 250
 
 
-class Departures(Actor):
+class ConsumerCleanup(Actor):
     """Reports disconnected consumers to their partition's leader until the leader confirms."""
 
     def __init__(
         self,
         host: Host,
-        consumers_gone: Callable[[int, list[str]], Promise[None]],
+        release_leases: Callable[[int, list[str]], Promise[None]],
         is_deleted: Callable[[int], bool],
     ) -> None:
         """`release_leases(group, consumer_ids)` asks the group's leader to release those consumers' leases."""
         super().__init__(host, "departures")
-        self._consumers_gone = consumers_gone
+        self._release_leases = release_leases
         self._is_deleted = is_deleted
         self._waiting: dict[int, dict[str, None]] = {}  # consumer ids by group, in disconnect order
         self._count = 0
         self._reporting: dict[int, None] = {}
 
-    def departed(self, group: int, consumers: Iterable[str]) -> None:
+    def enqueue(self, group: int, consumers: Iterable[str]) -> None:
         """Queue disconnected consumers whose partition leader could not be reached."""
         waiting = self._waiting.setdefault(group, {})
         for consumer in consumers:
-            if consumer not in waiting and self._count < DEPARTED_MAX:
+            if consumer not in waiting and self._count < PENDING_MAX:
                 waiting[consumer] = None
                 self._count += 1
-        self._look_in(FIRST_MS)
+        self._schedule_in(INITIAL_DELAY_MS)
 
     def handle(self, messages: list[Any]) -> None:
         """Send a report for each group that has none in flight."""
         for group in [group for group in self._waiting if group not in self._reporting]:
             self._report(group)
         if self._waiting:
-            self._look_in(AGAIN_MS)
+            self._schedule_in(RETRY_MS)
 
-    def _report(self, number: int) -> None:
-        waiting = self._waiting[number]
-        if self._is_deleted(number) or not waiting:
-            self._count -= len(self._waiting.pop(number))
+    def _report(self, group: int) -> None:
+        waiting = self._waiting[group]
+        if self._is_deleted(group) or not waiting:
+            self._count -= len(self._waiting.pop(group))
             return
         consumers = list(waiting)[:REPORT_CONSUMERS]
-        self._reporting[number] = None
-        self._consumers_gone(number, consumers).then(partial(self._reported, number, consumers))
+        self._reporting[group] = None
+        self._release_leases(group, consumers).then(partial(self._on_reported, group, consumers))
 
-    def _reported(self, number: int, consumers: list[str], done: Promise[Any]) -> None:
-        del self._reporting[number]
+    def _on_reported(self, group: int, consumers: list[str], done: Promise[Any]) -> None:
+        del self._reporting[group]
         if done.error is not None:
             return  # the timer retries; releasing leases twice is harmless
-        waiting = self._waiting.get(number, {})
+        waiting = self._waiting.get(group, {})
         for consumer in consumers:
             if consumer in waiting:
                 del waiting[consumer]
                 self._count -= 1
         if not waiting:
-            self._waiting.pop(number, None)
-        self._look_in(FIRST_MS)
+            self._waiting.pop(group, None)
+        self._schedule_in(INITIAL_DELAY_MS)
 
-    def _look_in(self, wait_ms: int) -> None:
+    def _schedule_in(self, wait_ms: int) -> None:
         when_ns = self.host.clock.monotonic_ns() + wait_ms * 1_000_000
         if self._waiting and not self.stopped and (self.alarm_ns is None or when_ns < self.alarm_ns):
             self.host.alarm(when_ns, self, None)

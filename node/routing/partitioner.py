@@ -11,7 +11,7 @@ CHOSEN_BY_BROKER = -1
 """Partition number with which a producer lets the broker choose."""
 
 
-class Router:
+class Partitioner:
     """Assigns whole batches to partitions. Partitioning by key is the producer's job."""
 
     def __init__(self, node_id: int) -> None:

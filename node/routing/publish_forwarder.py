@@ -14,34 +14,34 @@ from functools import partial
 from typing import Any
 
 from cluster.admission.limits import NodePressure
-from cluster.placement.leader_lookup import SEARCH_MS, Ask, Rest, Search
-from node.groups.leader_cache import Leaders
+from cluster.placement.leader_lookup import SEARCH_MS, Backoff, LeaderSearch, TryNode
+from node.groups.leader_cache import LeaderCache
 from node.partition.mailbox import ClientGone
 from node.partition.publish import PUBLISH_WAIT_MS, Publish, Published
 from node.replicas import Replicas
-from node.routing.rpc_client import nobody, passes, told
-from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, client_of
-from node.state.forward_dedup import ORIGIN_WINDOW
+from node.routing.rpc_client import is_transient, no_leader_error, search_timeout_error
+from node.routing.rpc_server import CHANNEL, CLIENT_GONE, END_STREAM, PUBLISH, remote_client_id
+from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.batch import BatchHeader
 from plait.wire.errors import Closed, NotFound, NotLeader, OutcomeUnknown, Overloaded, PlaitError, StorageDamaged
-from replication.peers.channels import Heard
+from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host, Promise, rejected
 from replication.runtime.environment import Buffer
 
-PUBLISH_MS = PUBLISH_WAIT_MS + SEARCH_MS
+PUBLISH_TIMEOUT_MS = PUBLISH_WAIT_MS + SEARCH_MS
 """How long a forwarded publish may wait for a response before its outcome counts as unknown."""
-LANE_PUBLISHES_MAX = 8_192
+QUEUE_PUBLISHES_MAX = 8_192
 """Maximum queued and in-flight publishes per partition. Further publishes are rejected."""
-LANE_BYTES_UNDER_WAY = 4 << 20
+QUEUE_BYTES_IN_FLIGHT = 4 << 20
 """Maximum bytes in flight to a remote leader per partition. A larger publish is sent alone."""
 LINK_PUBLISHES = 3_072
 """Maximum publishes in flight to one peer. This is below the link's limit, to leave capacity for other RPCs."""
 LINK_BYTES = 48 << 20
 """Maximum publish bytes in flight to one peer. A larger publish is sent alone."""
-LANE_LOOK_MS = 250
+QUEUE_CHECK_MS = 250
 """Interval between timeout checks of queued publishes."""
-LANE_RETRY_MS = 100
+QUEUE_RETRY_MS = 100
 """Retry delay suggested to the client when a publish queue is full."""
 MEMORY_RETRY_MS = 500
 """Retry delay suggested to the client when this node is low on memory."""
@@ -51,7 +51,7 @@ NS_PER_MS = 1_000_000
 
 
 @dataclass(slots=True, eq=False)
-class Parcel:
+class PendingPublish:
     """A publish that has not been acknowledged or rejected yet."""
 
     batch: Buffer
@@ -64,7 +64,7 @@ class Parcel:
     number: int = 0
     attempt: Promise[Published] | None = None
     """The attempt in flight, if any."""
-    doubtful: bool = False
+    maybe_stored: bool = False
     """Whether an earlier attempt ended with an unknown outcome."""
 
     @property
@@ -79,100 +79,100 @@ class Parcel:
 class Attempt(Promise[Published]):
     """The result of one send attempt. It counts as abandoned when the client's promise is abandoned."""
 
-    __slots__ = ("_parcel",)
+    __slots__ = ("_pending",)
 
-    def __init__(self, parcel: Parcel) -> None:
-        self._parcel = parcel
+    def __init__(self, pending: PendingPublish) -> None:
+        self._pending = pending
         super().__init__()
 
     @property
     def abandoned(self) -> bool:
         """Whether the client has stopped waiting."""
-        return self._parcel.promise.abandoned
+        return self._pending.promise.abandoned
 
     @abandoned.setter
     def abandoned(self, value: bool) -> None:
         """Ignore the assignment, because only the client can abandon a publish."""
 
 
-class Window:
+class PeerWindow:
     """Flow-control window for publishes to one peer, granted to publish queues in FIFO order."""
 
-    __slots__ = ("_line", "_publishes", "_size_bytes")
+    __slots__ = ("_publishes", "_size_bytes", "_waiters")
 
     def __init__(self) -> None:
         self._publishes = 0
         self._size_bytes = 0
-        self._line: dict[Lane, None] = {}
+        self._waiters: dict[PublishQueue, None] = {}
 
-    def has_room(self, lane: Lane, size_bytes: int) -> bool:
+    def has_capacity(self, queue: PublishQueue, size_bytes: int) -> bool:
         """Return whether `queue` may send `size_bytes` now. If not, register the queue to be woken later."""
         fits = not self._publishes or self._size_bytes + size_bytes <= LINK_BYTES
-        if fits and self._publishes < LINK_PUBLISHES and next(iter(self._line), lane) is lane:
-            self._line.pop(lane, None)
+        if fits and self._publishes < LINK_PUBLISHES and next(iter(self._waiters), queue) is queue:
+            self._waiters.pop(queue, None)
             return True
-        self._line[lane] = None
+        self._waiters[queue] = None
         return False
 
-    def leave(self, lane: Lane) -> None:
+    def leave(self, queue: PublishQueue) -> None:
         """Remove a queue from the waiters."""
-        self._line.pop(lane, None)
-        self._call()
+        self._waiters.pop(queue, None)
+        self._wake_next()
 
     def sent(self, size_bytes: int) -> None:
         """Count a publish as in flight."""
         self._publishes += 1
         self._size_bytes += size_bytes
-        self._call()
+        self._wake_next()
 
-    def ended(self, size_bytes: int) -> None:
+    def completed(self, size_bytes: int) -> None:
         """Release the capacity of a completed publish."""
         self._publishes -= 1
         self._size_bytes -= size_bytes
-        self._call()
+        self._wake_next()
 
-    def _call(self) -> None:
+    def _wake_next(self) -> None:
         """Wake the first waiting queue. The queue stays first until it gets capacity or leaves."""
-        if self._line:
-            next(iter(self._line)).post(None, always=True)
+        if self._waiters:
+            next(iter(self._waiters)).post(None, always=True)
 
 
-class Lane(Actor):
+class PublishQueue(Actor):
     """Sends this node's publishes to one partition in order, and resends them after a leader change."""
 
-    def __init__(self, lanes: Lanes, group: int, name: str) -> None:
-        super().__init__(lanes.host, f"lane/{name}")
-        self._lanes = lanes
+    def __init__(self, forwarder: PublishForwarder, group: int, name: str) -> None:
+        super().__init__(forwarder.host, f"lane/{name}")
+        self._forwarder = forwarder
         self._group = group
         self._partition_name = name
         self._number = 0
-        self._parcels: OrderedDict[int, Parcel] = OrderedDict()  # queued or in flight, by number
-        self._waiting: OrderedDict[int, Parcel] = OrderedDict()  # queued only
-        self._under_way_bytes = 0
+        self._pending: OrderedDict[int, PendingPublish] = OrderedDict()  # queued or in flight, by number
+        self._waiting: OrderedDict[int, PendingPublish] = OrderedDict()  # queued only
+        self._in_flight_bytes = 0
         self._target = 0
         """The node that all in-flight publishes were sent to, or 0 if none is chosen."""
         self._term = 0
         """The target's last known Raft term."""
         self._stream = 0
-        self._place = 0
-        self._turning_back = False
+        self._sequence = 0
+        self._draining = False
         """Set after a transient failure. Sending stops until all in-flight attempts have finished."""
-        self._in_line: Window | None = None
+        self._blocked_on: PeerWindow | None = None
         """The peer window in which this queue waits for capacity."""
-        self._search: Search | None = None
-        self._seeking_ns = 0
+        self._search: LeaderSearch | None = None
+        self._search_started_ns = 0
 
     def __len__(self) -> int:
-        return len(self._parcels)
+        return len(self._pending)
 
-    def offer(self, parcel: Parcel) -> None:
+    def enqueue(self, pending: PendingPublish) -> None:
         """Queue a publish, or reject its promise if the partition is deleted or this node is overloaded."""
         if self.stopped:
-            parcel.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
-        elif len(self._parcels) >= LANE_PUBLISHES_MAX:
-            parcel.promise.reject(self._full())
-        elif self._lanes.is_short_of_memory and not self._lanes.replicas.leads(self._group):
-            parcel.promise.reject(
+            pending.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
+        elif len(self._pending) >= QUEUE_PUBLISHES_MAX:
+            pending.promise.reject(self._full_error())
+        elif self._forwarder.is_short_of_memory and not self._forwarder.replicas.leads(self._group):
+            pending.promise.reject(
                 Overloaded(
                     "this node is short of memory and cannot forward to the leader of "
                     f"{self._partition_name}; the batch was not stored; try again or use another node",
@@ -182,8 +182,8 @@ class Lane(Actor):
             )
         else:
             self._number += 1
-            parcel.number = self._number
-            self._parcels[parcel.number] = self._waiting[parcel.number] = parcel
+            pending.number = self._number
+            self._pending[pending.number] = self._waiting[pending.number] = pending
             self._pump()
 
     def client_gone(self, client: str) -> None:
@@ -192,70 +192,70 @@ class Lane(Actor):
         The client may resend them through another node, so a retry from here could arrive after its newer
         publishes.
         """
-        mine = [parcel for parcel in self._parcels.values() if parcel.client == client]
-        for parcel in mine:
-            parcel.promise.abandon()
-            if parcel.attempt is None:
-                self._end(parcel)
-                parcel.promise.reject(_left())
-        if not any(parcel.attempt is not None for parcel in mine):
+        publishes = [pending for pending in self._pending.values() if pending.client == client]
+        for pending in publishes:
+            pending.promise.abandon()
+            if pending.attempt is None:
+                self._remove(pending)
+                pending.promise.reject(_disconnected_error())
+        if not any(pending.attempt is not None for pending in publishes):
             return
-        if self._target == self._lanes.node_id:
-            partition = self._lanes.replicas.partition_of(self._group)
+        if self._target == self._forwarder.node_id:
+            partition = self._forwarder.replicas.partition_of(self._group)
             if partition is not None:
                 partition.post(ClientGone(client), always=True)
         else:
-            head = [CLIENT_GONE, self._group, self._lanes.owner(client)]
-            self._lanes.peers.ask(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
+            head = [CLIENT_GONE, self._group, self._forwarder.remote_client_id(client)]
+            self._forwarder.peers.call(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
 
     def handle(self, messages: list[Any]) -> None:
         """Expire overdue publishes and resume sending, after a timer or a wake-up from the peer window."""
-        window, self._in_line = self._in_line, None
+        window, self._blocked_on = self._blocked_on, None
         if self._target:
-            self._refuse_late()
+            self._reject_expired()
         self._pump()
-        if window is not None and self._in_line is not window:
+        if window is not None and self._blocked_on is not window:
             window.leave(self)
 
     def close(self) -> None:
         """Reject all pending publishes because the partition is deleted or the node is shutting down."""
         self.stop()
-        if self._in_line is not None:
-            self._in_line.leave(self)
-        for parcel in list(self._parcels.values()):
-            parcel.attempt = None
-            self._end(parcel)
-            parcel.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
+        if self._blocked_on is not None:
+            self._blocked_on.leave(self)
+        for pending in list(self._pending.values()):
+            pending.attempt = None
+            self._remove(pending)
+            pending.promise.reject(NotFound(f"{self._partition_name} was deleted; nothing was stored"))
 
     # Sending
 
     def _pump(self) -> None:
         """Send queued publishes in order while there is capacity."""
-        if self._turning_back or self.stopped:
+        if self._draining or self.stopped:
             return
-        if self._waiting and not self._target and not self._choose():
+        if self._waiting and not self._target and not self._choose_target():
             return
-        while self._waiting and self._target and not self._turning_back:
-            parcel = next(iter(self._waiting.values()))
-            if not self._has_room(parcel):
+        while self._waiting and self._target and not self._draining:
+            pending = next(iter(self._waiting.values()))
+            if not self._has_capacity(pending):
                 if self.alarm_ns is None:
-                    self.host.alarm(self._lanes.now_ns() + LANE_LOOK_MS * NS_PER_MS, self, None)
+                    self.host.alarm(self._forwarder.now_ns() + QUEUE_CHECK_MS * NS_PER_MS, self, None)
                 return
-            del self._waiting[parcel.number]
-            self._send(parcel)
+            del self._waiting[pending.number]
+            self._send(pending)
 
-    def _has_room(self, parcel: Parcel) -> bool:
-        if parcel.number - next(iter(self._parcels)) >= ORIGIN_WINDOW:
+    def _has_capacity(self, pending: PendingPublish) -> bool:
+        if pending.number - next(iter(self._pending)) >= FORWARD_WINDOW:
             return False
-        if self._target == self._lanes.node_id:
+        if self._target == self._forwarder.node_id:
             return self._is_in_term()
-        if self._under_way_bytes and self._under_way_bytes + parcel.size_bytes > LANE_BYTES_UNDER_WAY:
+        if self._in_flight_bytes and self._in_flight_bytes + pending.size_bytes > QUEUE_BYTES_IN_FLIGHT:
             return False
-        window = self._lanes.window(self._target)
-        if self._in_line not in (None, window):
-            self._in_line.leave(self)
-        self._in_line = None if window.has_room(self, parcel.size_bytes) else window
-        return self._in_line is None
+        window = self._forwarder.window(self._target)
+        if self._blocked_on not in (None, window):
+            self._blocked_on.leave(self)
+        self._blocked_on = None if window.has_capacity(self, pending.size_bytes) else window
+        return self._blocked_on is None
 
     def _is_in_term(self) -> bool:
         """Return whether all in-flight publishes to the local leader were sent in the current term.
@@ -263,177 +263,195 @@ class Lane(Actor):
         A publish from an older term will be rejected, but possibly only after validation in a worker thread. No
         later publish may overtake it before then.
         """
-        group = self._lanes.replicas.group(self._group)
+        group = self._forwarder.replicas.group(self._group)
         term = group.term if group is not None else 0
-        if not self._under_way:
+        if not self._in_flight:
             self._term = term
         return self._term == term
 
-    def _send(self, parcel: Parcel) -> None:
-        attempt = Attempt(parcel)
-        parcel.attempt = attempt
-        self._under_way_bytes += parcel.size_bytes
-        lanes, incarnation, now_ns = self._lanes, self._lanes.incarnation, self._lanes.now_ns()
-        attempt.then(partial(self._answered, parcel))
-        if self._target == lanes.node_id:
-            origin = (incarnation, parcel.number)
+    def _send(self, pending: PendingPublish) -> None:
+        attempt = Attempt(pending)
+        pending.attempt = attempt
+        self._in_flight_bytes += pending.size_bytes
+        forwarder, incarnation, now_ns = self._forwarder, self._forwarder.incarnation, self._forwarder.now_ns()
+        attempt.then(partial(self._on_result, pending))
+        if self._target == forwarder.node_id:
+            origin = (incarnation, pending.number)
             publish = Publish(
-                parcel.batch, parcel.header, parcel.client, origin, attempt, wait_ms=parcel.wait_left_ms(now_ns)
+                pending.batch,
+                pending.header,
+                pending.client,
+                origin,
+                attempt,
+                wait_ms=pending.wait_left_ms(now_ns),
             )
-            lanes.replicas.store(self._group, publish)
+            forwarder.replicas.store(self._group, publish)
             return
-        if self._under_way == 1:  # start a new stream whenever nothing else is in flight
-            self._stream, self._place = self._stream + 1, 0
-        place, self._place = self._place, self._place + 1
-        head = [PUBLISH, self._group, self._term, incarnation, parcel.number, self._stream, place, parcel.client]
-        head.append(parcel.wait_left_ms(now_ns))
-        left_ms = PUBLISH_MS - (now_ns - parcel.arrived_ns) // NS_PER_MS
-        window = lanes.window(self._target)
-        window.sent(parcel.size_bytes)
-        asked = lanes.peers.ask(self._target, CHANNEL, head, [parcel.batch], max(left_ms, SEARCH_MS))
-        asked.then(lambda _: window.ended(parcel.size_bytes))
-        asked.then(partial(_read, attempt))
+        if self._in_flight == 1:  # start a new stream whenever nothing else is in flight
+            self._stream, self._sequence = self._stream + 1, 0
+        sequence, self._sequence = self._sequence, self._sequence + 1
+        head = [
+            PUBLISH,
+            self._group,
+            self._term,
+            incarnation,
+            pending.number,
+            self._stream,
+            sequence,
+            pending.client,
+        ]
+        head.append(pending.wait_left_ms(now_ns))
+        left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
+        window = forwarder.window(self._target)
+        window.sent(pending.size_bytes)
+        response = forwarder.peers.call(self._target, CHANNEL, head, [pending.batch], max(left_ms, SEARCH_MS))
+        response.then(lambda _: window.completed(pending.size_bytes))
+        response.then(partial(_complete_attempt, attempt))
 
-    def _answered(self, parcel: Parcel, attempt: Promise[Published]) -> None:
-        if parcel.attempt is not attempt:
+    def _on_result(self, pending: PendingPublish, attempt: Promise[Published]) -> None:
+        if pending.attempt is not attempt:
             return
-        parcel.attempt = None
-        self._under_way_bytes -= parcel.size_bytes
+        pending.attempt = None
+        self._in_flight_bytes -= pending.size_bytes
         error = attempt.error
         if error is None:
             self._search = None
-            self._end(parcel)
-            parcel.promise.resolve(attempt.result())
-        elif not passes(error):
+            self._remove(pending)
+            pending.promise.resolve(attempt.result())
+        elif not is_transient(error):
             self._search = None
-            self._end(parcel)
+            self._remove(pending)
             # A replica with a failed disk cannot tell whether an earlier attempt was stored.
-            knows = not isinstance(error, StorageDamaged)
-            parcel.promise.reject(error if knows or not parcel.doubtful else self._lost())
+            definite = not isinstance(error, StorageDamaged)
+            pending.promise.reject(
+                error if definite or not pending.maybe_stored else self._unknown_outcome_error()
+            )
         else:
             assert isinstance(error, PlaitError), "only a PlaitError can be transient"
-            self._came_back(parcel, error)
-        if self._turning_back and not self._under_way:
-            self._turn_back()
+            self._requeue(pending, error)
+        if self._draining and not self._in_flight:
+            self._reset_target()
         self._pump()
 
     @property
-    def _under_way(self) -> int:
-        return len(self._parcels) - len(self._waiting)
+    def _in_flight(self) -> int:
+        return len(self._pending) - len(self._waiting)
 
-    def _refuse_late(self) -> None:
+    def _reject_expired(self) -> None:
         """Reject queued publishes whose admission wait has expired, unless they may already be stored."""
-        now_ns = self._lanes.now_ns()
-        late = [each for each in self._waiting.values() if not each.doubtful and not each.wait_left_ms(now_ns)]
-        for parcel in late:
-            self._end(parcel)
-            parcel.promise.reject(self._full())
+        now_ns = self._forwarder.now_ns()
+        expired = [
+            each for each in self._waiting.values() if not each.maybe_stored and not each.wait_left_ms(now_ns)
+        ]
+        for pending in expired:
+            self._remove(pending)
+            pending.promise.reject(self._full_error())
 
-    def _full(self) -> Overloaded:
+    def _full_error(self) -> Overloaded:
         return Overloaded(
             f"too many publishes to {self._partition_name} wait on this node; the batch was not stored; try again",
             reason="lane",
-            retry_after_ms=LANE_RETRY_MS,
+            retry_after_ms=QUEUE_RETRY_MS,
         )
 
     # Leader changes
 
-    def _came_back(self, parcel: Parcel, error: PlaitError) -> None:
+    def _requeue(self, pending: PendingPublish, error: PlaitError) -> None:
         """Requeue a publish after a transient failure. It is resent once all other attempts have finished."""
-        parcel.doubtful |= error.unknown
-        if parcel.promise.abandoned:
-            self._end(parcel)
-            parcel.promise.reject(_left())
+        pending.maybe_stored |= error.unknown
+        if pending.promise.abandoned:
+            self._remove(pending)
+            pending.promise.reject(_disconnected_error())
         else:
-            self._waiting[parcel.number] = parcel
+            self._waiting[pending.number] = pending
         target = self._target
-        if not self._turning_back:
-            self._turning_back = True
+        if not self._draining:
+            self._draining = True
             self._end_stream()
-            if target != self._lanes.node_id and not isinstance(error, Overloaded):
-                self._lanes.leaders.failed(self._group, target)
-        if isinstance(error, NotLeader) and target != self._lanes.node_id:
-            self._lanes.leaders.refused(self._group, target, error)
+            if target != self._forwarder.node_id and not isinstance(error, Overloaded):
+                self._forwarder.leaders.invalidate(self._group, target)
+        if isinstance(error, NotLeader) and target != self._forwarder.node_id:
+            self._forwarder.leaders.on_not_leader(self._group, target, error)
 
     def _end_stream(self) -> None:
         """Ask the leader to reject the rest of the stream, which may be waiting for a publish that was lost."""
-        if self._under_way and self._target != self._lanes.node_id:
-            head = [END_STREAM, self._group, self._lanes.incarnation, self._stream + 1]
-            self._lanes.peers.ask(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
+        if self._in_flight and self._target != self._forwarder.node_id:
+            head = [END_STREAM, self._group, self._forwarder.incarnation, self._stream + 1]
+            self._forwarder.peers.call(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
             self._stream += 1
 
-    def _turn_back(self) -> None:
+    def _reset_target(self) -> None:
         """Reset the target and restore the publish order, now that nothing is in flight."""
-        self._turning_back = False
-        self.host.call_off(self)
-        known = self._lanes.leaders.leader(self._group)
+        self._draining = False
+        self.host.cancel_alarm(self)
+        known = self._forwarder.leaders.leader(self._group)
         # A local rejection, as during a leadership transfer, is never caused by a stale term.
-        elsewhere = self._target != self._lanes.node_id
+        remote = self._target != self._forwarder.node_id
         newer = known is not None and known.node_id == self._target and known.term > self._term
-        if elsewhere and newer and self._search is not None:
-            self._search.retract(self._target)
+        if remote and newer and self._search is not None:
+            self._search.allow_retry(self._target)
         self._target = 0
         self._waiting = OrderedDict(sorted(self._waiting.items()))
 
-    def _choose(self) -> bool:
+    def _choose_target(self) -> bool:
         """Choose the next node to send to. Return False if there is no candidate yet."""
-        lanes, leaders = self._lanes, self._lanes.leaders
-        now_ns = lanes.now_ns()
+        forwarder, leaders = self._forwarder, self._forwarder.leaders
+        now_ns = forwarder.now_ns()
         if self._search is None:
-            self._search, self._seeking_ns = Search(), now_ns
+            self._search, self._search_started_ns = LeaderSearch(), now_ns
         elif self.alarm_ns is not None:
             return False  # backing off
-        if lanes.replicas.leads(self._group):
-            known, term = lanes.node_id, 0
+        if forwarder.replicas.leads(self._group):
+            known, term = forwarder.node_id, 0
         else:
             leader = leaders.leader(self._group)
             known, term = (leader.node_id, leader.term) if leader is not None else (0, 0)
         others = leaders.replicas(self._group)
-        step = self._search.next(known, others or [lanes.node_id])  # a sole replica can report its own failure
-        here = lanes.replicas.leads(self._group) or not others
-        if isinstance(step, Ask) and (step.node != lanes.node_id or here):
+        step = self._search.next(known, others or [forwarder.node_id])  # a sole replica can report its own failure
+        local_allowed = forwarder.replicas.leads(self._group) or not others
+        if isinstance(step, TryNode) and (step.node != forwarder.node_id or local_allowed):
             self._target, self._term = step.node, term if step.node == known else 0
             return True
-        self._give_up(now_ns)
+        self._expire_search(now_ns)
         if self._waiting:
-            rest_ms = step.rest_ms if isinstance(step, Rest) else 0
+            rest_ms = step.backoff_ms if isinstance(step, Backoff) else 0
             self.host.alarm(now_ns + rest_ms * NS_PER_MS, self, None)
         else:
             self._search = None
         return False
 
-    def _give_up(self, now_ns: int) -> None:
+    def _expire_search(self, now_ns: int) -> None:
         """Reject publishes whose leader search has timed out, or all publishes if the partition is deleted."""
-        deleted = self._lanes.is_deleted(self._group)
-        for parcel in list(self._waiting.values()):
-            began_ns = max(parcel.arrived_ns, self._seeking_ns)
+        deleted = self._forwarder.is_deleted(self._group)
+        for pending in list(self._waiting.values()):
+            started_ns = max(pending.arrived_ns, self._search_started_ns)
             if deleted:
                 error: PlaitError = NotFound(f"{self._partition_name} was deleted; nothing was stored")
-            elif now_ns - began_ns >= SEARCH_MS * NS_PER_MS:
-                error = told(nobody(self._group))
+            elif now_ns - started_ns >= SEARCH_MS * NS_PER_MS:
+                error = search_timeout_error(no_leader_error(self._group))
             else:
                 continue
-            self._end(parcel)
-            parcel.promise.reject(self._lost() if parcel.doubtful else error)
+            self._remove(pending)
+            pending.promise.reject(self._unknown_outcome_error() if pending.maybe_stored else error)
 
-    def _lost(self) -> OutcomeUnknown:
+    def _unknown_outcome_error(self) -> OutcomeUnknown:
         return OutcomeUnknown(
             f"{self._partition_name} lost its leader while the batch was in flight, and no new leader "
             "was found: the batch may or may not be stored; an idempotent producer can safely resend it"
         )
 
-    def _end(self, parcel: Parcel) -> None:
-        del self._parcels[parcel.number]
-        self._waiting.pop(parcel.number, None)
+    def _remove(self, pending: PendingPublish) -> None:
+        del self._pending[pending.number]
+        self._waiting.pop(pending.number, None)
 
 
-class Lanes:
+class PublishForwarder:
     """Owns this node's publish queues (one per partition) and flow-control windows (one per peer)."""
 
     def __init__(
         self,
         host: Host,
-        leaders: Leaders,
+        leaders: LeaderCache,
         replicas: Replicas,
         is_deleted: Callable[[int], bool],
         peers: Peers,
@@ -449,10 +467,10 @@ class Lanes:
         self.incarnation = incarnation
         self._pressure = pressure
         self.node_id = leaders.node_id
-        self._lanes: dict[int, Lane] = {}
-        self._windows: dict[int, Window] = {}
+        self._queues: dict[int, PublishQueue] = {}
+        self._windows: dict[int, PeerWindow] = {}
 
-    def offer(
+    def publish(
         self,
         group: int,
         name: str,
@@ -462,32 +480,32 @@ class Lanes:
         wait_ms: int = PUBLISH_WAIT_MS,
     ) -> Promise[Published]:
         """Send a batch to its partition's leader. `name` identifies the partition in error messages."""
-        lane = self._lanes.get(group)
-        if lane is None:
+        queue = self._queues.get(group)
+        if queue is None:
             if self.is_deleted(group):  # deleted while the batch was being validated
                 return rejected(NotFound(f"{name} was deleted; the batch was not stored"))
-            lane = self._lanes[group] = Lane(self, group, name)
-        parcel = Parcel(batch, header, client, self.now_ns(), wait_ms)
-        lane.offer(parcel)
-        return parcel.promise
+            queue = self._queues[group] = PublishQueue(self, group, name)
+        pending = PendingPublish(batch, header, client, self.now_ns(), wait_ms)
+        queue.enqueue(pending)
+        return pending.promise
 
     def client_gone(self, client: str) -> None:
         """Abandon all pending publishes of a disconnected client."""
-        for lane in self._lanes.values():
-            if len(lane):
-                lane.client_gone(client)
+        for queue in self._queues.values():
+            if len(queue):
+                queue.client_gone(client)
 
     def forget(self, group: int) -> None:
         """Close the publish queue of a deleted partition."""
-        lane = self._lanes.pop(group, None)
-        if lane is not None:
-            lane.close()
+        queue = self._queues.pop(group, None)
+        if queue is not None:
+            queue.close()
 
-    def window(self, node: int) -> Window:
+    def window(self, node: int) -> PeerWindow:
         """Return the flow-control window for a peer."""
         window = self._windows.get(node)
         if window is None:
-            window = self._windows[node] = Window()
+            window = self._windows[node] = PeerWindow()
         return window
 
     @property
@@ -496,24 +514,24 @@ class Lanes:
         return self._pressure.memory_percent >= 100
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """The number of publishes that are queued or awaiting a response."""
-        return sum(len(lane) for lane in self._lanes.values())
+        return sum(len(queue) for queue in self._queues.values())
 
-    def owner(self, client: str) -> str:
+    def remote_client_id(self, client: str) -> str:
         """Return the id by which remote leaders know a client of this node."""
-        return client_of(self.node_id, self.incarnation & 0xFFFFFFFF, client)
+        return remote_client_id(self.node_id, self.incarnation & 0xFFFFFFFF, client)
 
     def now_ns(self) -> int:
         """Return the monotonic time."""
         return self.host.clock.monotonic_ns()
 
 
-def _left() -> Closed:
+def _disconnected_error() -> Closed:
     return Closed("the client disconnected; its publish may or may not be stored")
 
 
-def _read(attempt: Promise[Published], done: Promise[Heard]) -> None:
+def _complete_attempt(attempt: Promise[Published], done: Promise[ReceivedResponse]) -> None:
     if done.error is not None:
         attempt.reject(done.error)
     else:

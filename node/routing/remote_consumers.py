@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from node.dispatch.consumer import Consumer, LeasedRun, Terms
-from node.partition.mailbox import Attach, Leave, Look
+from node.dispatch.consumer import Consumer, DispatchOptions, LeasedRun
+from node.partition.mailbox import Attach, Detach, Poll
 from node.replicas import Replicas
 from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
-from replication.peers.channels import Answer, Heard
+from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Actor, Host, Promise, rejected
 from replication.runtime.environment import Buffer
@@ -32,17 +32,17 @@ DELIVERY_RUNS = 500
 """Maximum record runs per delivery frame, chosen so that their metadata always fits in the header."""
 DELIVERY_BYTES = 1 << 20
 """Target size of a delivery frame. The last run may exceed it."""
-DELIVERY_BYTES_UNDER_WAY = 8 << 20
+DELIVERY_BYTES_IN_FLIGHT = 8 << 20
 """Unacknowledged delivery bytes per peer at which sending pauses."""
 DELIVERY_BYTES_WAITING = 8 << 20
 """Queued delivery bytes per peer above which all of the peer's consumers are paused."""
-DELIVERY_MS = 30_000
+DELIVERY_TIMEOUT_MS = 30_000
 """Time for a peer to acknowledge a delivery frame before its session is closed."""
 MESSAGE_CHARACTERS = 1_000
 """Maximum length of the error message sent when a consumer is detached."""
-HOSTED_LOOKED_AT = 1_024
+PRUNE_THRESHOLD = 1_024
 """Minimum number of consumers in a session before detached ones are pruned."""
-EVER_MS = 1 << 40
+FOREVER_MS = 1 << 40
 """An effectively infinite timeout, for the OPEN request."""
 
 Item = tuple[int, list[LeasedRun] | PlaitError]
@@ -50,7 +50,7 @@ Item = tuple[int, list[LeasedRun] | PlaitError]
 
 
 @dataclass(frozen=True, slots=True)
-class _Hosted:
+class _RemoteConsumer:
     group: int
     consumer: Consumer
 
@@ -60,23 +60,23 @@ class Session(Actor):
 
     def __init__(self, host: Host, peers: Peers, replicas: Replicas, node: int, number: int) -> None:
         super().__init__(host, f"consumers of node {node}")
-        self.over: Promise[Answer] = Promise()
+        self.closed: Promise[Response] = Promise()
         self.number = number
         self._peers = peers
         self._replicas = replicas
         self._node = node
-        self._hosted: dict[int, _Hosted] = {}  # by consumer number
-        self._hosted_max = HOSTED_LOOKED_AT
+        self._consumers: dict[int, _RemoteConsumer] = {}  # by consumer number
+        self._prune_threshold = PRUNE_THRESHOLD
         self._paused: dict[int, None] = {}  # consumers paused individually
-        self._crowded = False
+        self._congested = False
         self._items: deque[Item] = deque()
         self._waiting_bytes = 0
-        self._under_way_bytes = 0
-        self._place = 0
+        self._in_flight_bytes = 0
+        self._sequence = 0
 
-    def attach(self, fields: list[Any]) -> Promise[Answer]:
+    def attach(self, fields: list[Any]) -> Promise[Response]:
         """Attach a remote consumer. Resolves once the partition has accepted it."""
-        group, name, subscription, prefetch, lease_ms, paused, lease_id, offset, *terms = fields
+        group, name, subscription, prefetch, lease_ms, paused, lease_id, offset, *options = fields
         number = int(name.rsplit(".", 1)[1])
         consumer = Consumer(
             name,
@@ -84,19 +84,21 @@ class Session(Actor):
             prefetch,
             lease_ms,
             partial(self._deliver, number),
-            partial(self._gone, number),
-            Terms(*(terms[0] if terms else ())),
-            paused=paused or self._crowded,
+            partial(self._on_detached, number),
+            DispatchOptions(*(options[0] if options else ())),
+            paused=paused or self._congested,
         )
-        answer: Promise[Answer] = Promise()
+        response: Promise[Response] = Promise()
         message = Attach(consumer, (lease_id, offset))
-        message.promise.then(partial(self._attached, answer, number, _Hosted(group, consumer), paused))
+        message.promise.then(
+            partial(self._on_attached, response, number, _RemoteConsumer(group, consumer), paused)
+        )
         post(self._replicas, group, message, message.promise)
-        return answer
+        return response
 
     def pause(self, number: int, paused: bool) -> None:
         """Pause or resume deliveries to a consumer."""
-        if number not in self._hosted:
+        if number not in self._consumers:
             return
         if paused:
             self._paused[number] = None
@@ -106,68 +108,68 @@ class Session(Actor):
 
     def throttle(self, number: int, throttled: bool) -> None:
         """Stop or resume new leases to a consumer."""
-        hosted = self._hosted.get(number)
-        if hosted is not None:
-            hosted.consumer.throttled = throttled
-            partition = self._replicas.partition_of(hosted.group)
+        remote = self._consumers.get(number)
+        if remote is not None:
+            remote.consumer.throttled = throttled
+            partition = self._replicas.partition_of(remote.group)
             if not throttled and partition is not None:
-                partition.post(Look(), always=True)
+                partition.post(Poll(), always=True)
 
     def close(self) -> None:
         """Detach all consumers, because the link broke or the peer opened a new session."""
         self.stop()
         self._items.clear()
-        hosted, self._hosted = self._hosted, {}
-        for each in hosted.values():
+        remote, self._consumers = self._consumers, {}
+        for each in remote.values():
             partition = self._replicas.partition_of(each.group)
             name = each.consumer.consumer_id
-            if partition is not None and partition.consumers.find(name) is each.consumer:
-                partition.post(Leave([name]), always=True)
-        self.over.reject(Unavailable("the consumer session is closed; attach again"))
+            if partition is not None and partition.dispatcher.find(name) is each.consumer:
+                partition.post(Detach([name]), always=True)
+        self.closed.reject(Unavailable("the consumer session is closed; attach again"))
 
     def handle(self, messages: list[Any]) -> None:
         """Send queued deliveries while there is credit."""
-        while self._items and (not self._under_way_bytes or self._under_way_bytes < DELIVERY_BYTES_UNDER_WAY):
+        while self._items and (not self._in_flight_bytes or self._in_flight_bytes < DELIVERY_BYTES_IN_FLIGHT):
             self._send()
-        self._look_at_crowd()
+        self._update_backpressure()
 
-    def _attached(
-        self, answer: Promise[Answer], number: int, hosted: _Hosted, paused: bool, done: Promise[None]
+    def _on_attached(
+        self, response: Promise[Response], number: int, remote: _RemoteConsumer, paused: bool, done: Promise[None]
     ) -> None:
         if done.error is not None:
-            answer.reject(done.error)
+            response.reject(done.error)
             return
         if self.stopped:  # the session closed during the attach, so `close` missed this consumer
-            partition = self._replicas.partition_of(hosted.group)
+            partition = self._replicas.partition_of(remote.group)
             if partition is not None:
-                partition.consumers.remove(hosted.consumer)
-            answer.reject(Unavailable("the consumer session is closed; attach again"))
+                partition.dispatcher.remove(remote.consumer)
+            response.reject(Unavailable("the consumer session is closed; attach again"))
             return
-        if len(self._hosted) >= self._hosted_max:
-            self._forget_detached()
-        self._hosted[number] = hosted
+        if len(self._consumers) >= self._prune_threshold:
+            self._prune_detached()
+        self._consumers[number] = remote
         if paused:
             self._paused[number] = None
         self._set_paused(number)
-        answer.resolve(([hosted.consumer.terms.since_ms], ()))
+        response.resolve(([remote.consumer.options.since_ms], ()))
 
-    def _forget_detached(self) -> None:
+    def _prune_detached(self) -> None:
         """Prune detached consumers. The session is not notified when a consumer leaves."""
-        self._hosted = {number: each for number, each in self._hosted.items() if not each.consumer.detached}
-        self._paused = {number: None for number in self._paused if number in self._hosted}
-        self._hosted_max = max(HOSTED_LOOKED_AT, 2 * len(self._hosted))
+        self._consumers = {number: each for number, each in self._consumers.items() if not each.consumer.detached}
+        self._paused = {number: None for number in self._paused if number in self._consumers}
+        self._prune_threshold = max(PRUNE_THRESHOLD, 2 * len(self._consumers))
 
     def _deliver(self, number: int, runs: list[LeasedRun]) -> None:
         if not runs:  # a lease timed out; the consumer's node resumes it
             self.pause(number, True)
         self._waiting_bytes += sum(len(leased.run.body) for leased in runs)
         self._items.append((number, runs))
-        if not self._crowded:
-            self._look_at_crowd()  # check now, before other consumers are leased more
+        if not self._congested:
+            self._update_backpressure()  # check now, before other consumers are leased more
         self._wake()
 
-    def _gone(self, number: int, error: PlaitError) -> None:
-        self._hosted.pop(number, None)
+    def _on_detached(self, number: int, error: PlaitError) -> None:
+        self._consumers.pop(number, None)
         self._paused.pop(number, None)
         self._items.append((number, error))
         self._wake()
@@ -182,18 +184,18 @@ class Session(Actor):
         rows: list[list[Any]] = []
         bodies: list[Buffer] = []
         size_bytes = 0
-        for number, what in self._take():
-            if what is None:
+        for number, item in self._dequeue_frame():
+            if item is None:
                 rows.append([number])
-            elif isinstance(what, PlaitError):
-                rows.append([number, what.code, what.message[:MESSAGE_CHARACTERS]])
+            elif isinstance(item, PlaitError):
+                rows.append([number, item.code, item.message[:MESSAGE_CHARACTERS]])
             else:
-                run = what.run
+                run = item.run
                 rows.append(
                     [
                         number,
-                        what.lease_id,
-                        what.deliveries,
+                        item.lease_id,
+                        item.deliveries,
                         run.base_offset,
                         run.base_timestamp_ms,
                         run.append_time,
@@ -202,66 +204,68 @@ class Session(Actor):
                         len(run.body),
                     ]
                 )
-                if what.isolation_ms:  # suspects exist only from feature level 6 on
-                    rows[-1].append(what.isolation_ms)
+                if item.isolation_ms:  # suspects exist only from feature level 6 on
+                    rows[-1].append(item.isolation_ms)
                 bodies.append(run.body)
                 size_bytes += len(run.body)
         self._waiting_bytes -= size_bytes
-        self._under_way_bytes += size_bytes
-        head = [self.number, self._place, rows]
-        self._place += 1
-        asked = self._peers.ask(self._node, DELIVERIES, head, bodies, DELIVERY_MS)
-        asked.then(partial(self._taken, size_bytes))
+        self._in_flight_bytes += size_bytes
+        head = [self.number, self._sequence, rows]
+        self._sequence += 1
+        pending = self._peers.call(self._node, DELIVERIES, head, bodies, DELIVERY_TIMEOUT_MS)
+        pending.then(partial(self._on_acknowledged, size_bytes))
 
-    def _take(self) -> Iterator[tuple[int, LeasedRun | PlaitError | None]]:
+    def _dequeue_frame(self) -> Iterator[tuple[int, LeasedRun | PlaitError | None]]:
         """Dequeue as many items as fit in one delivery frame."""
         runs = size_bytes = 0
         while self._items and runs < DELIVERY_RUNS and size_bytes < DELIVERY_BYTES:
-            number, what = self._items.popleft()
-            if isinstance(what, PlaitError):
+            number, item = self._items.popleft()
+            if isinstance(item, PlaitError):
                 runs += 8  # header space for the error message
-                yield number, what
+                yield number, item
                 continue
-            if not what:
+            if not item:
                 runs += 1
                 yield number, None
-            for at, leased in enumerate(what):
+            for at, leased in enumerate(item):
                 if runs >= DELIVERY_RUNS or size_bytes >= DELIVERY_BYTES:
-                    self._items.appendleft((number, what[at:]))
+                    self._items.appendleft((number, item[at:]))
                     break
                 runs += 1
                 size_bytes += len(leased.run.body)
                 yield number, leased
 
-    def _taken(self, size_bytes: int, done: Promise[Heard]) -> None:
-        self._under_way_bytes -= size_bytes
+    def _on_acknowledged(self, size_bytes: int, done: Promise[ReceivedResponse]) -> None:
+        self._in_flight_bytes -= size_bytes
         if done.error is not None:  # the delivery may be lost, so the peer must reattach
             self.close()
         elif self._items:
             self._wake()
         else:
-            self._look_at_crowd()
+            self._update_backpressure()
 
     # Backpressure
 
-    def _look_at_crowd(self) -> None:
-        crowded = self._waiting_bytes > (DELIVERY_BYTES_WAITING // 2 if self._crowded else DELIVERY_BYTES_WAITING)
-        if crowded is not self._crowded:
-            self._crowded = crowded
-            for number in self._hosted:
+    def _update_backpressure(self) -> None:
+        congested = self._waiting_bytes > (
+            DELIVERY_BYTES_WAITING // 2 if self._congested else DELIVERY_BYTES_WAITING
+        )
+        if congested is not self._congested:
+            self._congested = congested
+            for number in self._consumers:
                 self._set_paused(number)
 
     def _set_paused(self, number: int) -> None:
-        hosted = self._hosted[number]
-        paused = self._crowded or number in self._paused
-        if hosted.consumer.paused and not paused:
-            partition = self._replicas.partition_of(hosted.group)
+        remote = self._consumers[number]
+        paused = self._congested or number in self._paused
+        if remote.consumer.paused and not paused:
+            partition = self._replicas.partition_of(remote.group)
             if partition is not None:
-                partition.post(Look(), always=True)
-        hosted.consumer.paused = paused
+                partition.post(Poll(), always=True)
+        remote.consumer.paused = paused
 
 
-class Hosting:
+class RemoteConsumers:
     """Accepts consumer sessions from other nodes and routes their requests."""
 
     def __init__(self, host: Host, peers: Peers, replicas: Replicas) -> None:
@@ -272,7 +276,7 @@ class Hosting:
         peers.serve(CHANNEL, self._serve)
         peers.on_node.append(self._node_changed)
 
-    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         session = self._sessions.get(node)
         match head:
             case [1, int(number)]:
@@ -280,33 +284,33 @@ class Hosting:
             case [2, int(number), *fields]:
                 if session is None or session.number != number or session.stopped:
                     return rejected(Unavailable(f"consumer session {number} is not open; open a new one"))
-                answer: Promise[Answer] = Promise()
-                session.attach(fields).then(partial(self._attached, fields[0], answer))
-                return answer
+                response: Promise[Response] = Promise()
+                session.attach(fields).then(partial(self._on_attached, fields[0], response))
+                return response
             case [3 | 4 as kind, int(number), int(consumer), bool(on)]:
                 if session is not None and session.number == number:
                     (session.pause if kind == PAUSE else session.throttle)(consumer, on)
-                done: Promise[Answer] = Promise()
+                done: Promise[Response] = Promise()
                 done.resolve(([], ()))
                 return done
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
-    def _open(self, node: int, number: int) -> Promise[Answer]:
-        before = self._sessions.get(node)
-        if before is not None:
-            before.close()
+    def _open(self, node: int, number: int) -> Promise[Response]:
+        previous = self._sessions.get(node)
+        if previous is not None:
+            previous.close()
         session = self._sessions[node] = Session(self._host, self._peers, self._replicas, node, number)
-        return session.over
+        return session.closed
 
-    def _attached(self, group: int, answer: Promise[Answer], done: Promise[Answer]) -> None:
+    def _on_attached(self, group: int, response: Promise[Response], done: Promise[Response]) -> None:
         if isinstance(done.error, NotLeader):
             own = self._replicas.group(group)
             leader, term = (own.leader_node, own.term) if own is not None else (0, 0)
-            answer.reject(NotLeader(done.error.message, leader=leader, term=term))
+            response.reject(NotLeader(done.error.message, leader=leader, term=term))
         elif done.error is not None:
-            answer.reject(done.error)
+            response.reject(done.error)
         else:
-            answer.resolve(done.result())
+            response.resolve(done.result())
 
     def _node_changed(self, node: int, up: bool) -> None:
         session = self._sessions.pop(node, None) if not up else None

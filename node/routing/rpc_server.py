@@ -17,12 +17,12 @@ from node.partition.actor import Partition
 from node.partition.mailbox import ClientGone, ClientsGone
 from node.partition.publish import Publish, Published
 from node.replicas import Replicas
-from node.rpc.base import Question, not_here
-from node.rpc.registry import QUESTIONS
-from node.structures.reorder_buffer import Stream, StreamNumber
+from node.rpc.base import Rpc, no_replica_error
+from node.rpc.registry import RPC_TYPES
+from node.structures.reorder_buffer import ReorderBuffer, StreamNumber
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, Unavailable
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise, rejected
 
@@ -36,13 +36,13 @@ END_STREAM = 101
 """Request kind that aborts a publish stream after one of its publishes failed."""
 
 
-def client_of(node: int, incarnation: int, client: str) -> str:
+def remote_client_id(node: int, incarnation: int, client: str) -> str:
     """Build the cluster-wide id of a client connected to `node`."""
     return f"node {node}.{incarnation}/{client}"
 
 
 @dataclass(frozen=True, slots=True)
-class _Piece:
+class _ForwardedPublish:
     """A forwarded publish with its stream and the leader term that its sender expects."""
 
     stream: StreamNumber
@@ -50,13 +50,13 @@ class _Piece:
     publish: Publish
 
 
-class Door:
+class RpcServer:
     """Passes requests from other nodes to the local replicas."""
 
     def __init__(self, peers: Peers, replicas: Replicas, is_deleted: Callable[[int], bool]) -> None:
         self._replicas = replicas
         self._is_deleted = is_deleted
-        self._streams: dict[int, dict[int, Stream[_Piece]]] = {}  # by node, by group
+        self._streams: dict[int, dict[int, ReorderBuffer[_ForwardedPublish]]] = {}  # by node, by group
         peers.serve(CHANNEL, self._serve)
         peers.on_node.append(self._node_changed)
 
@@ -64,15 +64,15 @@ class Door:
         """Drop a deleted partition's streams and reject their buffered publishes."""
         for streams in self._streams.values():
             stream = streams.pop(group, None)
-            for left in stream.end() if stream is not None else ():
-                left.publish.promise.reject(_deleted())
+            for dropped in stream.abort() if stream is not None else ():
+                dropped.publish.promise.reject(_deleted_error())
 
     @property
     def streams(self) -> int:
         """The number of publish streams tracked for all peers."""
         return sum(len(streams) for streams in self._streams.values())
 
-    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         match head:
             case [0, *fields]:
                 return self._publish(node, fields, payload)
@@ -80,90 +80,95 @@ class Door:
                 partition = self._replicas.partition_of(group)
                 if partition is not None:
                     partition.post(ClientGone(client), always=True)
-                done: Promise[Answer] = Promise()
+                done: Promise[Response] = Promise()
                 done.resolve(([], ()))
                 return done
             case [101, int(group), int(incarnation), int(number)]:
                 return self._end_stream(node, group, (incarnation, number))
-            case [int(kind), int(group), *words] if kind in QUESTIONS:
-                return self._answer(group, QUESTIONS[kind].read(words, payload))
+            case [int(kind), int(group), *rpc_fields] if kind in RPC_TYPES:
+                return self._handle_rpc(group, RPC_TYPES[kind].decode_request(rpc_fields, payload))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
-    def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Answer]:
+    def _end_stream(self, node: int, group: int, number: StreamNumber) -> Promise[Response]:
         stream = self._streams.get(node, {}).get(group)
-        for left in stream.begin(number) if stream is not None else ():
-            left.publish.promise.reject(_out_of_order())
-        done: Promise[Answer] = Promise()
+        for dropped in stream.begin(number) if stream is not None else ():
+            dropped.publish.promise.reject(_out_of_order_error())
+        done: Promise[Response] = Promise()
         done.resolve(([], ()))
         return done
 
-    def _answer(self, group: int, question: Question[Any]) -> Promise[Answer]:
-        answer: Promise[Answer] = Promise()
+    def _handle_rpc(self, group: int, request: Rpc[Any]) -> Promise[Response]:
+        response: Promise[Response] = Promise()
         promise: Promise[Any] = Promise()
 
-        def heard(done: Promise[Any]) -> None:
+        def on_result(done: Promise[Any]) -> None:
             if done.error is not None:
-                answer.reject(self._pointing(group, done.error))
+                response.reject(self._with_leader_hint(group, done.error))
             else:
-                answer.resolve(question.answer(done.result()))
+                response.resolve(request.encode_response(done.result()))
 
-        promise.then(heard)
-        answer.when_abandoned(promise.abandon)
-        question.here(self._replicas, group, promise)
-        return answer
+        promise.then(on_result)
+        response.when_abandoned(promise.abandon)
+        request.handle(self._replicas, group, promise)
+        return response
 
     # Publishes
 
-    def _publish(self, node: int, fields: list[Any], payload: memoryview) -> Promise[Answer]:
-        group, term, incarnation, request, number, place, client, wait_ms = fields
-        owner = client_of(node, incarnation & 0xFFFFFFFF, client)
+    def _publish(self, node: int, fields: list[Any], payload: memoryview) -> Promise[Response]:
+        group, term, incarnation, request, number, sequence, client, wait_ms = fields
+        owner = remote_client_id(node, incarnation & 0xFFFFFFFF, client)
         if self._is_deleted(group):
-            return rejected(_deleted())
+            return rejected(_deleted_error())
         publish = Publish(
-            payload, read_header(payload), owner, (incarnation, request), through=node, wait_ms=wait_ms
+            payload, read_header(payload), owner, (incarnation, request), via_node=node, wait_ms=wait_ms
         )
-        piece = _Piece((incarnation, number), term, publish)
-        stream = self._streams.setdefault(node, {}).setdefault(group, Stream())
-        for left in stream.begin(piece.stream):
-            left.publish.promise.reject(_out_of_order())
-        if not stream.accepts(piece.stream, place):
-            return rejected(self._pointing(group, _out_of_order()))
-        answer: Promise[Answer] = Promise()
-        publish.promise.then(partial(self._published, group, stream, piece, answer))
-        for ready in stream.take(place, piece):
+        forwarded = _ForwardedPublish((incarnation, number), term, publish)
+        stream = self._streams.setdefault(node, {}).setdefault(group, ReorderBuffer())
+        for dropped in stream.begin(forwarded.stream):
+            dropped.publish.promise.reject(_out_of_order_error())
+        if not stream.accepts(forwarded.stream, sequence):
+            return rejected(self._with_leader_hint(group, _out_of_order_error()))
+        response: Promise[Response] = Promise()
+        publish.promise.then(partial(self._on_published, group, stream, forwarded, response))
+        for ready in stream.push(sequence, forwarded):
             self._post(group, stream, ready)
-        return answer
+        return response
 
-    def _post(self, group: int, stream: Stream[_Piece], piece: _Piece) -> None:
-        publish, partition = piece.publish, self._replicas.partition_of(group)
+    def _post(self, group: int, stream: ReorderBuffer[_ForwardedPublish], forwarded: _ForwardedPublish) -> None:
+        publish, partition = forwarded.publish, self._replicas.partition_of(group)
         if stream.broken:  # an earlier publish in the stream was just rejected
-            publish.promise.reject(_out_of_order())
+            publish.promise.reject(_out_of_order_error())
         elif partition is None:
-            publish.promise.reject(not_here(group))
+            publish.promise.reject(no_replica_error(group))
         elif partition.failure is not None:  # reject now; the actor might handle it in a later term
             publish.promise.reject(partition.refusal())
-        elif piece.term != partition.group.term:
+        elif forwarded.term != partition.group.term:
             publish.promise.reject(
                 NotLeader("the publish was sent in an older term and was not stored; resend it")
             )
         else:
             self._replicas.store(group, publish)
 
-    def _published(
-        self, group: int, stream: Stream[_Piece], piece: _Piece, answer: Promise[Answer], done: Promise[Published]
+    def _on_published(
+        self,
+        group: int,
+        stream: ReorderBuffer[_ForwardedPublish],
+        forwarded: _ForwardedPublish,
+        response: Promise[Response],
+        done: Promise[Published],
     ) -> None:
         error = done.error
         if error is None:
             result = done.result()
-            words = [result.partition, result.base_offset, result.timestamp_ms, result.throttle_ms]
-            answer.resolve(([*words, result.duplicate], ()))
+            fields = [result.partition, result.base_offset, result.timestamp_ms, result.throttle_ms]
+            response.resolve(([*fields, result.duplicate], ()))
             return
-        if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and piece.stream == stream.number:
-            for left in stream.end():  # the sender will retry, and later publishes must not overtake
-                left.publish.promise.reject(_out_of_order())
-        answer.reject(self._pointing(group, error))
+        if isinstance(error, NotLeader | Unavailable | OutcomeUnknown) and forwarded.stream == stream.number:
+            for dropped in stream.abort():  # the sender will retry, and later publishes must not overtake
+                dropped.publish.promise.reject(_out_of_order_error())
+        response.reject(self._with_leader_hint(group, error))
 
-    def _pointing(self, group: int, error: Exception) -> Exception:
+    def _with_leader_hint(self, group: int, error: Exception) -> Exception:
         """Add the known leader and term to a NotLeader error."""
         if not isinstance(error, NotLeader):
             return error
@@ -187,10 +192,10 @@ def _release(partition: Partition, node: int) -> None:
     partition.post(ClientsGone(f"node {node}."), always=True)
 
 
-def _deleted() -> PlaitError:
+def _deleted_error() -> PlaitError:
     return NotFound("the topic or queue was deleted; nothing was stored")
 
 
-def _out_of_order() -> PlaitError:
+def _out_of_order_error() -> PlaitError:
     """Build the error for a publish that was rejected to preserve ordering."""
     return Unavailable("an earlier publish is being retried, so this one was not stored; resend both in order")

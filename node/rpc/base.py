@@ -14,7 +14,7 @@ from node.coordinator.group_coordinator import Coordinator
 from node.partition.actor import Partition
 from plait.wire.errors import NotLeader, Overloaded, PlaitError
 from plait.wire.frames import decode_plain, encode_plain
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.runtime.actor import MailboxFull, Promise
 from replication.runtime.environment import Buffer
 
@@ -23,7 +23,7 @@ MAILBOX_RETRY_MS = 100
 """Retry delay suggested to the client when a partition's mailbox is full."""
 
 
-class Place(Protocol):
+class LocalReplicas(Protocol):
     """The replicas on this node, as seen by RPC handlers. Implemented in node/replicas.py."""
 
     @property
@@ -37,130 +37,130 @@ class Place(Protocol):
         """Return this node's replica of a coordinator partition, if any."""
 
 
-class Question(Protocol[T]):
+class Rpc(Protocol[T]):
     """A request to a Raft group's leader, with a result of type T."""
 
     KIND: ClassVar[int]
-    REPEATS: ClassVar[bool]
+    IDEMPOTENT: ClassVar[bool]
     """Whether the RPC is safe to retry after a lost response."""
-    READS: ClassVar[bool]
+    READ_ONLY: ClassVar[bool]
     """Whether the RPC changes no replicated state, so a lost response leaves no unknown outcome."""
 
     @property
     def wait_ms(self) -> int:
         """Long-poll time, which is added to the RPC timeout."""
 
-    def here(self, place: Place, group: int, promise: Promise[T]) -> None:
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
         """Run the request on this node's replica of `group` and put the result into `promise`."""
 
-    def words(self) -> list[Any]:
+    def fields(self) -> list[Any]:
         """Return the request fields that go into the frame header."""
 
     def payload(self) -> Sequence[Buffer]:
         """Return the request data that is too large for the frame header."""
 
     @classmethod
-    def read(cls, words: list[Any], payload: memoryview) -> Question[T]:
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Rpc[T]:
         """Decode a request received from another node."""
 
     @staticmethod
-    def answer(result: T) -> Answer:
+    def encode_response(result: T) -> Response:
         """Encode a result as header fields and payload."""
 
     @staticmethod
-    def result(words: list[Any], payload: memoryview) -> T:
+    def decode_response(fields: list[Any], payload: memoryview) -> T:
         """Decode a response received from another node."""
 
 
-class Plain:
+class BaseRpc:
     """Default RPC encoding: the dataclass fields in order as the header, and the result as a CBOR payload."""
 
-    REPEATS: ClassVar[bool] = True
-    READS: ClassVar[bool] = False
+    IDEMPOTENT: ClassVar[bool] = True
+    READ_ONLY: ClassVar[bool] = False
 
     @property
     def wait_ms(self) -> int:
         return 0
 
-    def words(self) -> list[Any]:
+    def fields(self) -> list[Any]:
         return [getattr(self, each.name) for each in dataclasses.fields(self)]  # type: ignore[arg-type]  # all are dataclasses
 
     def payload(self) -> Sequence[Buffer]:
         return ()
 
     @classmethod
-    def read(cls, words: list[Any], payload: memoryview) -> Self:
-        return cls(*words)
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> Self:
+        return cls(*fields)
 
     @staticmethod
-    def answer(result: Any) -> Answer:
+    def encode_response(result: Any) -> Response:
         return [], [encode_plain(list(result) if isinstance(result, tuple) else result)]
 
     @staticmethod
-    def result(words: list[Any], payload: memoryview) -> Any:
+    def decode_response(fields: list[Any], payload: memoryview) -> Any:
         return decode_plain(bytes(payload))
 
 
-class Done(Plain):
+class VoidRpc(BaseRpc):
     """Base class for RPCs with an empty response."""
 
     @staticmethod
-    def answer(result: None) -> Answer:
+    def encode_response(result: None) -> Response:
         return [], ()
 
     @staticmethod
-    def result(words: list[Any], payload: memoryview) -> None:
+    def decode_response(fields: list[Any], payload: memoryview) -> None:
         return None
 
 
-class OfCoordinator(Plain, Generic[T]):
+class CoordinatorRpc(BaseRpc, Generic[T]):
     """Base class for RPCs handled by a coordinator partition."""
 
-    def here(self, place: Place, group: int, promise: Promise[T]) -> None:
-        coordinator = place.coordinator(group)
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[T]) -> None:
+        coordinator = replicas.coordinator(group)
         if coordinator is None:
-            promise.reject(not_here(group))
+            promise.reject(no_replica_error(group))
             return
         try:
-            asked = self.act(coordinator)
+            pending = self.execute(coordinator)
         except PlaitError as error:  # the command cannot be encoded
             promise.reject(error)
             return
-        asked.then(promise.take)
-        promise.when_abandoned(asked.abandon)
+        pending.then(promise.complete_from)
+        promise.when_abandoned(pending.abandon)
 
-    def act(self, coordinator: Coordinator) -> Promise[T]:
+    def execute(self, coordinator: Coordinator) -> Promise[T]:
         """Run the request on the local coordinator."""
         raise NotImplementedError
 
     @staticmethod
-    def result(words: list[Any], payload: memoryview) -> T:
-        found: T = decode_plain(bytes(payload))
-        return found
+    def decode_response(fields: list[Any], payload: memoryview) -> T:
+        result: T = decode_plain(bytes(payload))
+        return result
 
 
-def certain(confirmed: Promise[int], look: Callable[[], T]) -> Promise[T]:
+def linearizable_read(confirmed: Promise[int], read: Callable[[], T]) -> Promise[T]:
     """Call `read` once ReadIndex has confirmed that the local state is current."""
-    found: Promise[T] = Promise()
+    result: Promise[T] = Promise()
 
-    def heard(done: Promise[int]) -> None:
+    def on_result(done: Promise[int]) -> None:
         if done.error is not None:
-            found.reject(done.error)
+            result.reject(done.error)
             return
         try:
-            found.resolve(look())
+            result.resolve(read())
         except PlaitError as error:  # for example, offsets that an open transaction has staged
-            found.reject(error)
+            result.reject(error)
 
-    confirmed.then(heard)
-    return found
+    confirmed.then(on_result)
+    return result
 
 
-def post(place: Place, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:
+def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T], *, always: bool = False) -> None:
     """Post a message to the local partition actor. Reject `promise` if the actor is missing, full or stopped."""
-    partition = place.partition_of(group)
+    partition = replicas.partition_of(group)
     if partition is None:
-        promise.reject(not_here(group))
+        promise.reject(no_replica_error(group))
         return
     try:
         partition.post(message, always=always)
@@ -169,9 +169,9 @@ def post(place: Place, group: int, message: Any, promise: Promise[T], *, always:
             Overloaded(f"{error}; nothing was done; try again", reason="mailbox", retry_after_ms=MAILBOX_RETRY_MS)
         )
     if partition.stopped:
-        promise.reject(partition.failure or not_here(group))
+        promise.reject(partition.failure or no_replica_error(group))
 
 
-def not_here(group: int) -> NotLeader:
+def no_replica_error(group: int) -> NotLeader:
     """Build the error for a Raft group that has no replica on this node."""
     return NotLeader(f"group {group} has no replica on this node; nothing was done; try another node", leader=0)

@@ -6,92 +6,92 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from node.partition.browse import Held, Looking, Traced
-from node.partition.browse_cursor import Sought
+from node.partition.browse import Browser, PendingQuery, TraceQuery
+from node.partition.browse_cursor import PeekQuery
 from node.partition.mailbox import Submit
 from node.records.entries import Command
-from node.rpc.base import Place, Plain, not_here, post
+from node.rpc.base import BaseRpc, LocalReplicas, no_replica_error, post
 from plait.wire.frames import decode_plain, encode_plain
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 
 
-class _Look(Plain):
+class _BrowseRpc(BaseRpc):
     """Base class for browse RPCs, which send one query tuple and return a dict."""
 
-    READS: ClassVar[bool] = True
-    wanted: tuple[Any, ...]
+    READ_ONLY: ClassVar[bool] = True
+    query: tuple[Any, ...]
 
-    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
+    def execute(self, browser: Browser, promise: Promise[dict[str, Any]]) -> None:
         """Run the query. The caller has confirmed that this node leads the partition."""
         raise NotImplementedError
 
-    def here(self, place: Place, group: int, promise: Promise[dict[str, Any]]) -> None:
-        partition = place.partition_of(group)
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[dict[str, Any]]) -> None:
+        partition = replicas.partition_of(group)
         if partition is None:
-            promise.reject(not_here(group))
+            promise.reject(no_replica_error(group))
             return
 
-        def heard(done: Promise[int]) -> None:
+        def on_result(done: Promise[int]) -> None:
             if done.error is not None:
                 promise.reject(done.error)
             else:
-                self.look(partition.looking, promise)
+                self.execute(partition.browser, promise)
 
-        if not partition.consumers.soft:
-            partition.confirmed().then(heard)
+        if not partition.dispatcher.soft:
+            partition.read_index().then(on_result)
             return
-        first = Submit([Command.DUE])  # any command flushes the soft leases to the log
-        first.promise.then(lambda _: partition.confirmed().then(heard))
-        post(place, group, first, first.promise)
+        flush = Submit([Command.DUE])  # any command flushes the soft leases to the log
+        flush.promise.then(lambda _: partition.read_index().then(on_result))
+        post(replicas, group, flush, flush.promise)
 
-    def words(self) -> list[Any]:
+    def fields(self) -> list[Any]:
         return []
 
     def payload(self) -> Sequence[Buffer]:
-        return [encode_plain(list(self.wanted))]
+        return [encode_plain(list(self.query))]
 
 
 @dataclass(frozen=True, slots=True)
-class PeekAt(_Look):
+class PeekRpc(_BrowseRpc):
     """Read a page of messages without leasing them."""
 
     KIND: ClassVar[int] = 20
-    wanted: Sought
+    query: PeekQuery
 
-    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
-        looking.peek(self.wanted, promise)
+    def execute(self, browser: Browser, promise: Promise[dict[str, Any]]) -> None:
+        browser.peek(self.query, promise)
 
     @classmethod
-    def read(cls, words: list[Any], payload: memoryview) -> PeekAt:
-        return cls(Sought(*decode_plain(bytes(payload))))
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> PeekRpc:
+        return cls(PeekQuery(*decode_plain(bytes(payload))))
 
 
 @dataclass(frozen=True, slots=True)
-class PendingAt(_Look):
+class PendingRpc(_BrowseRpc):
     """List a page of leased, unacknowledged messages."""
 
     KIND: ClassVar[int] = 21
-    wanted: Held
+    query: PendingQuery
 
-    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
-        looking.pending(self.wanted, promise)
+    def execute(self, browser: Browser, promise: Promise[dict[str, Any]]) -> None:
+        browser.pending(self.query, promise)
 
     @classmethod
-    def read(cls, words: list[Any], payload: memoryview) -> PendingAt:
-        return cls(Held(*decode_plain(bytes(payload))))
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> PendingRpc:
+        return cls(PendingQuery(*decode_plain(bytes(payload))))
 
 
 @dataclass(frozen=True, slots=True)
-class TraceOf(_Look):
+class TraceRpc(_BrowseRpc):
     """Return the delivery history of one message."""
 
     KIND: ClassVar[int] = 22
-    wanted: Traced
+    query: TraceQuery
 
-    def look(self, looking: Looking, promise: Promise[dict[str, Any]]) -> None:
-        looking.trace(self.wanted, promise)
+    def execute(self, browser: Browser, promise: Promise[dict[str, Any]]) -> None:
+        browser.trace(self.query, promise)
 
     @classmethod
-    def read(cls, words: list[Any], payload: memoryview) -> TraceOf:
-        return cls(Traced(*decode_plain(bytes(payload))))
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> TraceRpc:
+        return cls(TraceQuery(*decode_plain(bytes(payload))))

@@ -6,40 +6,40 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from cluster.transactions.commands import SettlePositions, StagePositions, encode_transaction_command
-from cluster.transactions.table import Begun, Decision
+from cluster.transactions.commands import SettleOffsets, StageOffsets, encode_transaction_command
+from cluster.transactions.table import Decision, ProducerEpoch
 from node.coordinator.group_coordinator import Coordinator
-from node.coordinator.offsets import ANY_SEEK, CommitPositions, encode_command
+from node.coordinator.offsets import ANY_SEEK, CommitOffsets, encode_command
 from node.partition.mailbox import Submit
 from node.records.entries import Command
-from node.rpc.base import Done, OfCoordinator, Place, certain, post
-from node.rpc.groups import WithPositions
-from node.rpc.partition import ApplyAgain
+from node.rpc.base import CoordinatorRpc, LocalReplicas, VoidRpc, linearizable_read, post
+from node.rpc.groups import OffsetsRpc
+from node.rpc.partition import IdempotentCommandRpc
 from plait.wire.frames import decode_plain, encode_plain
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 
 
 @dataclass(frozen=True, slots=True)
-class BeginAt(OfCoordinator[Begun]):
+class BeginTransactionRpc(CoordinatorRpc[ProducerEpoch]):
     """Begin a transaction. Not idempotent: a retry aborts the transaction that the first attempt began."""
 
     KIND: ClassVar[int] = 40
-    REPEATS: ClassVar[bool] = False
+    IDEMPOTENT: ClassVar[bool] = False
     name: str
     producer_id: int
     timeout_ms: int
 
-    def act(self, coordinator: Coordinator) -> Promise[Begun]:
-        return coordinator.deciding.begin(self.name, self.producer_id, self.timeout_ms)
+    def execute(self, coordinator: Coordinator) -> Promise[ProducerEpoch]:
+        return coordinator.transactions.begin(self.name, self.producer_id, self.timeout_ms)
 
     @staticmethod
-    def result(words: list[Any], payload: memoryview) -> Begun:
-        return Begun(*decode_plain(bytes(payload)))
+    def decode_response(fields: list[Any], payload: memoryview) -> ProducerEpoch:
+        return ProducerEpoch(*decode_plain(bytes(payload)))
 
 
 @dataclass(frozen=True, slots=True)
-class JoinAt(OfCoordinator[int]):
+class AddParticipantsRpc(CoordinatorRpc[int]):
     """Register Raft groups as participants of a transaction and return its write deadline (wall-clock ms)."""
 
     KIND: ClassVar[int] = 41
@@ -48,23 +48,23 @@ class JoinAt(OfCoordinator[int]):
     epoch: int
     groups: Sequence[int]
 
-    def act(self, coordinator: Coordinator) -> Promise[int]:
-        return coordinator.deciding.join(self.name, self.producer_id, self.epoch, tuple(self.groups))
+    def execute(self, coordinator: Coordinator) -> Promise[int]:
+        return coordinator.transactions.join(self.name, self.producer_id, self.epoch, tuple(self.groups))
 
-    def words(self) -> list[Any]:
+    def fields(self) -> list[Any]:
         return [self.name, self.producer_id, self.epoch]
 
     def payload(self) -> Sequence[Buffer]:
         return [encode_plain(list(self.groups))]
 
     @classmethod
-    def read(cls, words: list[Any], payload: memoryview) -> JoinAt:
-        name, producer_id, epoch = words
+    def decode_request(cls, fields: list[Any], payload: memoryview) -> AddParticipantsRpc:
+        name, producer_id, epoch = fields
         return cls(name, producer_id, epoch, decode_plain(bytes(payload)))
 
 
 @dataclass(frozen=True, slots=True)
-class EndAt(OfCoordinator[Decision]):
+class EndTransactionRpc(CoordinatorRpc[Decision]):
     """Commit or abort a transaction, unless it is already decided, and return the outcome."""
 
     KIND: ClassVar[int] = 42
@@ -72,30 +72,32 @@ class EndAt(OfCoordinator[Decision]):
     producer_id: int
     epoch: int
     committed: bool
-    why: str = ""
+    reason: str = ""
 
-    def act(self, coordinator: Coordinator) -> Promise[Decision]:
-        return coordinator.deciding.end(self.name, self.producer_id, self.epoch, self.committed, self.why)
+    def execute(self, coordinator: Coordinator) -> Promise[Decision]:
+        return coordinator.transactions.end(self.name, self.producer_id, self.epoch, self.committed, self.reason)
 
     @staticmethod
-    def result(words: list[Any], payload: memoryview) -> Decision:
+    def decode_response(fields: list[Any], payload: memoryview) -> Decision:
         return Decision(*decode_plain(bytes(payload)))
 
 
 @dataclass(frozen=True, slots=True)
-class TransactionsOf(OfCoordinator[list[dict[str, Any]]]):
+class DescribeTransactionsRpc(CoordinatorRpc[list[dict[str, Any]]]):
     """Describe one transaction, or all of the coordinator's unfinished ones if `name` is empty."""
 
     KIND: ClassVar[int] = 43
-    READS: ClassVar[bool] = True
+    READ_ONLY: ClassVar[bool] = True
     name: str
 
-    def act(self, coordinator: Coordinator) -> Promise[list[dict[str, Any]]]:
-        return certain(coordinator.replica.confirmed(), lambda: coordinator.deciding.described(self.name))
+    def execute(self, coordinator: Coordinator) -> Promise[list[dict[str, Any]]]:
+        return linearizable_read(
+            coordinator.replica.read_index(), lambda: coordinator.transactions.describe(self.name)
+        )
 
 
 @dataclass(frozen=True, slots=True)
-class StageAt(WithPositions):
+class StageOffsetsRpc(OffsetsRpc):
     """Stage offsets that take effect when the transaction commits."""
 
     KIND: ClassVar[int] = 44
@@ -107,13 +109,13 @@ class StageAt(WithPositions):
     generation: int
     topic_id: int
     positions: Sequence[tuple[int, int]]
-    sought: int = ANY_SEEK
+    seek_epoch: int = ANY_SEEK
 
-    def act(self, coordinator: Coordinator) -> Promise[None]:
+    def execute(self, coordinator: Coordinator) -> Promise[None]:
         now_ms = coordinator.wall_ms()
         # The timestamp is set when the transaction ends, so a retry encodes to the same bytes.
-        commit = CommitPositions(self.subscription, self.topic_id, tuple(self.positions), 0, self.sought)
-        command = StagePositions(
+        commit = CommitOffsets(self.subscription, self.topic_id, tuple(self.positions), 0, self.seek_epoch)
+        command = StageOffsets(
             self.producer_id,
             self.epoch,
             self.until_ms,
@@ -126,14 +128,14 @@ class StageAt(WithPositions):
 
 
 @dataclass(frozen=True, slots=True)
-class ApplyInTransaction(ApplyAgain):
+class TransactionalCommandRpc(IdempotentCommandRpc):
     """Apply an idempotent partition command on behalf of a transaction."""
 
     KIND: ClassVar[int] = 45
 
 
 @dataclass(frozen=True, slots=True)
-class EndIn(Done):
+class TransactionMarkerRpc(VoidRpc):
     """Write a transaction's commit or abort marker to a participating partition or coordinator."""
 
     KIND: ClassVar[int] = 46
@@ -142,11 +144,11 @@ class EndIn(Done):
     committed: bool
     until_ms: int
 
-    def here(self, place: Place, group: int, promise: Promise[None]) -> None:
-        coordinator = place.coordinator(group)
-        whose = (self.producer_id, self.epoch, self.committed, self.until_ms)
+    def handle(self, replicas: LocalReplicas, group: int, promise: Promise[None]) -> None:
+        coordinator = replicas.coordinator(group)
+        marker = (self.producer_id, self.epoch, self.committed, self.until_ms)
         if coordinator is None:
-            post(place, group, Submit([Command.END_TRANSACTION, *whose], promise=promise), promise)
+            post(replicas, group, Submit([Command.END_TRANSACTION, *marker], promise=promise), promise)
             return
-        command = SettlePositions(*whose, coordinator.wall_ms())
-        coordinator.replica.submit(encode_transaction_command(command)).then(promise.take)
+        command = SettleOffsets(*marker, coordinator.wall_ms())
+        coordinator.replica.submit(encode_transaction_command(command)).then(promise.complete_from)

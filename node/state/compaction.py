@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from node.delivery.discard_counts import COMPACTED
 from node.structures.int_codec import pack, unpack
-from node.structures.packed_ranges import pieces_of, stretch_of
-from node.structures.ranges import Range, Ranges, edges_of, subtract, tidy
+from node.structures.packed_ranges import chunk_end_of, count_overlapping_edges
+from node.structures.ranges import Range, Ranges, edges_of, normalize, subtract
 
 if TYPE_CHECKING:
     from node.delivery.subscription import SharedSubscription
@@ -31,7 +31,7 @@ Leased = tuple[int, int, int]
 """(first offset, last offset, delivery count) of leased records."""
 
 
-class Compacted:
+class CompactionState:
     """The compaction gaps and progress of one partition."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Compacted:
         """Ascending (offset, log time in ms) pairs: the log was compacted up to that offset at that time."""
         self.tombstones = 0
         """The number of tombstones that the last pass left below `until`."""
-        self.gone_records = 0
+        self.removed_records = 0
         """The number of records in all gaps."""
         self._edges = array("q")  # first, last + 1 of each gap
 
@@ -58,7 +58,7 @@ class Compacted:
         """The offset after the last gap."""
         return self._edges[-1] if self._edges else 0
 
-    def take(self, ranges: Iterable[Range]) -> None:
+    def add_gaps(self, ranges: Iterable[Range]) -> None:
         """Add sorted, disjoint ranges of removed records."""
         fresh = edges_of(ranges)
         if not fresh:
@@ -69,35 +69,35 @@ class Compacted:
         high += high % 2
         before = edges[low:high]
         merged = _union(before, fresh)
-        self.gone_records += _size(merged) - _size(before)
+        self.removed_records += _size(merged) - _size(before)
         edges[low:high] = merged
 
-    def passed(self, until: int, stamp_ms: int, tombstones: int, ripe_ms: int) -> None:
+    def finish_pass(self, until: int, log_time_ms: int, tombstones: int, cutoff_ms: int) -> None:
         """Record a pass that compacted the log up to `until`.
 
         `cutoff_ms` is at most the time that the pass gave to `compacted_by`. Older passes are forgotten.
         """
-        del self.passes[: max(0, bisect_right(self.passes, ripe_ms, key=_stamp_of) - 1)]
+        del self.passes[: max(0, bisect_right(self.passes, cutoff_ms, key=_time_of) - 1)]
         self.until = max(self.until, until)
         self.tombstones = tombstones
         if self.passes and self.passes[-1][0] == self.until:
             return  # the pass only removed tombstones
-        self.passes.append((self.until, stamp_ms))
+        self.passes.append((self.until, log_time_ms))
         if len(self.passes) > PASSES_MAX:
             del self.passes[-2]  # its tombstones now expire with those of the next pass
 
-    def ripe(self, before_ms: int) -> int:
+    def compacted_by(self, before_ms: int) -> int:
         """Return the offset up to which the log had been compacted at `before_ms`."""
-        at = bisect_right(self.passes, before_ms, key=_stamp_of)
+        at = bisect_right(self.passes, before_ms, key=_time_of)
         return self.passes[at - 1][0] if at else 0
 
     def trim(self, start_offset: int) -> None:
         """Forget the gaps below the log's new start offset."""
         edges = self._edges
         at = bisect_right(edges, start_offset)
-        self.gone_records -= _size(edges[: at - at % 2])
+        self.removed_records -= _size(edges[: at - at % 2])
         if at % 2:
-            self.gone_records -= start_offset - edges[at - 1]
+            self.removed_records -= start_offset - edges[at - 1]
             edges[at - 1] = start_offset
         del edges[: at - at % 2]
 
@@ -111,18 +111,18 @@ class Compacted:
             found.append(last + 1)
         return Ranges(found)
 
-    def pieces(self, first: int, last: int) -> int:
+    def count_overlapping(self, first: int, last: int) -> int:
         """Count the gaps that overlap first..last."""
-        return pieces_of(self._edges, first, last)
+        return count_overlapping_edges(self._edges, first, last)
 
-    def stretch(self, first: int, gaps: int) -> int:
+    def chunk_end(self, first: int, gaps: int) -> int:
         """Return the exclusive end of a range that starts at `first` and has at most `gaps` gaps."""
-        return stretch_of(self._edges, first, gaps)
+        return chunk_end_of(self._edges, first, gaps)
 
     def live(self, first: int, last: int, held: Iterable[Range]) -> Ranges:
         """Return the ranges of first..last that storage must retain: those outside gaps, plus the `held` ones."""
         kept, found, at = self.kept(first, last)._edges, array("q"), 0
-        for low, high in tidy(each for each in held if self.pieces(*each)):
+        for low, high in normalize(each for each in held if self.count_overlapping(*each)):
             begin = bisect_left(kept, low, at)
             end = bisect_right(kept, high + 1, begin)
             found += kept[at:begin]
@@ -133,18 +133,18 @@ class Compacted:
             at = end
         return Ranges(found + kept[at:])
 
-    def pass_over(self, runs: list[Leased], stamp_ms: int, shared: SharedSubscription) -> list[Leased]:
+    def skip_gaps(self, runs: list[Leased], log_time_ms: int, shared: SharedSubscription) -> list[Leased]:
         """Drop compacted records from a new lease, and return the remaining runs."""
-        left: list[Leased] = []
+        remaining: list[Leased] = []
         for first, last, deliveries in runs:
             kept = self.kept(first, last)
-            left.extend((*each, deliveries) for each in kept)
+            remaining.extend((*each, deliveries) for each in kept)
             for low, high in subtract([(first, last)], kept):
-                shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, high, low, leased=True)
+                shared.dropped_now[COMPACTED] += shared.drop(log_time_ms, high, low, leased=True)
         at = bisect_right(self._edges, shared.window.end)
         if at % 2:  # the window ends inside a gap: skip the whole gap now instead of leasing it piece by piece
-            shared.dropped_now[COMPACTED] += shared.drop(stamp_ms, self._edges[at] - 1, shared.window.end)
-        return left
+            shared.dropped_now[COMPACTED] += shared.drop(log_time_ms, self._edges[at] - 1, shared.window.end)
+        return remaining
 
     def snapshot(self) -> list[Any]:
         """Encode the state canonically. The list is empty if nothing was compacted."""
@@ -153,27 +153,27 @@ class Compacted:
         return [self.until, self.tombstones, [list(each) for each in self.passes], pack(self._edges)]
 
     @classmethod
-    def restored(cls, snapshot: Sequence[Any]) -> Compacted:
+    def restored(cls, snapshot: Sequence[Any]) -> CompactionState:
         compacted = cls()
         if snapshot:
             compacted.until, compacted.tombstones, passes, edges = snapshot
-            compacted.passes = [(until, stamp_ms) for until, stamp_ms in passes]
+            compacted.passes = [(until, log_time_ms) for until, log_time_ms in passes]
             compacted._edges = unpack(edges)
-            compacted.gone_records = _size(compacted._edges)
+            compacted.removed_records = _size(compacted._edges)
         return compacted
 
 
-def packed(ranges: Iterable[Range]) -> bytes:
+def pack_ranges(ranges: Iterable[Range]) -> bytes:
     """Encode ranges for a COMPACT command."""
     return pack(array("q", edges_of(ranges)))
 
 
-def unpacked(ranges: bytes) -> Ranges:
+def unpack_ranges(ranges: bytes) -> Ranges:
     """Decode the ranges of a COMPACT command."""
     return Ranges(unpack(ranges))
 
 
-def _stamp_of(one: tuple[int, int]) -> int:
+def _time_of(one: tuple[int, int]) -> int:
     return one[1]
 
 
@@ -185,9 +185,9 @@ def _union(one: Sequence[int], other: Sequence[int]) -> array[int]:
     """Return the union of two range sets, all given as edges."""
     found = array("q")
     ranges = [*zip(one[::2], one[1::2], strict=True), *zip(other[::2], other[1::2], strict=True)]
-    for first, behind in sorted(ranges):
+    for first, stop in sorted(ranges):
         if found and first <= found[-1]:
-            found[-1] = max(found[-1], behind)
+            found[-1] = max(found[-1], stop)
         else:
-            found.extend((first, behind))
+            found.extend((first, stop))
     return found

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 import trio
 
-from node.delivery.record_state import OVERFLOW, REASONS, GivenUp, RecordState
-from node.records.cache import RecordSource
+from node.delivery.record_state import OVERFLOW, REASONS, DeadLetterRange, RecordState
+from node.records.cache import RecordCache
 from plait.wire.batch import BatchBuilder, Record, RecordRun, iterate_run, positions
 from plait.wire.checks import TIMESTAMP_MS_MAX
 from plait.wire.dead_letters import SUBSCRIPTION, Death, died, unseen_deaths
@@ -44,18 +44,18 @@ SEQUENCES = 1 << 31
 """Sequence numbers wrap around at this value (KIP-98)."""
 
 
-class Waiting(NamedTuple):
+class OutboxEntry(NamedTuple):
     """Consecutive records that were dead-lettered together."""
 
     first: int
     last: int
-    why: int
+    reason: int
     """A key of `record_state.REASONS`."""
-    stamp_ms: int
+    log_time_ms: int
     """When the records were dead-lettered."""
 
 
-class Direction(NamedTuple):
+class DeadLetterTarget(NamedTuple):
     """The queue that receives an outbox's dead letters."""
 
     queue: str
@@ -68,7 +68,7 @@ class Direction(NamedTuple):
     """The catalogue version that this target and the replicated rules come from."""
 
 
-NOWHERE = Direction("", 0)
+NO_TARGET = DeadLetterTarget("", 0)
 
 
 class Outbox:
@@ -77,51 +77,51 @@ class Outbox:
     def __init__(self) -> None:
         self.epoch = 0  # incremented when records that may have been sent are dropped
         self.moved = 0  # records moved in this epoch
-        self.direction = NOWHERE
+        self.target = NO_TARGET
         self.records = 0  # total records in `_waiting`
-        self._waiting: deque[Waiting] = deque()  # in dead-lettering order; the first entry never grows
+        self._waiting: deque[OutboxEntry] = deque()  # in dead-lettering order; the first entry never grows
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
-    def add(self, given_up: Iterable[GivenUp], stamp_ms: int) -> None:
+    def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int) -> None:
         """Append dead-lettered ranges, merging adjacent ones except into the first entry."""
         waiting = self._waiting
-        for first, last, why in given_up:
+        for first, last, reason in dead_letters:
             self.records += last - first + 1
-            if len(waiting) > 1 and waiting[-1][1:] == (first - 1, why, stamp_ms):
+            if len(waiting) > 1 and waiting[-1][1:] == (first - 1, reason, log_time_ms):
                 first = waiting.pop().first
-            waiting.append(Waiting(first, last, why, stamp_ms))
+            waiting.append(OutboxEntry(first, last, reason, log_time_ms))
 
-    def direct(self, queue: str, version: int = 0) -> None:
+    def set_target(self, queue: str, version: int = 0) -> None:
         """Send pending and future dead letters to `queue`. With an empty name, the caller must discard them."""
-        before = self.direction
+        before = self.target
         if queue and queue == before.queue:
-            self.direction = before._replace(version=version)
+            self.target = before._replace(version=version)
             return
         # The first recorded target keeps the producer id, since it may already have received batches.
-        self.direction = Direction(queue, before.number + (1 if before.queue or not queue else 0), version)
+        self.target = DeadLetterTarget(queue, before.number + (1 if before.queue or not queue else 0), version)
 
-    def take(self) -> Range:
+    def pop(self) -> Range:
         """Remove and return the first range without moving it."""
         first, last, _, _ = self._waiting.popleft()
         self.records -= last - first + 1
         return first, last
 
-    def first_offset(self, otherwise: int) -> int:
+    def first_offset(self, default: int) -> int:
         """Return the lowest pending offset, or `default` if the outbox is empty."""
-        return min((each.first for each in self._waiting), default=otherwise)
+        return min((each.first for each in self._waiting), default=default)
 
     def ranges(self) -> Iterator[Range]:
         """Iterate over the pending ranges in dead-lettering order."""
         return ((each.first, each.last) for each in self._waiting)
 
-    def head(self) -> Waiting:
+    def head(self) -> OutboxEntry:
         """Return the next records to move, at most MOVE_RECORDS. The result is stable until `complete`."""
         head = self._waiting[0]
         return head._replace(last=min(head.last, head.first + MOVE_RECORDS - 1))
 
-    def done(self, first: int, last: int, *, sent: bool = True) -> bool:
+    def complete(self, first: int, last: int, *, sent: bool = True) -> bool:
         """Remove records that were moved, or that were discarded without being `sent`.
 
         Returns False and changes nothing unless the outbox starts with them.
@@ -135,39 +135,41 @@ class Outbox:
         self.records -= last - first + 1
         return True
 
-    def lose(self, before: int) -> None:
+    def drop_before(self, before: int) -> None:
         """Drop the pending records below offset `before`.
 
         The head may already have been sent as one batch, so it is dropped or kept whole.
         """
         if not self._waiting:
             return
-        whole, keeps_head = list(self._waiting), self.head().last >= before
+        entries, keeps_head = list(self._waiting), self.head().last >= before
         if not keeps_head:  # the target must not mistake the next batch for a retry of the head
             self.epoch, self.moved = (self.epoch + 1) % EPOCHS, 0
-        cut = (each._replace(first=max(each.first, before)) for each in whole[keeps_head:] if each.last >= before)
-        self._waiting = deque([*whole[:keeps_head], *cut])
+        cut = (
+            each._replace(first=max(each.first, before)) for each in entries[keeps_head:] if each.last >= before
+        )
+        self._waiting = deque([*entries[:keeps_head], *cut])
         self.records = sum(each.last - each.first + 1 for each in self._waiting)
 
-    def take_back(self, most: int, *, head: bool) -> list[Range]:
+    def cancel(self, limit: int, *, head: bool) -> list[Range]:
         """Remove and return up to `limit` records from the tail, newest first.
 
         The head may already have been sent, so it stays unless `head` is set.
         """
-        back: list[Range] = []
-        while most > 0 and self._waiting:
+        cancelled: list[Range] = []
+        while limit > 0 and self._waiting:
             last = self._waiting.pop()
-            first = max(last.first, last.last - most + 1)
+            first = max(last.first, last.last - limit + 1)
             if not self._waiting and not head:
                 first = max(first, last.first + MOVE_RECORDS)
             if last.first < first:
                 self._waiting.append(last._replace(last=min(last.last, first - 1)))
             if first > last.last:
                 break
-            back.append((first, last.last))
+            cancelled.append((first, last.last))
             self.records -= last.last - first + 1
-            most -= last.last - first + 1
-        return back
+            limit -= last.last - first + 1
+        return cancelled
 
     def snapshot(self) -> list[Any]:
         return [self.moved, [list(each) for each in self._waiting], *([self.epoch] if self.epoch else ())]
@@ -179,13 +181,13 @@ class Outbox:
         outbox.moved, waiting, *epoch = snapshot
         outbox.epoch = epoch[0] if epoch else 0
         for first, last, *rest in waiting:
-            outbox._waiting.append(Waiting(first, last, *(rest or (OVERFLOW, 0))))
+            outbox._waiting.append(OutboxEntry(first, last, *(rest or (OVERFLOW, 0))))
             outbox.records += last - first + 1
         return outbox
 
 
 @dataclass(frozen=True, slots=True)
-class Letter:
+class DeadLetterSource:
     """Where a batch of dead letters comes from."""
 
     queue: str
@@ -194,17 +196,17 @@ class Letter:
     """For a topic, the subscription that dead-lettered the records."""
 
 
-History = Callable[[int], RecordState]
+StateLookup = Callable[[int], RecordState]
 """Returns the delivery state of the pending dead letter at an offset."""
 Headers = Sequence[tuple[str, bytes | None]]
 
 
-def kept(record: Record) -> Headers:
+def kept_headers(record: Record) -> Headers:
     """Return the headers that a moved record keeps. Of the delivery options, only priority and group remain."""
-    return [header for header in record.headers if header[0] not in ONCE and _means_something(header)]
+    return [header for header in record.headers if header[0] not in ONCE and _is_valid_header(header)]
 
 
-def _means_something(header: tuple[str, bytes | None]) -> bool:
+def _is_valid_header(header: tuple[str, bytes | None]) -> bool:
     """Return whether a queue accepts the header. Topics store any header, and a refusal would block the outbox."""
     try:
         read_delivery([header])
@@ -213,9 +215,9 @@ def _means_something(header: tuple[str, bytes | None]) -> bool:
     return True
 
 
-def producer_of(group: int, direction: Direction) -> int:
+def producer_of(group: int, target: DeadLetterTarget) -> int:
     """Return the producer id that a Raft group's outbox uses for its current target."""
-    redirected = REDIRECTED + (direction.number << GROUP_BITS) if direction.number else 0
+    redirected = REDIRECTED + (target.number << GROUP_BITS) if target.number else 0
     return OUTBOX_PRODUCERS + redirected + group
 
 
@@ -225,31 +227,36 @@ def is_outbox_of_queue(producer_id: int) -> bool:
     return producer_id >= OUTBOX_PRODUCERS and (number == 0 or bool(producer_id & REDIRECTED))
 
 
-async def pack(source: RecordSource, outbox: Outbox, letter: Letter, history: History) -> tuple[bytes, Range]:
+async def pack_dead_letters(
+    source: RecordCache, outbox: Outbox, origin: DeadLetterSource, state_of: StateLookup
+) -> tuple[bytes, Range]:
     """Build the next batch for the dead-letter queue, and return it with the offsets it covers.
 
     The batch is empty if the records are in a dead-letter cycle: they were already dead-lettered from the target,
     and no consumer has received them since. Raises StorageDamaged.
     """
-    head, target = outbox.head(), outbox.direction.queue
+    head, target = outbox.head(), outbox.target.queue
 
-    def postmarked(record: Record) -> Headers | None:
-        state = history(record.offset)
-        why, times = REASONS[head.why], (head.stamp_ms, state.first_delivery_ms if state.deliveries else 0)
-        death = Death(why, letter.queue, record.offset, state.deliveries, *times)
-        was_seen = state.deliveries > 0 or letter.subscription  # only consumers dead-letter a topic's records
+    def dead_letter_headers(record: Record) -> Headers | None:
+        state = state_of(record.offset)
+        reason, times = (
+            REASONS[head.reason],
+            (head.log_time_ms, state.first_delivery_ms if state.deliveries else 0),
+        )
+        event = Death(reason, origin.queue, record.offset, state.deliveries, *times)
+        was_seen = state.deliveries > 0 or origin.subscription  # only consumers dead-letter a topic's records
         came_unseen = not was_seen and is_outbox_of_queue(source.producer_id(record.offset))
         unseen = unseen_deaths(record.headers) if came_unseen else []
-        if not was_seen and target in (death.queue, *(each.queue for each in unseen)):
+        if not was_seen and target in (event.queue, *(each.queue for each in unseen)):
             return None
-        headers = died(kept(record), death, len(unseen))
-        return [*headers, (SUBSCRIPTION, letter.subscription.encode())] if letter.subscription else headers
+        headers = died(kept_headers(record), event, len(unseen))
+        return [*headers, (SUBSCRIPTION, origin.subscription.encode())] if origin.subscription else headers
 
-    return await pack_head(source, outbox, producer_of(letter.group, outbox.direction), postmarked)
+    return await pack_head(source, outbox, producer_of(origin.group, outbox.target), dead_letter_headers)
 
 
 async def pack_head(
-    source: RecordSource, outbox: Outbox, producer_id: int, headers: Callable[[Record], Headers | None]
+    source: RecordCache, outbox: Outbox, producer_id: int, headers: Callable[[Record], Headers | None]
 ) -> tuple[bytes, Range]:
     """Build the outbox producer's next batch, and return it with the offsets it covers.
 
@@ -259,21 +266,21 @@ async def pack_head(
     """
     head = outbox.head()
     first = head.first
-    goes = True
+    sending = True
     builder = BatchBuilder(
         producer_id=producer_id, producer_epoch=outbox.epoch, base_sequence=outbox.moved % SEQUENCES
     )
     while first <= head.last and builder.size_bytes < MOVE_BYTES:
-        records, following = _at_hand(source, first, head.last)
+        records, following = _cached_records(source, first, head.last)
         for record in records:
-            told = headers(record)
+            new_headers = headers(record)
             if first == head.first:
-                goes = told is not None
-            elif goes is (told is None):
-                return builder.build() if goes else b"", (head.first, first - 1)
-            if told is not None:
-                builder.append(record.value, record.key, told, timestamp_ms=record.timestamp_ms)
-                if len(told) >= YIELD_HEADERS_MIN:
+                sending = new_headers is not None
+            elif sending is (new_headers is None):
+                return builder.build() if sending else b"", (head.first, first - 1)
+            if new_headers is not None:
+                builder.append(record.value, record.key, new_headers, timestamp_ms=record.timestamp_ms)
+                if len(new_headers) >= YIELD_HEADERS_MIN:
                     await trio.lowlevel.checkpoint()
             first = record.offset + 1
             if builder.size_bytes >= MOVE_BYTES:
@@ -281,28 +288,28 @@ async def pack_head(
         else:
             if following <= head.last:
                 await source.load(following)
-    return builder.build() if goes else b"", (head.first, first - 1)
+    return builder.build() if sending else b"", (head.first, first - 1)
 
 
-def _at_hand(source: RecordSource, first: int, last: int) -> tuple[Iterable[Record], int]:
+def _cached_records(source: RecordCache, first: int, last: int) -> tuple[Iterable[Record], int]:
     """Return the cached records and the first uncached offset. An undecodable batch gives empty records."""
     try:
         runs, following = source.runs(first, last)
     except BatchInvalid:
         following = min(last, source.end_of(first)) + 1
         return (Record(offset, -1, None, b"") for offset in range(first, following)), following
-    return chain.from_iterable(map(_legible, runs)), following
+    return chain.from_iterable(map(_repaired_records, runs)), following
 
 
-def _legible(run: RecordRun) -> Iterator[Record]:
+def _repaired_records(run: RecordRun) -> Iterator[Record]:
     """Yield a run's records, repairing any that cannot be re-encoded.
 
     Older brokers stored batches unchecked, and one malformed record must not block the outbox.
     """
     at = positions(run.body)
-    for place in range(run.count):
-        piece = memoryview(run.body)[at[place] : at[place + 1]]
-        delta = run.first_delta + place
+    for index in range(run.count):
+        piece = memoryview(run.body)[at[index] : at[index + 1]]
+        delta = run.first_delta + index
         one = RecordRun(run.base_offset, run.base_timestamp_ms, run.append_time, delta, 1, piece)
         try:
             (record,) = iterate_run(one)

@@ -10,10 +10,10 @@ from replication.machine.snapshot_rows import pack_rows, unpack_rows
 
 DEDUP_IDS_MAX = 500_000
 """Maximum ids per partition. Publishes with further ids are refused until old ones expire."""
-FORGOTTEN_IDS = 10
+EXPIRE_IDS_MAX = 10
 """Maximum ids expired per new id. This bounds the work after a pause in which all ids have expired."""
 
-Known = tuple[str, int, int]
+DedupEntry = tuple[str, int, int]
 """(deduplication id, offset, expiry in log time)."""
 
 
@@ -21,48 +21,48 @@ class DedupTable:
     """The replicated deduplication ids of one partition."""
 
     def __init__(self) -> None:
-        self._known: dict[str, Known] = {}  # in insertion order
+        self._entries: dict[str, DedupEntry] = {}  # in insertion order
         # The same order, including superseded entries. The dict cannot serve as the FIFO, because finding its
         # first item gets slower as items are deleted from the front.
-        self._order: deque[Known] = deque()
+        self._order: deque[DedupEntry] = deque()
 
     def __len__(self) -> int:
-        return len(self._known)
+        return len(self._entries)
 
-    def is_full(self, stamp_ms: int) -> bool:
+    def is_full(self, log_time_ms: int) -> bool:
         """Return whether the table is at its limit and its oldest id has not expired."""
-        return len(self._known) >= DEDUP_IDS_MAX and self._order[0][2] > stamp_ms
+        return len(self._entries) >= DEDUP_IDS_MAX and self._order[0][2] > log_time_ms
 
-    def record(self, name: str, offset: int, stamp_ms: int, until_ms: int) -> int | None:
+    def record(self, dedup_id: str, offset: int, log_time_ms: int, until_ms: int) -> int | None:
         """Remember a stored record's id. Return the original's offset for a duplicate, otherwise None."""
-        self.forget(stamp_ms)
-        known = self._known.get(name)
-        if known is not None and known[2] > stamp_ms:
-            return known[1]
-        self._known.pop(name, None)
-        self._known[name] = known = name, offset, until_ms
-        self._order.append(known)
+        self.expire(log_time_ms)
+        entry = self._entries.get(dedup_id)
+        if entry is not None and entry[2] > log_time_ms:
+            return entry[1]
+        self._entries.pop(dedup_id, None)
+        self._entries[dedup_id] = entry = dedup_id, offset, until_ms
+        self._order.append(entry)
         return None
 
-    def forget(self, stamp_ms: int) -> None:
+    def expire(self, log_time_ms: int) -> None:
         """Remove a few expired ids, oldest first, stopping at the first unexpired one."""
-        left, order = FORGOTTEN_IDS, self._order
-        while left and order and order[0][2] <= stamp_ms:
-            known = order.popleft()
-            if self._known.get(known[0]) is known:  # otherwise the id has been reused
-                del self._known[known[0]]
-                left -= 1
+        remaining, order = EXPIRE_IDS_MAX, self._order
+        while remaining and order and order[0][2] <= log_time_ms:
+            entry = order.popleft()
+            if self._entries.get(entry[0]) is entry:  # otherwise the id has been reused
+                del self._entries[entry[0]]
+                remaining -= 1
 
     def snapshot(self) -> Steps[list[bytes]]:
         """Encode the current (id, offset, expiry) rows in insertion order, in steps."""
-        return pack_rows(list(self._known.values()))
+        return pack_rows(list(self._entries.values()))
 
     @classmethod
     def restored(cls, snapshot: Iterable[bytes]) -> Steps[DedupTable]:
         table = cls()
-        for number, (name, offset, until_ms) in enumerate(unpack_rows(snapshot)):
-            table._known[name] = known = name, offset, until_ms
-            table._order.append(known)
+        for number, (dedup_id, offset, until_ms) in enumerate(unpack_rows(snapshot)):
+            table._entries[dedup_id] = entry = dedup_id, offset, until_ms
+            table._order.append(entry)
             if number % STEP_ITEMS == 0:
                 yield
         return table

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 
 from replication.machine.interface import NewerVersion
 
-ORIGIN_WINDOW = 256
+FORWARD_WINDOW = 256
 """How many of a sender's latest request numbers a partition remembers."""
-ORIGINS_MAX = 1_024
+SENDERS_MAX = 1_024
 """Maximum node incarnations remembered per partition. The least recently active is evicted first."""
-ORIGIN_QUIET_MS_MAX = 3_600_000
+SENDER_IDLE_MS_MAX = 3_600_000
 """How long an idle incarnation is remembered. No request stays in flight this long."""
 NODE_BITS = 32
 """The low bits of an incarnation that hold the node's start count. The node id is above them."""
@@ -28,9 +28,9 @@ NODE_BITS = 32
 SNAPSHOT_FORMAT = 1
 """First element of a snapshot."""
 
-Origin = tuple[int, int]
+ForwardId = tuple[int, int]
 """(incarnation, request number)."""
-NO_ORIGIN: Origin = (0, 0)
+NO_FORWARD_ID: ForwardId = (0, 0)
 """The forward id of a publish that will not be retried."""
 
 
@@ -45,7 +45,7 @@ class Stored(NamedTuple):
     """The result of a forwarded publish that was applied."""
 
     base_offset: int
-    stamp_ms: int
+    log_time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,50 +57,50 @@ FORGOTTEN = Forgotten()
 
 
 @dataclass(slots=True)
-class _Life:
+class _Sender:
     """The recent requests of one node incarnation."""
 
     highest: int = 0
-    last_stamp_ms: int = 0
+    last_active_ms: int = 0
     results: dict[int, Stored] = field(default_factory=dict)
     """Results by request number, all above `highest` - FORWARD_WINDOW."""
 
 
-class OriginTable:
+class ForwardDedupTable:
     """One partition's replicated results of forwarded publishes. Only `record` changes the table."""
 
     def __init__(self) -> None:
-        self._lives: OrderedDict[int, _Life] = OrderedDict()  # least recently active first
+        self._senders: OrderedDict[int, _Sender] = OrderedDict()  # least recently active first
 
     def __len__(self) -> int:
-        return len(self._lives)
+        return len(self._senders)
 
-    def find(self, origin: Origin) -> Stored | Forgotten | None:
+    def find(self, forward_id: ForwardId) -> Stored | Forgotten | None:
         """Return a request's outcome, or None if it was not applied."""
-        incarnation, request = origin
-        life = self._lives.get(incarnation)
-        if life is None:
+        incarnation, request = forward_id
+        sender = self._senders.get(incarnation)
+        if sender is None:
             return None
-        if request <= life.highest - ORIGIN_WINDOW:
+        if request <= sender.highest - FORWARD_WINDOW:
             return FORGOTTEN
-        return life.results.get(request)
+        return sender.results.get(request)
 
-    def record(self, origin: Origin, base_offset: int, stamp_ms: int) -> None:
+    def record(self, forward_id: ForwardId, base_offset: int, log_time_ms: int) -> None:
         """Remember the result of a forwarded publish."""
-        incarnation, request = origin
-        life = self._lives.get(incarnation)
-        if life is None:
-            life = self._lives[incarnation] = _Life()
-            if len(self._lives) > ORIGINS_MAX:
-                self._lives.popitem(last=False)
+        incarnation, request = forward_id
+        sender = self._senders.get(incarnation)
+        if sender is None:
+            sender = self._senders[incarnation] = _Sender()
+            if len(self._senders) > SENDERS_MAX:
+                self._senders.popitem(last=False)
         else:
-            self._lives.move_to_end(incarnation)
-        life.last_stamp_ms = stamp_ms
-        if request > life.highest:
-            self._move_on(life, request)
-        if request > life.highest - ORIGIN_WINDOW:
-            life.results[request] = Stored(base_offset, stamp_ms)
-        self._expire(stamp_ms)
+            self._senders.move_to_end(incarnation)
+        sender.last_active_ms = log_time_ms
+        if request > sender.highest:
+            self._advance_window(sender, request)
+        if request > sender.highest - FORWARD_WINDOW:
+            sender.results[request] = Stored(base_offset, log_time_ms)
+        self._expire(log_time_ms)
 
     def snapshot(self) -> list[Any]:
         """Encode as [format, [[incarnation, highest, time, request, offset, time, ...], ...]], idlest first."""
@@ -109,41 +109,41 @@ class OriginTable:
             [
                 [
                     incarnation,
-                    life.highest,
-                    life.last_stamp_ms,
-                    *(item for request in sorted(life.results) for item in (request, *life.results[request])),
+                    sender.highest,
+                    sender.last_active_ms,
+                    *(item for request in sorted(sender.results) for item in (request, *sender.results[request])),
                 ]
-                for incarnation, life in self._lives.items()
+                for incarnation, sender in self._senders.items()
             ],
         ]
 
     @classmethod
-    def restored(cls, snapshot: Sequence[Any]) -> OriginTable:
+    def restored(cls, snapshot: Sequence[Any]) -> ForwardDedupTable:
         """Rebuild the table from a snapshot. Raises NewerVersion for an unknown format."""
-        form, lives = snapshot
-        if form != SNAPSHOT_FORMAT:
+        version, senders = snapshot
+        if version != SNAPSHOT_FORMAT:
             raise NewerVersion(
-                f"forwarded publish table has format {form}, but this version reads {SNAPSHOT_FORMAT}; "
+                f"forwarded publish table has format {version}, but this version reads {SNAPSHOT_FORMAT}; "
                 "upgrade this node"
             )
         table = cls()
-        for incarnation, highest, stamp_ms, *flat in lives:
+        for incarnation, highest, log_time_ms, *flat in senders:
             results = {
                 request: Stored(offset, when_ms)
                 for request, offset, when_ms in zip(flat[::3], flat[1::3], flat[2::3], strict=True)
             }
-            table._lives[incarnation] = _Life(highest, stamp_ms, results)
+            table._senders[incarnation] = _Sender(highest, log_time_ms, results)
         return table
 
-    def _move_on(self, life: _Life, highest: int) -> None:
+    def _advance_window(self, sender: _Sender, highest: int) -> None:
         """Advance a sender's window to `highest`, dropping the results that fall out of it."""
-        before, life.highest = life.highest, highest
-        if highest - before >= ORIGIN_WINDOW:
-            life.results.clear()
+        before, sender.highest = sender.highest, highest
+        if highest - before >= FORWARD_WINDOW:
+            sender.results.clear()
             return
-        for request in range(before - ORIGIN_WINDOW + 1, highest - ORIGIN_WINDOW + 1):
-            life.results.pop(request, None)
+        for request in range(before - FORWARD_WINDOW + 1, highest - FORWARD_WINDOW + 1):
+            sender.results.pop(request, None)
 
-    def _expire(self, stamp_ms: int) -> None:
-        while next(iter(self._lives.values())).last_stamp_ms <= stamp_ms - ORIGIN_QUIET_MS_MAX:
-            self._lives.popitem(last=False)
+    def _expire(self, log_time_ms: int) -> None:
+        while next(iter(self._senders.values())).last_active_ms <= log_time_ms - SENDER_IDLE_MS_MAX:
+            self._senders.popitem(last=False)

@@ -14,37 +14,37 @@ from typing import Any
 import cbor2
 
 from cluster.model.topic_settings import Settings, TopicSettings
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.discard_counts import DiscardCounts
 from node.delivery.record_state import UNDELIVERED, RecordState
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.records.entries import (
+    HAS_ATTRIBUTES,
     KIND_BATCH,
     KIND_COMMANDS,
     LEASE_POSITIONS,
-    SPECIALS,
     batch_of,
     counts_discards,
     decode_commands,
+    read_attributes,
     read_envelope,
-    specials_in,
 )
-from node.state.compaction import Compacted
-from node.state.dead_letter_outbox import NOWHERE, Direction, Outbox
+from node.state.compaction import CompactionState
+from node.state.dead_letter_outbox import NO_TARGET, DeadLetterTarget, Outbox
 from node.state.dedup import DedupTable
-from node.state.forward_dedup import OriginTable
+from node.state.forward_dedup import ForwardDedupTable
 from node.state.handlers.table import apply_command
 from node.state.producers import ProducerTable
-from node.state.queue_usage import Usage
+from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
-from node.state.subscriptions import NO_FILTER, Subscribed, restored_subscriptions
+from node.state.subscriptions import NO_FILTER, TopicSubscription, restored_subscriptions
 from node.state.subscriptions import QUEUE_SUBSCRIPTION as QUEUE_SUBSCRIPTION
-from node.state.time_index import Milestones
+from node.state.time_index import TimeIndex
 from node.state.transactions import Transactions
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 from plait.wire.batch import read_header
-from replication.machine.interface import Entry, NewerVersion, Range, Steps, finished, settled
+from replication.machine.interface import Entry, NewerVersion, Range, Steps, gather_steps, run_steps
 
 SNAPSHOT_VERSION = 4
 """Version 2 added forward ids, 3 deduplication ids, and 4 a map of named parts. Missing fields are read as empty.
@@ -60,42 +60,42 @@ class PartitionState:
         self.start_offset = 0  # the lowest readable offset
         self.next_offset = 0  # the offset of the next record; start_offset <= next_offset
         self.log_time_ms = 0  # the highest log time applied; never decreases
-        self.heeded_version = 0  # the catalogue version a leader needs to serve; never decreases
+        self.barrier_version = 0  # the catalogue version a leader needs to serve; never decreases
         self.producers = ProducerTable()
-        self.origins = OriginTable()
-        self.milestones = Milestones()
+        self.forward_dedup = ForwardDedupTable()
+        self.time_index = TimeIndex()
         self.outbox = Outbox()
         self.dedup = DedupTable()
         self.redrive = Redrive()
-        self.usage = Usage()
+        self.usage = QueueUsage()
         self.discards = DiscardCounts({})
-        self.compacted = Compacted()
+        self.compaction = CompactionState()
         self.shared: dict[str, SharedSubscription] = {}
-        self.subscribed: dict[str, Subscribed] = {}
+        self.topic_subscriptions: dict[str, TopicSubscription] = {}
         """For a topic, the additional state of each subscription in `shared`."""
-        self.resubscribed = False
+        self.subscriptions_changed = False
         """Set when a subscription is created, replaced or deleted. The partition clears it after reacting."""
         if is_queue:
             self.shared[QUEUE_SUBSCRIPTION] = SharedSubscription(0)
         self.transactions = Transactions(self.is_queue, self.shared, self.dedup)
 
     @property
-    def readable_next(self) -> int:
+    def last_stable_offset(self) -> int:
         """The exclusive end of what readers may see. No open transaction has records below this offset."""
-        return max(self.start_offset, self.transactions.stable(self.next_offset))
+        return max(self.start_offset, self.transactions.last_stable_offset(self.next_offset))
 
     def apply(self, entry: Entry) -> list[Any]:
         """Apply a log entry. Return [(base offset, log time)] for a batch, or one result per command."""
         if entry.kind == KIND_BATCH:
             return [self._apply_batch(entry)]
         if entry.kind == KIND_COMMANDS:
-            stamp_ms, commands = decode_commands(entry.payload)
-            stamp = self._advance(stamp_ms)
+            entry_time_ms, commands = decode_commands(entry.payload)
+            log_time_ms = self._advance_time(entry_time_ms)
             first_id = entry.index * LEASE_POSITIONS
             results = []
             for position, command in enumerate(commands):
-                results.append(apply_command(self, first_id + position, stamp, command))
-                self._after(stamp)
+                results.append(apply_command(self, first_id + position, log_time_ms, command))
+                self._after_command(log_time_ms)
             self.discards.collect(self.shared, replicated=counts_discards(entry.payload))
             return results
         raise NewerVersion(f"this version does not know log entries of kind {entry.kind}; upgrade this node")
@@ -106,27 +106,29 @@ class PartitionState:
             return []
         if self.is_queue:
             return self.shared[QUEUE_SUBSCRIPTION].live_ranges(self.next_offset)
-        if not self.compacted:
+        if not self.compaction:
             return [(self.start_offset, self.next_offset - 1)]
-        held = chain.from_iterable(each.held(self.compacted.end) for each in self.subscribed.values())
-        return self.compacted.live(self.start_offset, self.next_offset - 1, held)
+        held = chain.from_iterable(
+            each.pinned_ranges(self.compaction.end) for each in self.topic_subscriptions.values()
+        )
+        return self.compaction.live(self.start_offset, self.next_offset - 1, held)
 
     def backlog_records(self) -> int:
         """Count a queue's unsettled records, except those being moved away, or a topic's retained records."""
         if self.is_queue:
             leaving = self.outbox.records + self.redrive.waiting
             return self.shared[QUEUE_SUBSCRIPTION].backlog_records(self.next_offset) - leaving
-        return self.next_offset - self.start_offset - self.compacted.gone_records
+        return self.next_offset - self.start_offset - self.compaction.removed_records
 
-    def history(self, offset: int) -> RecordState:
+    def delivery_state(self, offset: int) -> RecordState:
         """Return the delivery state of a queue's pending dead letter."""
         runs = self.shared[QUEUE_SUBSCRIPTION].window.runs(offset, offset)
         return runs[0][2] if runs else UNDELIVERED
 
     @property
-    def specials(self) -> int:
+    def attributed_records(self) -> int:
         """The number of unsettled records with delivery attributes."""
-        return sum(shared.window.specials_records for shared in self.shared.values())
+        return sum(shared.window.attributed_records for shared in self.shared.values())
 
     def backlog_bytes(self) -> int:
         """Estimate the backlog's size from its record count and the mean record size."""
@@ -145,38 +147,40 @@ class PartitionState:
     def mean_record_bytes(self) -> int:
         """Return the mean size of the retained records, including batch headers, or 0 for an empty log."""
         records = self.next_offset - self.start_offset
-        return self.milestones.live_bytes // records if records else 0
+        return self.time_index.live_bytes // records if records else 0
 
-    def costs(self, subscription: str, first: int, last: int) -> int:
+    def cost(self, subscription: str, first: int, last: int) -> int:
         """Estimate the work of changing a subscription's records in first..last, including compaction gaps."""
         shared = self.shared.get(subscription)
-        return shared.costs(first, last) + self.compacted.pieces(first, last) if shared is not None else 1
+        return (
+            shared.cost(first, last) + self.compaction.count_overlapping(first, last) if shared is not None else 1
+        )
 
-    def cut(self, subscription: str, item: Sequence[int], most: int) -> Iterable[Sequence[int]]:
+    def split_item(self, subscription: str, item: Sequence[int], budget: int) -> Iterable[Sequence[int]]:
         """Split a lease item into items that each cost about `budget` to settle."""
         shared = self.shared.get(subscription)
         lease_id, first, last = item
-        return shared.cut(lease_id, first, last, most) if shared is not None else (item,)
+        return shared.split_item(lease_id, first, last, budget) if shared is not None else (item,)
 
-    def retention_point(self, settings: Settings, stamp_ms: int, times: int = 1) -> int:
+    def retention_point(self, settings: Settings, log_time_ms: int, factor: int = 1) -> int:
         """Return the offset below which a topic's records exceed its retention limits multiplied by `factor`.
 
         The result never passes the last stable offset, because readers have not seen later records yet.
         """
         if not isinstance(settings, TopicSettings) or settings.cleanup == "compact":
             return self.start_offset
-        limits = (limit and limit * times for limit in (settings.retention_ms, settings.retention_bytes))
-        return min(self.milestones.trim_point(stamp_ms, *limits), self.readable_next)
+        limits = (limit and limit * factor for limit in (settings.retention_ms, settings.retention_bytes))
+        return min(self.time_index.trim_point(log_time_ms, *limits), self.last_stable_offset)
 
     def retention_due_ms(self, settings: Settings) -> int | None:
         """Return the log time at which retention can next trim, or None if time alone will not trigger it."""
         if not isinstance(settings, TopicSettings) or settings.cleanup == "compact":
             return None
-        return self.milestones.trim_due_ms(settings.retention_ms, settings.retention_bytes)
+        return self.time_index.trim_due_ms(settings.retention_ms, settings.retention_bytes)
 
     def snapshot(self) -> bytes:
         """Encode the state. Equal states give equal bytes."""
-        return finished(self.frozen())
+        return run_steps(self.frozen())
 
     def frozen(self) -> Steps[bytes]:
         """Capture the current state and encode it in steps. Entries applied meanwhile do not affect the result."""
@@ -186,10 +190,10 @@ class PartitionState:
             self.next_offset,
             self.log_time_ms,
             self.producers.snapshot(),
-            self.milestones.snapshot(),
+            self.time_index.snapshot(),
             self.outbox.snapshot(),
             _named([(name, snapshot_subscription(self.shared[name])) for name in sorted(self.shared)]),
-            self.origins.snapshot(),
+            self.forward_dedup.snapshot(),
             self.dedup.snapshot(),
         ]
         return _snapshot(fields, self._parts())
@@ -197,32 +201,34 @@ class PartitionState:
     def _parts(self) -> dict[str, Any]:
         """Return the named parts of snapshot version 4. `_snapshot` omits the empty ones."""
         parts: dict[str, Any] = {
-            "compacted": self.compacted.snapshot(),
+            "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
-            "heeded": self.heeded_version,
+            "heeded": self.barrier_version,
             "lost_several": {
                 name: sorted(each.window.lost_several)
                 for name, each in sorted(self.shared.items())
                 if each.window.lost_several
             },
             "redrive": self.redrive.snapshot(),
-            "subscribed": {name: self.subscribed[name].snapshot() for name in sorted(self.subscribed)},
+            "subscribed": {
+                name: self.topic_subscriptions[name].snapshot() for name in sorted(self.topic_subscriptions)
+            },
             "transactions": self.transactions.snapshot(),
             "usage": self.usage.snapshot(),
         }
-        if self.outbox.direction != NOWHERE:
-            parts["direction"] = list(self.outbox.direction)
+        if self.outbox.target != NO_TARGET:
+            parts["direction"] = list(self.outbox.target)
         return dict(sorted(parts.items()))
 
     def restore(self, state: bytes) -> None:
         """Replace the state with a snapshot's. Raises NewerVersion for an unknown format."""
-        self.become(finished(self.restored(state)))
+        self.adopt(run_steps(self.restored(state)))
 
-    def become(self, other: PartitionState) -> list[Remains]:
+    def adopt(self, other: PartitionState) -> list[Garbage]:
         """Take over the state of `other`, which must not be used again. Return the old containers to free."""
-        remains = [each for shared in self.shared.values() for each in shared.window.remains()]
+        garbage = [each for shared in self.shared.values() for each in shared.window.take_garbage()]
         vars(self).update(vars(other))
-        return remains
+        return garbage
 
     @classmethod
     def restored(cls, snapshot: bytes) -> Steps[PartitionState]:
@@ -233,46 +239,55 @@ class PartitionState:
                 f"partition snapshot has version {version}, but this node reads up to {SNAPSHOT_VERSION}; "
                 "upgrade this node"
             )
-        is_queue, start_offset, next_offset, log_time_ms, producers, milestones, outbox, shared, *later = fields
-        older: list[Any] = [OriginTable().snapshot(), [], {}]  # defaults for fields that older versions lack
-        origins, dedup, parts = later + older[len(later) :]
+        is_queue, start_offset, next_offset, log_time_ms, producers, time_index, outbox, shared, *later = fields
+        defaults: list[Any] = [
+            ForwardDedupTable().snapshot(),
+            [],
+            {},
+        ]  # defaults for fields that older versions lack
+        forward_dedup, dedup, parts = later + defaults[len(later) :]
         state = cls(is_queue)
         state.start_offset, state.next_offset, state.log_time_ms = start_offset, next_offset, log_time_ms
-        state.origins, state.dedup = OriginTable.restored(origins), (yield from DedupTable.restored(dedup))
+        state.forward_dedup, state.dedup = (
+            ForwardDedupTable.restored(forward_dedup),
+            (yield from DedupTable.restored(dedup)),
+        )
         state.producers = yield from ProducerTable.restored(producers)
         state.outbox = Outbox.restored(outbox)
-        state.outbox.direction = Direction(*parts.get("direction", NOWHERE))
+        state.outbox.target = DeadLetterTarget(*parts.get("direction", NO_TARGET))
         state.redrive = Redrive.restored(parts.get("redrive", []))
         state.discards = DiscardCounts(parts.get("discards", {}))
-        state.heeded_version = parts.get("heeded", 0)
-        state.usage = Usage.restored(parts.get("usage", ()))
-        state.compacted = Compacted.restored(parts.get("compacted", ()))
-        state.milestones = Milestones.restored(milestones)
+        state.barrier_version = parts.get("heeded", 0)
+        state.usage = QueueUsage.restored(parts.get("usage", ()))
+        state.compaction = CompactionState.restored(parts.get("compacted", ()))
+        state.time_index = TimeIndex.restored(time_index)
         subscribed = parts.get("subscribed", {})
         for name, held in shared:
             yield
             until = subscribed[name][-1] if name in subscribed else NO_FILTER
             state.shared[name] = yield from restore_subscription(held, until)
-            state.shared[name].trail.since_ms = log_time_ms
+            state.shared[name].history.since_ms = log_time_ms
             state.shared[name].window.lost_several = set(parts.get("lost_several", {}).get(name, ()))
-        state.subscribed = restored_subscriptions(subscribed, state.shared)
+        state.topic_subscriptions = restored_subscriptions(subscribed, state.shared)
         state.transactions = Transactions(is_queue, state.shared, state.dedup)
         yield from state.transactions.restore(parts.get("transactions", []))
         return state
 
-    def _advance(self, stamp_ms: int) -> int:
+    def _advance_time(self, log_time_ms: int) -> int:
         """Advance the log time to an entry's, never backwards. A replica's own clock never affects the state."""
-        self.log_time_ms = max(self.log_time_ms, stamp_ms)
+        self.log_time_ms = max(self.log_time_ms, log_time_ms)
         for shared in self.shared.values():
-            shared.trail.now_ms = self.log_time_ms
+            shared.history.now_ms = self.log_time_ms
         return self.log_time_ms
 
     def _apply_batch(self, entry: Entry) -> tuple[int, int]:
         envelope = read_envelope(entry.payload)
-        stamp = self._advance(envelope.stamp_ms)
+        log_time_ms = self._advance_time(envelope.log_time_ms)
         batch = batch_of(entry.payload)
         header = read_header(batch)
-        assert header.base_offset == entry.mark == self.next_offset, "the batch does not start at the next offset"
+        assert header.base_offset == entry.base_offset == self.next_offset, (
+            "the batch does not start at the next offset"
+        )
         if header.producer_id >= 0:
             self.producers.record(
                 header.producer_id,
@@ -280,68 +295,70 @@ class PartitionState:
                 header.base_sequence,
                 header.count,
                 header.base_offset,
-                stamp,
+                log_time_ms,
             )
-        if envelope.origin_incarnation:
-            self.origins.record((envelope.origin_incarnation, envelope.origin_request), header.base_offset, stamp)
-        self.milestones.note(header.base_offset, header.count, len(batch), stamp, header.max_timestamp_ms)
+        if envelope.forward_incarnation:
+            self.forward_dedup.record(
+                (envelope.forward_incarnation, envelope.forward_request), header.base_offset, log_time_ms
+            )
+        self.time_index.add(header.base_offset, header.count, len(batch), log_time_ms, header.max_timestamp_ms)
         self.next_offset += header.count
         if header.is_transactional:
-            self.transactions.store(header, _placed(header.base_offset, specials_in(entry.payload)))
-            self._follow_floor()
-        elif envelope.flags & SPECIALS:
-            self._place(stamp, _placed(header.base_offset, specials_in(entry.payload)))
-        return header.base_offset, stamp
+            self.transactions.store(header, _with_offsets(header.base_offset, read_attributes(entry.payload)))
+            self._trim_settled()
+        elif envelope.flags & HAS_ATTRIBUTES:
+            self._apply_attributes(log_time_ms, _with_offsets(header.base_offset, read_attributes(entry.payload)))
+        return header.base_offset, log_time_ms
 
-    def _place(self, stamp: int, specials: Iterable[Special]) -> None:
+    def _apply_attributes(self, log_time_ms: int, attributes: Iterable[RecordAttributes]) -> None:
         """Deduplicate a new batch's records and pass their attributes to the subscriptions."""
-        for special in specials:
-            name, until_ms = special.dedup, special.dedup_until_ms
-            known = self.dedup.record(name, special.first, stamp, until_ms) if name else None
+        for attrs in attributes:
+            name, until_ms = attrs.dedup, attrs.dedup_until_ms
+            original_offset = self.dedup.record(name, attrs.first, log_time_ms, until_ms) if name else None
             for shared in self.shared.values():
-                if known is None:
-                    shared.place(stamp, special)
+                if original_offset is None:
+                    shared.add_records(log_time_ms, attrs)
                 else:
-                    shared.skip(special.first, special.last)
-        self._follow_floor()
+                    shared.skip(attrs.first, attrs.last)
+        self._trim_settled()
 
-    def _after(self, stamp: int) -> None:
+    def _after_command(self, log_time_ms: int) -> None:
         """Move a command's new dead letters to their outboxes, and advance a queue's start offset."""
         for name, shared in self.shared.items():
-            if shared.given_up_now:
-                self._outbox_of(name).add(shared.given_up_now, stamp)
-                shared.given_up_now = []
-        self._follow_floor()
+            if shared.new_dead_letters:
+                self._outbox_of(name).add(shared.new_dead_letters, log_time_ms)
+                shared.new_dead_letters = []
+        self._trim_settled()
 
     def _outbox_of(self, subscription: str) -> Outbox:
-        subscribed = self.subscribed.get(subscription)
+        subscribed = self.topic_subscriptions.get(subscription)
         return subscribed.outbox if subscribed is not None else self.outbox
 
     def trim(self, offset: int) -> None:
         """Remove a topic's records below `offset`, stopping at the first pending dead letter."""
         offset = min(offset, self.next_offset)
-        for subscribed in self.subscribed.values():
+        for subscribed in self.topic_subscriptions.values():
             offset = min(offset, subscribed.outbox.first_offset(offset))
         if offset > self.start_offset:
             self.start_offset = offset
-            self.milestones.trim(offset)
+            self.time_index.trim(offset)
             for name, shared in self.shared.items():
-                (self.subscribed.get(name) or shared).trim(offset)
+                (self.topic_subscriptions.get(name) or shared).trim(offset)
             self.transactions.trim(offset)
-            self.compacted.trim(offset)
+            self.compaction.trim(offset)
 
-    def _follow_floor(self) -> None:
+    def _trim_settled(self) -> None:
         """Move a queue's start offset to its first unsettled record."""
         if self.is_queue:
             floor = self.shared[QUEUE_SUBSCRIPTION].window.floor
             if floor > self.start_offset:
                 self.start_offset = floor
-                self.milestones.trim(floor)
+                self.time_index.trim(floor)
 
 
-def _placed(base_offset: int, specials: Iterable[Special]) -> list[Special]:
+def _with_offsets(base_offset: int, attributes: Iterable[RecordAttributes]) -> list[RecordAttributes]:
     """Convert attribute ranges from indexes within a batch to log offsets."""
-    return [Special(base_offset + each.first, base_offset + each.last, *each[2:]) for each in specials]
+    return [RecordAttributes(base_offset + each.first, base_offset + each.last, *each[2:]) for each in attributes]
 
 
 def _named(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
@@ -353,7 +370,7 @@ def _named(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
 
 def _snapshot(fields: list[Any], parts: dict[str, Any]) -> Steps[bytes]:
     """Finish the fields and parts that are encoded in steps, then serialize the snapshot."""
-    fields = yield from settled(fields)
-    values = yield from settled(parts.values())
+    fields = yield from gather_steps(fields)
+    values = yield from gather_steps(parts.values())
     parts = {name: part for name, part in zip(parts, values, strict=True) if part}
     return cbor2.dumps([SNAPSHOT_VERSION, *fields, parts] if parts else [SNAPSHOT_VERSION - 1, *fields])

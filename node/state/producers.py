@@ -20,14 +20,14 @@ from itertools import chain
 from typing import Any, Protocol
 
 from plait.wire.errors import OutcomeUnknown, ProducerFenced, SequenceOutOfOrder
-from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps, settled
-from replication.machine.snapshot_rows import PIECE_ROWS, pack_rows, unpack_rows
+from replication.machine.interface import STEP_ITEMS, NewerVersion, Steps, gather_steps
+from replication.machine.snapshot_rows import CHUNK_ROWS, pack_rows, unpack_rows
 
 REMEMBERED_BATCHES = 5
 """Batches remembered per producer: max.in.flight.requests.per.connection of an idempotent Kafka producer."""
 PRODUCERS_MAX = 10_000
 """Maximum producers remembered per partition. The least recently active is evicted first."""
-PRODUCER_QUIET_MS_MAX = 24 * 3600 * 1000
+PRODUCER_IDLE_MS_MAX = 24 * 3600 * 1000
 """How long an idle producer is remembered (Kafka's producer.id.expiration.ms)."""
 SEQUENCES = 1 << 31
 """Sequence numbers are counted modulo this: 2**31 - 1 is followed by 0."""
@@ -58,7 +58,7 @@ class InFlight:
 
 NEW = New()
 
-Remembered = tuple[int, int, int]
+RecentBatch = tuple[int, int, int]
 """(first sequence number, last sequence number, base offset) of a batch."""
 
 
@@ -85,9 +85,9 @@ class Producer:
     """The epoch and recent batches of one idempotent producer."""
 
     epoch: int
-    batches: deque[Remembered]
+    batches: deque[RecentBatch]
     """The most recent batches, newest last. Never empty."""
-    last_stamp_ms: int
+    last_active_ms: int
 
     def find(self, epoch: int, first: int, last: int) -> int | None:
         """Return the base offset of the remembered batch with this epoch and sequence range, if any."""
@@ -126,17 +126,17 @@ class ProducerTable:
         stored = producer.find(epoch, first_sequence, last_sequence(first_sequence, count))
         if stored is not None:
             return Duplicate(stored)
-        check_follows(producer_id, producer.epoch, producer.batches[-1][1], epoch, first_sequence)
+        check_sequence(producer_id, producer.epoch, producer.batches[-1][1], epoch, first_sequence)
         return NEW
 
     def record(
-        self, producer_id: int, epoch: int, first_sequence: int, count: int, base_offset: int, stamp_ms: int
+        self, producer_id: int, epoch: int, first_sequence: int, count: int, base_offset: int, log_time_ms: int
     ) -> None:
         """Remember a committed batch, and evict idle or excess producers."""
         batch = (first_sequence, last_sequence(first_sequence, count), base_offset)
         producer = self._producers.get(producer_id)
         if producer is None:
-            self._producers[producer_id] = Producer(epoch, deque((batch,), REMEMBERED_BATCHES), stamp_ms)
+            self._producers[producer_id] = Producer(epoch, deque((batch,), REMEMBERED_BATCHES), log_time_ms)
             if len(self._producers) > PRODUCERS_MAX:
                 self._producers.popitem(last=False)
         else:
@@ -144,17 +144,17 @@ class ProducerTable:
                 producer.epoch = epoch
                 producer.batches.clear()
             producer.batches.append(batch)
-            producer.last_stamp_ms = stamp_ms
+            producer.last_active_ms = log_time_ms
             self._producers.move_to_end(producer_id)
         self.last_base_offset = base_offset
-        self.expire(stamp_ms)
+        self.expire(log_time_ms)
 
-    def expire(self, stamp_ms: int) -> int:
+    def expire(self, log_time_ms: int) -> int:
         """Evict producers idle for PRODUCER_IDLE_MS_MAX, and return their number."""
         count = 0
         while self._producers:
-            quietest = next(iter(self._producers.values()))
-            if quietest.last_stamp_ms > stamp_ms - PRODUCER_QUIET_MS_MAX:
+            oldest = next(iter(self._producers.values()))
+            if oldest.last_active_ms > log_time_ms - PRODUCER_IDLE_MS_MAX:
                 break
             self._producers.popitem(last=False)
             count += 1
@@ -165,29 +165,31 @@ class ProducerTable:
 
         A row has the producer id, epoch and log time, then first sequence, last sequence and offset per batch.
         """
-        now = [(key, each.epoch, each.last_stamp_ms, tuple(each.batches)) for key, each in self._producers.items()]
-        rows = ((*whose, *chain.from_iterable(batches)) for *whose, batches in now)
-        return settled([SNAPSHOT_FORMAT if len(now) > PIECE_ROWS else 1, pack_rows(rows)])
+        now = [
+            (key, each.epoch, each.last_active_ms, tuple(each.batches)) for key, each in self._producers.items()
+        ]
+        rows = ((*fields, *chain.from_iterable(batches)) for *fields, batches in now)
+        return gather_steps([SNAPSHOT_FORMAT if len(now) > CHUNK_ROWS else 1, pack_rows(rows)])
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Steps[ProducerTable]:
         """Rebuild the table from a snapshot, in steps. Raises NewerVersion for an unknown format."""
-        form, producers = snapshot
-        if form > SNAPSHOT_FORMAT:
+        version, producers = snapshot
+        if version > SNAPSHOT_FORMAT:
             raise NewerVersion(
-                f"producer table has format {form}, but this version reads up to {SNAPSHOT_FORMAT}; upgrade "
+                f"producer table has format {version}, but this version reads up to {SNAPSHOT_FORMAT}; upgrade "
                 "this node"
             )
         table = cls()
-        for producer_id, epoch, stamp_ms, *flat in unpack_rows(producers):
+        for producer_id, epoch, log_time_ms, *flat in unpack_rows(producers):
             batches = deque(zip(flat[::3], flat[1::3], flat[2::3], strict=True), REMEMBERED_BATCHES)
-            table._producers[producer_id] = Producer(epoch, batches, stamp_ms)
+            table._producers[producer_id] = Producer(epoch, batches, log_time_ms)
             if len(table) % STEP_ITEMS == 0:
                 yield
         return table
 
 
-def check_follows(producer_id: int, known_epoch: int, known_last: int, epoch: int, first_sequence: int) -> None:
+def check_sequence(producer_id: int, known_epoch: int, known_last: int, epoch: int, first_sequence: int) -> None:
     """Check that a batch follows the producer's previous one. Raises ProducerFenced or SequenceOutOfOrder."""
     if epoch < known_epoch:
         raise ProducerFenced(
@@ -219,12 +221,12 @@ class SpeculativeProducers:
 
     def __len__(self) -> int:
         """Count the batches proposed but not yet applied."""
-        self._settle()
+        self._drop_applied()
         return len(self._order)
 
     def find(self, header: Sequenced) -> Duplicate | InFlight | None:
         """Look up a batch among the stored and proposed ones, without checking the sequence order."""
-        self._settle()
+        self._drop_applied()
         producer_id, epoch, first = header.producer_id, header.producer_epoch, header.base_sequence
         last = last_sequence(first, header.count)
         proposed = self._proposed.get(producer_id)
@@ -243,7 +245,7 @@ class SpeculativeProducers:
         proposed = self._proposed.get(producer_id)
         if proposed is not None:
             known_epoch, _, known_last = proposed[-1]
-            check_follows(producer_id, known_epoch, known_last, header.producer_epoch, header.base_sequence)
+            check_sequence(producer_id, known_epoch, known_last, header.producer_epoch, header.base_sequence)
             return NEW
         return self._table.check(producer_id, header.producer_epoch, header.base_sequence, header.count)
 
@@ -278,7 +280,7 @@ class SpeculativeProducers:
         self._proposed.clear()
         self._order.clear()
 
-    def _settle(self) -> None:
+    def _drop_applied(self) -> None:
         """Forget proposed batches that have been applied."""
         applied = self._table.last_base_offset
         while self._order and self._order[0][0] <= applied:

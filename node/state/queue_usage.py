@@ -9,20 +9,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-TAKEN = 0
+ATTACHED = 0
 """The consumer was attached."""
-IS_OVER = 1
+QUEUE_EXPIRED = 1
 """The queue is about to be deleted."""
 HAS_OTHERS = 2
 """Exclusive access was refused because the queue has other consumers."""
-HAS_ONE = 3
+HAS_EXCLUSIVE = 3
 """Another consumer has exclusive access."""
 
 
-class Usage:
+class QueueUsage:
     """The usage of one queue. Only commands change it, and all times are log times."""
 
-    __slots__ = ("consumed", "consumers", "counted_ms", "exclusive", "left", "over", "unused_ms")
+    __slots__ = ("consumed", "consumers", "counted_ms", "exclusive", "expired", "last_detached", "unused_ms")
 
     def __init__(self) -> None:
         self.consumers: dict[str, None] = {}
@@ -34,51 +34,51 @@ class Usage:
         """How long the queue has been available but unused. 0 while it is in use."""
         self.counted_ms = 0
         """The log time up to which `unused_ms` is counted."""
-        self.over = False
+        self.expired = False
         """Whether the queue must be deleted. This is never reset."""
-        self.left = ""
+        self.last_detached = ""
         """The consumer that detached last. Not replicated."""
 
-    def attend(self, stamp_ms: int, consumer: str, exclusive: bool) -> int:
+    def attach(self, log_time_ms: int, consumer: str, exclusive: bool) -> int:
         """Attach a consumer, idempotently. Return ATTACHED or the code of the refusal."""
-        if self.over:
-            return IS_OVER
+        if self.expired:
+            return QUEUE_EXPIRED
         if self.exclusive not in ("", consumer):
-            return HAS_ONE
+            return HAS_EXCLUSIVE
         if exclusive and any(other != consumer for other in self.consumers):
             return HAS_OTHERS
         self.consumers[consumer] = None
         self.consumed = True
         if exclusive:
             self.exclusive = consumer
-        self.touch(stamp_ms)
-        return TAKEN
+        self.touch(log_time_ms)
+        return ATTACHED
 
-    def leave(self, stamp_ms: int, consumer: str) -> None:
+    def detach(self, log_time_ms: int, consumer: str) -> None:
         """Detach a consumer, if it is attached."""
         if consumer in self.consumers:
             del self.consumers[consumer]
-            self.left = consumer
+            self.last_detached = consumer
             if consumer == self.exclusive:
                 self.exclusive = ""
-            self.touch(stamp_ms)
+            self.touch(log_time_ms)
 
-    def touch(self, stamp_ms: int) -> bool:
+    def touch(self, log_time_ms: int) -> bool:
         """Reset the idle time. Return False if the queue has already expired."""
-        if not self.over:
-            self.unused_ms, self.counted_ms = 0, stamp_ms
-        return not self.over
+        if not self.expired:
+            self.unused_ms, self.counted_ms = 0, log_time_ms
+        return not self.expired
 
-    def count(self, stamp_ms: int, served_ms: int, limit_ms: int) -> bool:
+    def count_idle(self, log_time_ms: int, served_ms: int, limit_ms: int) -> bool:
         """Add elapsed idle time, and return whether the queue has expired by reaching `limit_ms`.
 
         The queue has been continuously available since `served_ms`. Earlier time is not added.
         """
-        if not self.consumers and not self.over:
-            self.unused_ms += max(0, stamp_ms - max(served_ms, self.counted_ms))
-            self.counted_ms = stamp_ms
-            self.over = self.unused_ms >= limit_ms
-        return self.over
+        if not self.consumers and not self.expired:
+            self.unused_ms += max(0, log_time_ms - max(served_ms, self.counted_ms))
+            self.counted_ms = log_time_ms
+            self.expired = self.unused_ms >= limit_ms
+        return self.expired
 
     def snapshot(self) -> list[Any]:
         """Encode the state canonically. The list is empty if usage was never tracked."""
@@ -90,13 +90,13 @@ class Usage:
             self.consumed,
             self.unused_ms,
             self.counted_ms,
-            self.over,
+            self.expired,
         ]
 
     @classmethod
-    def restored(cls, snapshot: Sequence[Any]) -> Usage:
+    def restored(cls, snapshot: Sequence[Any]) -> QueueUsage:
         usage = cls()
         if snapshot:
-            consumers, usage.exclusive, usage.consumed, usage.unused_ms, usage.counted_ms, usage.over = snapshot
+            consumers, usage.exclusive, usage.consumed, usage.unused_ms, usage.counted_ms, usage.expired = snapshot
             usage.consumers = dict.fromkeys(consumers)
         return usage

@@ -13,7 +13,7 @@ from node.delivery.discard_counts import RETENTION
 from node.delivery.record_state import HELD, LEASED, UNDELIVERED, RecordState
 from node.delivery.subscription import SharedSubscription
 from node.state.dead_letter_outbox import Outbox
-from node.structures.ranges import Range, subtract, tidy
+from node.structures.ranges import Range, normalize, subtract
 from node.structures.run_map import HIGHEST_OFFSET
 
 QUEUE_SUBSCRIPTION = ""
@@ -22,33 +22,33 @@ NO_FILTER = HIGHEST_OFFSET
 """The `filtered_until` value of a subscription without a filter."""
 
 
-class Subscribed:
+class TopicSubscription:
     """The id, dead-letter outbox and filter progress of a topic's shared subscription in one partition."""
 
     __slots__ = ("outbox", "shared", "subscription_id", "trimmed_records")
 
-    def __init__(self, subscription_id: int, shared: SharedSubscription, sifted: int = NO_FILTER) -> None:
+    def __init__(self, subscription_id: int, shared: SharedSubscription, filtered_until: int = NO_FILTER) -> None:
         self.subscription_id = subscription_id
         """The id in the catalogue. A later subscription of the same name has a higher id."""
         self.shared = shared
         self.outbox = Outbox()
         self.trimmed_records = 0
         """The number of unsettled records that retention removed."""
-        if shared.window.until != sifted:
-            shared.window.until = sifted
+        if shared.window.filtered_until != filtered_until:
+            shared.window.filtered_until = filtered_until
             shared.window.offer_all()
 
     @property
-    def sifted(self) -> int:
+    def filtered_until(self) -> int:
         """The first offset not yet checked against the filter, or NO_FILTER."""
-        return self.shared.window.until
+        return self.shared.window.filtered_until
 
-    def history(self, offset: int) -> RecordState:
+    def delivery_state(self, offset: int) -> RecordState:
         """Return the delivery state of a pending dead letter."""
         runs = self.shared.window.runs(offset, offset)
         return runs[0][2] if runs else UNDELIVERED
 
-    def held(self, before: int) -> Iterator[Range]:
+    def pinned_ranges(self, before: int) -> Iterator[Range]:
         """Yield the ranges that must stay readable even if compacted.
 
         These are pending dead letters, and leased or locked records below `before`. New leases skip compacted
@@ -64,13 +64,13 @@ class Subscribed:
         records = self.shared.trim(start_offset)
         self.trimmed_records += records
         self.shared.dropped_now[RETENTION] += records
-        self.shared.window.until = max(self.shared.window.until, start_offset)
+        self.shared.window.filtered_until = max(self.shared.window.filtered_until, start_offset)
 
     def drop_dead_letters(self, before: int) -> None:
         """Drop pending dead letters below that offset, so that retention can trim their records."""
-        waiting = tidy(self.outbox.ranges())
-        self.outbox.lose(before)
-        for first, last in subtract(waiting, tidy(self.outbox.ranges())):
+        waiting = normalize(self.outbox.ranges())
+        self.outbox.drop_before(before)
+        for first, last in subtract(waiting, normalize(self.outbox.ranges())):
             # `trim` counts those that the subscription still tracks, but not those that a seek has passed.
             last = min(last, self.shared.window.end - 1)
             if first <= last:
@@ -79,18 +79,18 @@ class Subscribed:
 
     def snapshot(self) -> list[Any]:
         """Encode the state canonically, except `shared`, which is encoded separately."""
-        return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.sifted]
+        return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.filtered_until]
 
     @classmethod
-    def restored(cls, snapshot: Sequence[Any], shared: SharedSubscription) -> Subscribed:
-        subscription_id, outbox, trimmed_records, sifted = snapshot
-        found = cls(subscription_id, shared, sifted)
+    def restored(cls, snapshot: Sequence[Any], shared: SharedSubscription) -> TopicSubscription:
+        subscription_id, outbox, trimmed_records, filtered_until = snapshot
+        found = cls(subscription_id, shared, filtered_until)
         found.outbox, found.trimmed_records = Outbox.restored(outbox), trimmed_records
         return found
 
 
 def restored_subscriptions(
     snapshots: Mapping[str, Sequence[Any]], shared: Mapping[str, SharedSubscription]
-) -> dict[str, Subscribed]:
+) -> dict[str, TopicSubscription]:
     """Rebuild a topic's subscriptions from a partition snapshot."""
-    return {name: Subscribed.restored(snapshot, shared[name]) for name, snapshot in snapshots.items()}
+    return {name: TopicSubscription.restored(snapshot, shared[name]) for name, snapshot in snapshots.items()}

@@ -17,9 +17,9 @@ from typing import Any
 
 from replication.machine.interface import NewerVersion
 
-MILESTONES_MAX = 1_024
+POINTS_MAX = 1_024
 """Maximum points per partition. Each takes 32 bytes."""
-GAPS = MILESTONES_MAX // 12
+INTERVALS = POINTS_MAX // 12
 """Downsampling keeps a point if its neighbours are more than 1/INTERVALS of the log apart in bytes, time or
 offsets. This leaves at most about 6 * INTERVALS points.
 """
@@ -30,17 +30,17 @@ SNAPSHOT_FORMAT = 1
 _NO_TIME = -(1 << 63)
 
 
-class Milestones:
+class TimeIndex:
     """The sparse time index of one partition."""
 
-    __slots__ = ("_bytes", "_offsets", "_stamps", "_timestamps", "start_offset")
+    __slots__ = ("_bytes", "_log_times", "_offsets", "_timestamps", "start_offset")
 
     def __init__(self, start_offset: int = 0) -> None:
         self.start_offset = start_offset
         # Parallel, non-decreasing arrays. The first point is at or before start_offset, the last at the log end.
         self._offsets = array("q", (start_offset,))
         self._bytes = array("q", (0,))
-        self._stamps = array("q", (_NO_TIME,))
+        self._log_times = array("q", (_NO_TIME,))
         self._timestamps = array("q", (_NO_TIME,))
 
     def __len__(self) -> int:
@@ -56,14 +56,14 @@ class Milestones:
         """The estimated size of the log from `start_offset` to its end."""
         return self._bytes[-1] - self._bytes_before(self.start_offset)
 
-    def note(self, offset: int, count: int, size_bytes: int, stamp_ms: int, max_timestamp_ms: int) -> None:
+    def add(self, offset: int, count: int, size_bytes: int, log_time_ms: int, max_timestamp_ms: int) -> None:
         """Index a batch of `count` records stored at `offset`, which must be at least `next_offset`."""
         self._offsets.append(offset + count)
         self._bytes.append(self._bytes[-1] + size_bytes)
-        self._stamps.append(max(stamp_ms, self._stamps[-1]))
+        self._log_times.append(max(log_time_ms, self._log_times[-1]))
         self._timestamps.append(max(max_timestamp_ms, self._timestamps[-1]))
-        if len(self._offsets) > MILESTONES_MAX:
-            self._thin()
+        if len(self._offsets) > POINTS_MAX:
+            self._downsample()
 
     def trim_point(self, now_ms: int, retention_ms: int | None, retention_bytes: int | None) -> int:
         """Return the start offset that the retention limits allow. A limit of None does not apply.
@@ -73,7 +73,7 @@ class Milestones:
         """
         point = -1
         if retention_ms is not None:
-            point = bisect_right(self._stamps, now_ms - retention_ms) - 1
+            point = bisect_right(self._log_times, now_ms - retention_ms) - 1
         if retention_bytes is not None:
             point = max(point, bisect_right(self._bytes, self._bytes[-1] - retention_bytes) - 1)
         return max(self.start_offset, self._offsets[point] if point >= 0 else 0)
@@ -88,11 +88,11 @@ class Milestones:
             return None
         if retention_bytes is not None and self._bytes[point] <= self._bytes[-1] - retention_bytes:
             return 0
-        return None if retention_ms is None else self._stamps[point] + retention_ms
+        return None if retention_ms is None else self._log_times[point] + retention_ms
 
     def stored_by_ms(self, offset: int) -> int:
         """Return an upper bound on the log time at which the existing record at `offset` was stored."""
-        return self._stamps[min(bisect_right(self._offsets, offset), len(self._stamps) - 1)]
+        return self._log_times[min(bisect_right(self._offsets, offset), len(self._log_times) - 1)]
 
     def before_timestamp(self, timestamp_ms: int) -> int:
         """Return the offset at which to start a timestamp search. All earlier records have lower timestamps."""
@@ -104,10 +104,10 @@ class Milestones:
         if start_offset <= self.start_offset:
             return
         self.start_offset = start_offset
-        behind = bisect_right(self._offsets, start_offset) - 1  # the last point at or before the new start
-        if behind > 0:
+        point = bisect_right(self._offsets, start_offset) - 1  # the last point at or before the new start
+        if point > 0:
             for column in self._columns():
-                del column[:behind]
+                del column[:point]
         if start_offset > self._offsets[-1]:
             self._offsets[-1] = start_offset
 
@@ -116,45 +116,45 @@ class Milestones:
         return [SNAPSHOT_FORMAT, self.start_offset, *(_differences(column) for column in self._columns())]
 
     @classmethod
-    def restored(cls, snapshot: Sequence[Any]) -> Milestones:
+    def restored(cls, snapshot: Sequence[Any]) -> TimeIndex:
         """Rebuild the index from a snapshot. Raises NewerVersion for an unknown format."""
-        form, start_offset, *columns = snapshot
-        if form != SNAPSHOT_FORMAT:
+        version, start_offset, *columns = snapshot
+        if version != SNAPSHOT_FORMAT:
             raise NewerVersion(
-                f"time index has format {form}, but this version reads {SNAPSHOT_FORMAT}; upgrade this node"
+                f"time index has format {version}, but this version reads {SNAPSHOT_FORMAT}; upgrade this node"
             )
-        milestones = cls(start_offset)
-        for column, differences in zip(milestones._columns(), columns, strict=True):
+        index = cls(start_offset)
+        for column, differences in zip(index._columns(), columns, strict=True):
             del column[:]
             value = 0
             for difference in differences:
                 value += difference
                 column.append(value)
-        return milestones
+        return index
 
     def _columns(self) -> tuple[array[int], array[int], array[int], array[int]]:
-        return self._offsets, self._bytes, self._stamps, self._timestamps
+        return self._offsets, self._bytes, self._log_times, self._timestamps
 
     def _bytes_before(self, offset: int) -> int:
         """Estimate the bytes before an offset by linear interpolation between points."""
         offsets, sizes = self._offsets, self._bytes
-        behind = bisect_right(offsets, offset)
-        if behind == 0:
+        point = bisect_right(offsets, offset)
+        if point == 0:
             return sizes[0]
-        if behind == len(offsets):
+        if point == len(offsets):
             return sizes[-1]
-        span = offsets[behind] - offsets[behind - 1]
-        size = sizes[behind] - sizes[behind - 1]
-        return sizes[behind - 1] + size * (offset - offsets[behind - 1]) // span
+        span = offsets[point] - offsets[point - 1]
+        size = sizes[point] - sizes[point - 1]
+        return sizes[point - 1] + size * (offset - offsets[point - 1]) // span
 
-    def _thin(self) -> None:
+    def _downsample(self) -> None:
         """Remove each point whose neighbours are close together, keeping the first and the last."""
-        times = self._stamps
+        times = self._log_times
         times_from = times[1]  # the first point may have no time
         measures = (
-            (self._offsets, (self._offsets[-1] - self._offsets[0]) // GAPS),
-            (self._bytes, (self._bytes[-1] - self._bytes[0]) // GAPS),
-            (times, (times[-1] - times_from) // GAPS),
+            (self._offsets, (self._offsets[-1] - self._offsets[0]) // INTERVALS),
+            (self._bytes, (self._bytes[-1] - self._bytes[0]) // INTERVALS),
+            (times, (times[-1] - times_from) // INTERVALS),
         )
         keep = [0]
         for point in range(1, len(times) - 1):

@@ -9,75 +9,75 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.structures.incremental_free import Remains
-from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpacked
-from node.structures.sorted_ints import SortedNumbers
+from node.structures.incremental_free import Garbage
+from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpack_runs
+from node.structures.sorted_ints import SortedInts
 from replication.machine.interface import STEP_ITEMS, Steps
 
 OFFSET_BITS = 64
 """A queue entry packs the deadline above this many offset bits. A tuple would take three times the memory."""
 OFFSET_MASK = (1 << OFFSET_BITS) - 1
 
-Timed = tuple[int, int, int]
+DeadlineRun = tuple[int, int, int]
 """(first offset, last offset, deadline in milliseconds of log time)."""
 
 
-class Timetable:
+class DeadlineIndex:
     """Maps offsets to non-negative deadlines in milliseconds of log time."""
 
-    __slots__ = ("_order", "_times", "records")
+    __slots__ = ("_queue", "_times", "records")
 
     def __init__(self) -> None:
         self._times: RunMap[int] = RunMap()
         self.records = 0
         """The number of records with a deadline."""
-        self._order = SortedNumbers()
+        self._queue = SortedInts()
 
     def __len__(self) -> int:
         """Count the runs of equal deadlines, which determine memory use."""
         return len(self._times)
 
-    def add(self, first: int, last: int, when_ms: int) -> None:
+    def add(self, first: int, last: int, deadline_ms: int) -> None:
         """Set the deadline of records that have none."""
-        self._times.assign(first, last, when_ms)
+        self._times.assign(first, last, deadline_ms)
         self.records += last - first + 1
-        self._order.add(when_ms << OFFSET_BITS | first)
+        self._queue.add(deadline_ms << OFFSET_BITS | first)
 
     def remove(self, first: int, last: int) -> None:
         """Remove any deadlines in first..last."""
         cut = self._times.overlapping(first, last) if self.records else []
         if cut:
             self._times.assign(first, last, None)
-            for low, high, when_ms in cut:
+            for low, high, deadline_ms in cut:
                 low, high = max(low, first), min(high, last)
                 self.records -= high - low + 1
-                self._order.remove(when_ms << OFFSET_BITS | low, when_ms << OFFSET_BITS | high)
-            _, high, when_ms = cut[-1]
+                self._queue.remove(deadline_ms << OFFSET_BITS | low, deadline_ms << OFFSET_BITS | high)
+            _, high, deadline_ms = cut[-1]
             if high > last:
-                self._expect(last + 1, when_ms)
+                self._enqueue(last + 1, deadline_ms)
 
-    def hide(self, first: int, last: int) -> None:
+    def suspend(self, first: int, last: int) -> None:
         """Stop reporting first..last as due until `resume`.
 
         This also suspends the rest of the last run, unless the caller immediately resumes `last` + 1.
         """
-        for low, high, when_ms in self.within(first, last):
-            self._order.remove(when_ms << OFFSET_BITS | low, when_ms << OFFSET_BITS | high)
+        for low, high, deadline_ms in self.within(first, last):
+            self._queue.remove(deadline_ms << OFFSET_BITS | low, deadline_ms << OFFSET_BITS | high)
 
-    def forget(self, first: int, last: int) -> None:
+    def remove_suspended(self, first: int, last: int) -> None:
         """Remove the deadlines of records that are suspended."""
-        gone = self.within(first, last)
-        if gone:
+        removed = self.within(first, last)
+        if removed:
             self._times.assign(first, last, None)
-            self.records -= sum(high - low + 1 for low, high, _ in gone)
+            self.records -= sum(high - low + 1 for low, high, _ in removed)
 
-    def remains(self) -> list[Remains]:
+    def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The index is unusable afterwards."""
-        return [*self._times.remains(), *self._order.remains()]
+        return [*self._times.take_garbage(), *self._queue.take_garbage()]
 
-    def stretch(self, first: int, runs: int) -> int:
+    def chunk_end(self, first: int, runs: int) -> int:
         """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
-        return self._times.stretch(first, runs)
+        return self._times.chunk_end(first, runs)
 
     def none_from(self, last: int) -> int:
         """Return the start of the deadline-free range that ends at `last`, or `last` + 1 if there is none."""
@@ -91,34 +91,34 @@ class Timetable:
         """Return a record's deadline, if it has one."""
         return self._times.get(offset)
 
-    def within(self, first: int, last: int) -> list[Timed]:
+    def within(self, first: int, last: int) -> list[DeadlineRun]:
         """Return the runs of deadlines in offset order, clipped to first..last."""
         return self._times.within(first, last) if self.records else []
 
-    def again(self, first: int, last: int) -> None:
+    def resume(self, first: int, last: int) -> None:
         """Queue records again after `suspend` or `pop_due`."""
-        for low, _, when_ms in self.within(first, last):
-            self._expect(low, when_ms)
+        for low, _, deadline_ms in self.within(first, last):
+            self._enqueue(low, deadline_ms)
 
     def next_ms(self) -> int | None:
         """Return the earliest queued deadline, if any."""
-        first = self._order.first
+        first = self._queue.first
         return None if first is None else first >> OFFSET_BITS
 
-    def due(self, stamp_ms: int) -> Iterator[tuple[int, int]]:
+    def pop_due(self, log_time_ms: int) -> Iterator[tuple[int, int]]:
         """Dequeue and yield due runs, ordered by deadline and offset. They keep their deadline until removed.
 
         The index may change during iteration.
         """
-        while (when_ms := self.next_ms()) is not None and when_ms <= stamp_ms:
-            offset = (self._order.first or 0) & OFFSET_MASK
-            self._order.remove(when_ms << OFFSET_BITS | offset, when_ms << OFFSET_BITS | offset)
+        while (deadline_ms := self.next_ms()) is not None and deadline_ms <= log_time_ms:
+            offset = (self._queue.first or 0) & OFFSET_MASK
+            self._queue.remove(deadline_ms << OFFSET_BITS | offset, deadline_ms << OFFSET_BITS | offset)
             ((_, last, _),) = self._times.overlapping(offset, offset)
             yield offset, last
 
-    def coming(self, stamp_ms: int) -> Iterator[tuple[int, int]]:
+    def peek_due(self, log_time_ms: int) -> Iterator[tuple[int, int]]:
         """Yield due runs without dequeuing them. The index must not change during iteration."""
-        for entry in self._order.until(stamp_ms << OFFSET_BITS | OFFSET_MASK):
+        for entry in self._queue.up_to(log_time_ms << OFFSET_BITS | OFFSET_MASK):
             offset = entry & OFFSET_MASK
             ((_, last, _),) = self._times.overlapping(offset, offset)
             yield offset, last
@@ -126,28 +126,28 @@ class Timetable:
     def clear(self) -> None:
         self._times.clear()
         self.records = 0
-        self._order = SortedNumbers()
+        self._queue = SortedInts()
 
     def snapshot(self) -> Steps[bytes]:
         """Encode the current deadlines canonically, in steps."""
         return self._times.freeze().packed(int)
 
     @classmethod
-    def restored(cls, snapshot: bytes) -> Steps[Timetable]:
+    def restored(cls, snapshot: bytes) -> Steps[DeadlineIndex]:
         """Rebuild the index with no records suspended. Raises ValueError for a malformed snapshot."""
         table = cls()
-        yield from table._times.filled(unpacked(snapshot))
+        yield from table._times.fill_in_steps(unpack_runs(snapshot))
         for number, (first, last, _) in enumerate(table._times):
             table.records += last - first + 1
             if number % STEP_ITEMS == 0:
                 yield
-        table._order = yield from SortedNumbers.of(
-            when_ms << OFFSET_BITS | first for first, _, when_ms in table._times
+        table._queue = yield from SortedInts.build(
+            deadline_ms << OFFSET_BITS | first for first, _, deadline_ms in table._times
         )
         return table
 
-    def _expect(self, offset: int, when_ms: int) -> None:
-        self._order.add(when_ms << OFFSET_BITS | offset)
+    def _enqueue(self, offset: int, deadline_ms: int) -> None:
+        self._queue.add(deadline_ms << OFFSET_BITS | offset)
 
 
 assert HIGHEST_OFFSET <= OFFSET_MASK

@@ -66,13 +66,13 @@ class PackedRanges:
         low, high = bisect_right(edges, first), bisect_right(edges, last)
         return [(edges[at], edges[at + 1] - 1) for at in range(low - low % 2, high, 2)]
 
-    def pieces(self, first: int, last: int) -> int:
+    def count_overlapping(self, first: int, last: int) -> int:
         """Count the ranges that overlap first..last."""
-        return pieces_of(self._edges, first, last)
+        return count_overlapping_edges(self._edges, first, last)
 
-    def stretch(self, first: int, ranges: int) -> int:
+    def chunk_end(self, first: int, ranges: int) -> int:
         """Return the exclusive end of a span that starts at `first` and has at most `ranges` ranges."""
-        return stretch_of(self._edges, first, ranges)
+        return chunk_end_of(self._edges, first, ranges)
 
     def snapshot(self) -> bytes:
         return pack(self._edges)
@@ -84,13 +84,13 @@ class PackedRanges:
         return found
 
 
-def pieces_of(edges: array[int], first: int, last: int) -> int:
+def count_overlapping_edges(edges: array[int], first: int, last: int) -> int:
     """Count the ranges of an edge array that overlap first..last."""
     low, high = bisect_right(edges, first), bisect_right(edges, last)
     return (high + high % 2 - low + low % 2) // 2
 
 
-def stretch_of(edges: array[int], first: int, ranges: int) -> int:
+def chunk_end_of(edges: array[int], first: int, ranges: int) -> int:
     """Return the exclusive end of a span that starts at `first` and has at most `ranges` ranges of `edges`."""
     at = bisect_right(edges, first)
     at += 2 * ranges - at % 2

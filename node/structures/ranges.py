@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from typing import overload
 
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 
 Range = tuple[int, int]
 """(first offset, last offset), both inclusive."""
@@ -20,7 +20,7 @@ BLOCK_EDGES_MAX = 1_024
 """Maximum edges in one block of a `RangeSet`. A larger block is split into blocks of half this size."""
 
 
-def tidy(ranges: Iterable[Range]) -> list[Range]:
+def normalize(ranges: Iterable[Range]) -> list[Range]:
     """Sort arbitrary ranges, merge those that touch or overlap, and drop empty ones."""
     result: list[Range] = []
     for first, last in sorted(ranges):
@@ -178,14 +178,14 @@ class RangeSet:
         edges = self._blocks[block]
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
-        fresh = last - first + 1 - _covered(edges, low, high, first, last)
+        added = last - first + 1 - _covered(edges, low, high, first, last)
         edge: list[int] = [] if low % 2 else [first]
         if high % 2 == 0:
             edge.append(last + 1)
         edges[low:high] = edge
-        self._count += fresh
+        self._count += added
         self._changed(block)
-        return fresh
+        return added
 
     def remove(self, first: int, last: int) -> int:
         """Remove a range, and return the number of offsets removed."""
@@ -195,22 +195,22 @@ class RangeSet:
         edges = self._blocks[block]
         low = bisect_left(edges, first)
         high = bisect_right(edges, last + 1, low)
-        gone = _covered(edges, low, high, first, last)
-        if gone:
+        removed = _covered(edges, low, high, first, last)
+        if removed:
             edge: list[int] = [first] if low % 2 else []
             if high % 2:
                 edge.append(last + 1)
             edges[low:high] = edge
-            self._count -= gone
+            self._count -= removed
             self._changed(block)
-        return gone
+        return removed
 
-    def _block_of(self, first: int, behind: int) -> int:
+    def _block_of(self, first: int, stop: int) -> int:
         """Return the index of the block with all ranges that touch [first, stop), merging blocks if needed."""
         starts = self._starts
         block = bisect_right(starts, first) - 1
-        if block + 1 < len(starts) and starts[block + 1] <= behind:
-            end = bisect_right(starts, behind)
+        if block + 1 < len(starts) and starts[block + 1] <= stop:
+            end = bisect_right(starts, stop)
             self._blocks[block:end] = [[edge for edges in self._blocks[block:end] for edge in edges]]
             del starts[block + 1 : end]
         return block
@@ -228,7 +228,7 @@ class RangeSet:
         elif block:
             self._starts[block] = edges[0]
 
-    def remains(self) -> list[Remains]:
+    def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The set is unusable afterwards."""
         return [self._blocks, self._starts]
 
@@ -282,14 +282,14 @@ class RangeSet:
             edges = self._blocks[0]
             at, end = 0, min(len(edges), 2 * (ranges_max - len(taken)))
             while limit > 0 and at < end:
-                first, behind = edges[at], edges[at + 1]
-                if behind - first > limit:
-                    edges[at] = behind = first + limit
+                first, stop = edges[at], edges[at + 1]
+                if stop - first > limit:
+                    edges[at] = stop = first + limit
                 else:
                     at += 2
-                taken.append((first, behind - 1))
-                limit -= behind - first
-                self._count -= behind - first
+                taken.append((first, stop - 1))
+                limit -= stop - first
+                self._count -= stop - first
             del edges[:at]
             self._changed(0)
         return taken

@@ -10,17 +10,17 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
-HELD_MAX = 1_024
+BUFFERED_MAX = 1_024
 """Maximum messages buffered while an earlier one is missing. This exceeds a sender's in-flight limit."""
 
 StreamNumber = tuple[int, int]
 """(the sender's incarnation, its stream counter)."""
 
 
-class Stream(Generic[T]):
+class ReorderBuffer(Generic[T]):
     """Reorders the latest stream from one sender to one receiver."""
 
-    __slots__ = ("_held", "broken", "next", "number")
+    __slots__ = ("_buffered", "broken", "next", "number")
 
     def __init__(self) -> None:
         self.number: StreamNumber = (0, 0)
@@ -28,31 +28,31 @@ class Stream(Generic[T]):
         """The sequence number of the next message to release."""
         self.broken = False
         """Whether a message was refused, in which case all later ones are refused too."""
-        self._held: dict[int, T] = {}
+        self._buffered: dict[int, T] = {}
 
     def begin(self, number: StreamNumber) -> list[T]:
         """Switch to stream `number` if it is newer, and return the messages left over from the old stream."""
         if number <= self.number:
             return []
-        left, self._held = list(self._held.values()), {}
+        leftover, self._buffered = list(self._buffered.values()), {}
         self.number, self.next, self.broken = number, 0, False
-        return left
+        return leftover
 
-    def accepts(self, number: StreamNumber, place: int) -> bool:
+    def accepts(self, number: StreamNumber, sequence: int) -> bool:
         """Return whether a message belongs to the current, unbroken stream and fits in the buffer."""
-        return number == self.number and not self.broken and self.next <= place < self.next + HELD_MAX
+        return number == self.number and not self.broken and self.next <= sequence < self.next + BUFFERED_MAX
 
-    def take(self, place: int, piece: T) -> list[T]:
+    def push(self, sequence: int, message: T) -> list[T]:
         """Buffer an accepted message, and return the messages that are now in order."""
-        self._held[place] = piece
+        self._buffered[sequence] = message
         ready: list[T] = []
-        while self.next in self._held:
-            ready.append(self._held.pop(self.next))
+        while self.next in self._buffered:
+            ready.append(self._buffered.pop(self.next))
             self.next += 1
         return ready
 
-    def end(self) -> list[T]:
+    def abort(self) -> list[T]:
         """Mark the stream as broken, and return the buffered messages for the caller to refuse."""
         self.broken = True
-        left, self._held = list(self._held.values()), {}
-        return left
+        leftover, self._buffered = list(self._buffered.values()), {}
+        return leftover

@@ -18,9 +18,9 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import sub
 from typing import Generic, TypeVar, cast
 
-from node.structures.incremental_free import Remains
+from node.structures.incremental_free import Garbage
 from node.structures.int_codec import pack, unpack
-from replication.machine.interface import Steps, finished
+from replication.machine.interface import Steps, run_steps
 
 V = TypeVar("V")
 
@@ -61,21 +61,21 @@ class FrozenRuns(Generic[V]):
     def packed(self, numbers: Callable[[V], int]) -> Steps[bytes]:
         """Encode each run as three integers: the gap since the previous run, its length and `numbers(value)`."""
         pieces: list[bytes] = []
-        behind = 0
+        stop = 0
         for keys, values, end, gaps in zip(self._keys, self._values, self._ends, self._gaps, strict=True):
             following = [*keys[1:], end]
             flat = array("q")
             if gaps:
                 for first, next_first, value in zip(keys, following, values, strict=True):
                     if value is not None:
-                        flat.extend((first - behind, next_first - first, numbers(value)))
-                        behind = next_first
+                        flat.extend((first - stop, next_first - first, numbers(value)))
+                        stop = next_first
             else:  # fast path for a block of contiguous runs, which is typical of large maps
                 flat.frombytes(bytes(3 * flat.itemsize * len(keys)))
-                flat[0] = keys[0] - behind
+                flat[0] = keys[0] - stop
                 flat[1::3] = array("q", map(sub, following, keys))
                 flat[2::3] = array("q", map(numbers, cast("list[V]", values)))
-                behind = end
+                stop = end
             pieces.append(pack(flat))
             yield
         return b"".join(pieces)
@@ -115,9 +115,9 @@ class RunMap(Generic[V]):
 
     def fill(self, runs: Iterable[tuple[int, int, V]]) -> None:
         """Replace the contents with sorted (first, last, value) runs. Touching runs must have different values."""
-        finished(self.filled(runs))
+        run_steps(self.fill_in_steps(runs))
 
-    def filled(self, runs: Iterable[tuple[int, int, V]]) -> Steps[None]:
+    def fill_in_steps(self, runs: Iterable[tuple[int, int, V]]) -> Steps[None]:
         """Replace the contents like `fill`, in steps. The map is unusable until the last step."""
         self.clear()
         half = BLOCK_BOUNDARIES_MAX // 2
@@ -197,11 +197,11 @@ class RunMap(Generic[V]):
         inside = sum(map(len, self._keys[block:end_block])) if block < end_block else 0
         return inside + bisect_right(self._keys[end_block], last) - before
 
-    def remains(self) -> list[Remains]:
+    def take_garbage(self) -> list[Garbage]:
         """Hand over the internal containers for incremental freeing. The map is unusable afterwards."""
         return [self._keys, self._values, self._starts]
 
-    def stretch(self, first: int, runs: int) -> int:
+    def chunk_end(self, first: int, runs: int) -> int:
         """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
         block = bisect_right(self._starts, first) - 1
         at = bisect_right(self._keys[block], first) + runs
@@ -228,8 +228,8 @@ class RunMap(Generic[V]):
                 value = values[at]
                 at += 1
                 if value is not None:
-                    behind = keys[at] if at < size else self._starts[block + 1]
-                    found.append((key, behind - 1, value))
+                    stop = keys[at] if at < size else self._starts[block + 1]
+                    found.append((key, stop - 1, value))
             block += 1
             if block == len(self._starts):
                 return found
@@ -243,11 +243,11 @@ class RunMap(Generic[V]):
         at = bisect_right(self._keys[block], first) - 1
         for number in range(block, len(self._starts)):
             keys, values = self._keys[number], self._values[number]
-            for place in range(at, len(keys)):
-                value = values[place]
+            for index in range(at, len(keys)):
+                value = values[index]
                 if value is not None:
-                    behind = keys[place + 1] if place + 1 < len(keys) else self._starts[number + 1]
-                    yield keys[place], behind - 1, value
+                    stop = keys[index + 1] if index + 1 < len(keys) else self._starts[number + 1]
+                    yield keys[index], stop - 1, value
             at = 0
 
     def within(self, first: int, last: int) -> list[tuple[int, int, V]]:
@@ -274,7 +274,7 @@ class RunMap(Generic[V]):
             self._append(first, last + 1, value)
             return
         starts = self._starts
-        behind = last + 1
+        stop = last + 1
         # Start in the block with a boundary strictly below `first`, which gives the value before the range.
         block = bisect_left(starts, first) - 1
         if not self._owned[block]:
@@ -283,12 +283,12 @@ class RunMap(Generic[V]):
         values = self._values[block]
         low = bisect_left(keys, first)
         end_block = block
-        if block + 1 < len(starts) and starts[block + 1] <= behind:
-            end_block = bisect_right(starts, behind) - 1
-            high = bisect_right(self._keys[end_block], behind)
+        if block + 1 < len(starts) and starts[block + 1] <= stop:
+            end_block = bisect_right(starts, stop) - 1
+            high = bisect_right(self._keys[end_block], stop)
             after = self._values[end_block][high - 1]
         else:
-            high = bisect_right(keys, behind, low)
+            high = bisect_right(keys, stop, low)
             after = values[high - 1]
         new_keys: list[int] = []
         new_values: list[V | None] = []
@@ -296,7 +296,7 @@ class RunMap(Generic[V]):
             new_keys.append(first)
             new_values.append(value)
         if after != value:
-            new_keys.append(behind)
+            new_keys.append(stop)
             new_values.append(after)
         if end_block != block:
             self._cut(block, low, end_block, high)
@@ -311,7 +311,7 @@ class RunMap(Generic[V]):
         if len(keys) > BLOCK_BOUNDARIES_MAX:
             self._split(block)
 
-    def _append(self, first: int, behind: int, value: V) -> None:
+    def _append(self, first: int, stop: int, value: V) -> None:
         """Assign a range after all existing runs. The last block must have more than one boundary."""
         if not self._owned[-1]:
             self._own(-1)
@@ -321,11 +321,11 @@ class RunMap(Generic[V]):
             values.append(value)
             self._gaps[-1] += 1
         elif values[-2] == value:  # extend the last run
-            keys[-1] = behind
+            keys[-1] = stop
             return
         else:
             values[-1] = value
-        keys.append(behind)
+        keys.append(stop)
         values.append(None)
         self._count += 1
         if len(keys) > BLOCK_BOUNDARIES_MAX:
@@ -337,10 +337,10 @@ class RunMap(Generic[V]):
         self._values[block] = self._values[block][:]
         self._owned[block] = True
 
-    def _uncount(self, block: int, gone: list[V | None]) -> None:
-        gaps = gone.count(None)
+    def _uncount(self, block: int, removed: list[V | None]) -> None:
+        gaps = removed.count(None)
         self._gaps[block] -= gaps
-        self._count -= len(gone) - gaps
+        self._count -= len(removed) - gaps
 
     def _cut(self, block: int, low: int, end_block: int, high: int) -> None:
         """Remove the boundaries from index `low` of `block` up to, but excluding, index `high` of `end_block`."""
@@ -358,8 +358,14 @@ class RunMap(Generic[V]):
             del self._keys[end_block][:high]
             del self._values[end_block][:high]
             self._starts[end_block] = self._keys[end_block][0]
-        gone = slice(block + 1, end_block)
-        del self._starts[gone], self._keys[gone], self._values[gone], self._gaps[gone], self._owned[gone]
+        removed = slice(block + 1, end_block)
+        del (
+            self._starts[removed],
+            self._keys[removed],
+            self._values[removed],
+            self._gaps[removed],
+            self._owned[removed],
+        )
 
     def _split(self, block: int) -> None:
         """Split an oversized block in half. The block must not be shared with a frozen view."""
@@ -377,14 +383,14 @@ class RunMap(Generic[V]):
         self._gaps[block] = gaps
 
 
-def unpacked(data: bytes) -> Iterator[tuple[int, int, int]]:
+def unpack_runs(data: bytes) -> Iterator[tuple[int, int, int]]:
     """Decode the output of `FrozenRuns.packed` lazily, since a list of a million runs would take 160 MB.
 
     Raises ValueError for malformed data.
     """
-    behind = 0
+    stop = 0
     for at in range(0, len(data), UNPACKED_BYTES):
         flat = unpack(data[at : at + UNPACKED_BYTES])
         for gap, length, number in zip(flat[::3], flat[1::3], flat[2::3], strict=True):
-            behind += gap + length
-            yield behind - length, behind - 1, number
+            stop += gap + length
+            yield stop - length, stop - 1, number

@@ -59,9 +59,9 @@ def build() -> App:
 def run(arguments: Sequence[str]) -> int:
     """Run a command and return its exit code. Usage errors are printed to stderr."""
     try:
-        result = build()(hoisted(arguments))
+        result = build()(move_global_flags(arguments))
     except CycloptsError as error:
-        exit_codes.complain(_explained(error))
+        exit_codes.print_error(_format_error(error))
         return exit_codes.USAGE
     except KeyboardInterrupt:
         return exit_codes.INTERRUPTED
@@ -71,15 +71,15 @@ def run(arguments: Sequence[str]) -> int:
     return result if isinstance(result, int) else exit_codes.DONE
 
 
-def _explained(error: CycloptsError) -> str:
+def _format_error(error: CycloptsError) -> str:
     """Format a parsing error as one line."""
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
         return f"unexpected argument {error.unused_tokens[0]!r}; quote values that contain spaces, or see --help"
-    told = str(error)
-    return f"{told[:1].lower()}{told[1:].rstrip('.')}; see --help"
+    message = str(error)
+    return f"{message[:1].lower()}{message[1:].rstrip('.')}; see --help"
 
 
-def hoisted(arguments: Sequence[str]) -> list[str]:
+def move_global_flags(arguments: Sequence[str]) -> list[str]:
     """Move global flags from before the command to after it, where the parser expects them."""
     rest = list(arguments)
     front: list[str] = []

@@ -18,18 +18,18 @@ from typing import Literal
 import anyio
 
 from plait.client.connection import Connection, Reply, closed_error
-from plait.client.future import Answer
-from plait.client.leaders import Leaders
-from plait.client.partitions import partitions_now
+from plait.client.future import Future
+from plait.client.leaders import LeaderPool
+from plait.client.partitions import current_partition_count
 from plait.client.sequencer import Batch, Outcome, Sequencer
 from plait.wire import Buffer
 from plait.wire.batch import HEADER_BYTES, BatchBuilder, encode_batch
 from plait.wire.checks import HEADER_OVERHEAD_BYTES, check_header_count
 from plait.wire.errors import NotFound, NotLeader, PlaitError, RecordTooLarge
 from plait.wire.header import transactional
-from plait.wire.messages import FEATURE_WAIT, NewProducer, Ok, ProducerMade, Publish, Published, read_result
+from plait.wire.messages import FEATURE_WAIT, NewProducer, Ok, ProducerCreated, Publish, Published, read_result
 from plait.wire.partitioning import partition_for_key
-from plait.wire.priority_batch import ArrangedBuilder, Asked, home_of
+from plait.wire.priority_batch import PreparedHeaders, PriorityBatchBuilder, partitioning_key
 
 BATCH_BYTES = 256 * 1024
 """Default size at which a batch is closed and sent."""
@@ -37,7 +37,7 @@ BUFFER_BYTES_MAX = 8 * 1024 * 1024
 """Default limit on a producer's unacknowledged bytes before `send` waits. A full buffer drains within the default
 deadline if the broker accepts 300 KB/s.
 """
-ASKING_RECORDS_MAX = 2_000
+HEADER_RECORDS_MAX = 2_000
 """A queue batch with this many records accepts no more records with headers, because each may carry delivery
 options that are expensive for the broker.
 """
@@ -51,7 +51,7 @@ is definite, whereas a timeout leaves the outcome unknown.
 """
 WAIT_S_MAX = 3_600.0
 """For waits longer than this, the broker's default applies."""
-PARTITIONS_LOOK_S = 60.0
+PARTITIONS_REFRESH_S = 60.0
 """Interval at which an active producer checks for added partitions."""
 BATCH_BYTES_MAX = 4 * 1024 * 1024
 """Largest allowed `batch_bytes`."""
@@ -60,7 +60,7 @@ Compression = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 
 
 @dataclass(frozen=True, slots=True)
-class OutboxOptions:
+class AccumulatorOptions:
     """Batching and retry settings of one producer."""
 
     linger_s: float = 0.0
@@ -71,7 +71,7 @@ class OutboxOptions:
     deadline_s: float = 30.0
     transaction: tuple[int, int] | None = None
     """(producer id, epoch) of the transaction, if the producer is transactional."""
-    arranged: bool = False
+    group_by_priority: bool = False
     """Whether records may be grouped by priority within a batch. True for queues."""
 
 
@@ -79,33 +79,33 @@ class OpenBatch:
     """A batch being filled for one partition, and the future for its publish result."""
 
     __slots__ = (
-        "_places",
-        "answer",
+        "_encoded_indexes",
+        "awaited",
+        "buffer",
         "builder",
-        "lane",
+        "future",
         "opened_s",
         "records",
         "size_bytes",
         "timestamp_ms",
         "values",
-        "watched",
     )
 
-    def __init__(self, lane: Lane, opened_s: float, timestamp_ms: int) -> None:
-        self.lane = lane
+    def __init__(self, buffer: PartitionBuffer, opened_s: float, timestamp_ms: int) -> None:
+        self.buffer = buffer
         self.opened_s = opened_s
         self.timestamp_ms = timestamp_ms
         """Default timestamp for records without their own."""
         self.size_bytes = HEADER_BYTES
         self.values: list[bytes] = []
         """Fast path for value-only records. They move to `builder` when any other record is added."""
-        self.builder: BatchBuilder | ArrangedBuilder | None = None
+        self.builder: BatchBuilder | PriorityBatchBuilder | None = None
         self.records = 0
         """The record count, set by `encode`."""
-        self._places: list[int] | None = None
-        self.watched = False
+        self._encoded_indexes: list[int] | None = None
+        self.awaited = False
         """A caller awaits the result, so the producer's next call need not raise the error."""
-        self.answer: Answer[Published] = Answer()
+        self.future: Future[Published] = Future()
 
     @property
     def count(self) -> int:
@@ -118,12 +118,12 @@ class OpenBatch:
         key: bytes | None,
         headers: Sequence[tuple[str, Buffer | None]],
         timestamp_ms: int | None,
-        options: OutboxOptions,
+        options: AccumulatorOptions,
     ) -> None:
         """Add a record through the builder, which supports keys, headers and timestamps."""
         if self.builder is None:
             builder = BatchBuilder(self.timestamp_ms, options.compression)
-            self.builder = ArrangedBuilder(builder) if options.arranged else builder
+            self.builder = PriorityBatchBuilder(builder) if options.group_by_priority else builder
             for earlier in self.values:
                 self.builder.append(earlier, None, (), self.timestamp_ms)
             self.values = []
@@ -134,27 +134,29 @@ class OpenBatch:
         self.records = self.count
         if self.builder is not None:
             data = self.builder.build()
-            self._places = self.builder.places if isinstance(self.builder, ArrangedBuilder) else None
+            self._encoded_indexes = (
+                self.builder.indexes if isinstance(self.builder, PriorityBatchBuilder) else None
+            )
         else:
             data = encode_batch(self.values, self.timestamp_ms, compression=compression)
         self.values, self.builder = [], None
         return data
 
-    def place(self, number: int) -> int:
+    def encoded_index(self, number: int) -> int:
         """Map a record's insertion index to its index in the encoded batch."""
-        return number if self._places is None else self._places[number]
+        return number if self._encoded_indexes is None else self._encoded_indexes[number]
 
 
-class Lane:
+class PartitionBuffer:
     """One partition's open batch, in-flight batches and connection."""
 
-    __slots__ = ("due", "goal", "identity", "open", "partition", "sequencer", "timer_s", "via")
+    __slots__ = ("due", "identity", "open", "partition", "sequencer", "target", "timer_s", "via")
 
     def __init__(self, partition: int, idempotent: bool, via: Connection) -> None:
         self.partition = partition
         self.via = via
         """The connection that carries the in-flight batches."""
-        self.goal = via
+        self.target = via
         """The connection to switch to once nothing is in flight."""
         self.open: OpenBatch | None = None
         self.due = False
@@ -165,11 +167,11 @@ class Lane:
         self.timer_s: float | None = None
 
 
-class Outbox:
+class Accumulator:
     """One producer's buffers for all partitions. `add` never waits; use `wait_for_space` for backpressure."""
 
     def __init__(
-        self, connection: Connection, leaders: Leaders, name: str, partitions: int, options: OutboxOptions
+        self, connection: Connection, leaders: LeaderPool, name: str, partitions: int, options: AccumulatorOptions
     ) -> None:
         self.name = name
         self.partitions = partitions
@@ -180,21 +182,21 @@ class Outbox:
         self.buffered_bytes = 0
         """Bytes of encoded, unacknowledged batches. Open batches are not counted."""
         self.closed = False
-        self.on_unwatched: Callable[[PlaitError], None] | None = None
+        self.on_unawaited_error: Callable[[PlaitError], None] | None = None
         self._connection = connection
         self._leaders = leaders
-        self._others: dict[Connection, None] = {}
+        self._leader_connections: dict[Connection, None] = {}
         """Direct leader connections on which this accumulator is registered as a listener."""
-        self._lanes: dict[int, Lane] = {}
-        self._turn = 0
+        self._buffers: dict[int, PartitionBuffer] = {}
+        self._sticky_partition = 0
         self._owners: dict[Batch, OpenBatch] = {}
-        self._space: Answer[None] | None = None
+        self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
         self._cluster_id = _cluster_of(connection)
-        self._asking_identity = False
-        self._due: dict[Lane, None] = {}
+        self._identity_requested = False
+        self._due: dict[PartitionBuffer, None] = {}
         self._linger_armed = False
-        self._look_s = anyio.current_time() + PARTITIONS_LOOK_S
+        self._refresh_at_s = anyio.current_time() + PARTITIONS_REFRESH_S
         connection.listeners[self] = None
 
     # Adding records
@@ -213,202 +215,208 @@ class Outbox:
         """
         if self.closed:
             raise self._connection.fatal or closed_error()
-        key = None if key is None else _plain(key, "key")
+        key = None if key is None else _to_bytes(key, "key")
         if value is not None or key is None:  # a key without a value is a tombstone
-            value = _plain(value, "value")
+            value = _to_bytes(value, "value")
         size_bytes = len(value or b"") + RECORD_OVERHEAD_BYTES + (len(key) if key else 0)
-        if type(headers) is Asked:
+        if type(headers) is PreparedHeaders:
             size_bytes += headers.size_bytes + HEADER_OVERHEAD_BYTES * len(headers)
         elif headers:
             check_header_count(len(headers))
             for name, content in headers:
                 size_bytes += len(name.encode()) + len(content or b"") + HEADER_OVERHEAD_BYTES
         self._check_size(size_bytes)
-        home = key if key is not None else self.home_of(headers)
-        lane = self._lane(home, partition)
-        batch = lane.open
+        routing_key = key if key is not None else self.partition_key(headers)
+        buffer = self._buffer_for(routing_key, partition)
+        batch = buffer.open
         if batch is not None and (
             batch.size_bytes + size_bytes > self.options.batch_bytes
-            or (self.options.arranged and headers and batch.count >= ASKING_RECORDS_MAX)
+            or (self.options.group_by_priority and headers and batch.count >= HEADER_RECORDS_MAX)
         ):
-            self._close(lane, batch)
-            self._pump(lane)
-            lane = self._lane(home, partition)  # keyless records move on to the next partition
-            batch = lane.open
+            self._close(buffer, batch)
+            self._pump(buffer)
+            buffer = self._buffer_for(routing_key, partition)  # keyless records move on to the next partition
+            batch = buffer.open
         if batch is None:
-            batch = lane.open = self._open_batch(lane)
-        plain = key is None and not headers and timestamp_ms is None
-        if plain and batch.builder is None and value is not None:
+            batch = buffer.open = self._open_batch(buffer)
+        value_only = key is None and not headers and timestamp_ms is None
+        if value_only and batch.builder is None and value is not None:
             batch.values.append(value)
         else:
             batch.append(value, key, headers, timestamp_ms, self.options)
         batch.size_bytes += size_bytes
-        if lane.partition == self._turn:
+        if buffer.partition == self._sticky_partition:
             self.sticky = batch if batch.builder is None else None
         return batch, batch.count - 1
 
-    def home_of(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
+    def partition_key(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
         """Return the partitioning key that a keyless record's delivery options imply, if any."""
-        return home_of(headers) if headers and self.options.arranged and self.partitions > 1 else None
+        return (
+            partitioning_key(headers)
+            if headers and self.options.group_by_priority and self.partitions > 1
+            else None
+        )
 
     def send_soon(self, batch: OpenBatch) -> None:
         """Mark an open batch as due, to be sent with the next write."""
-        if batch.lane.open is batch:
-            batch.lane.due = True
-            self._due[batch.lane] = None
-            self._connection.soon(self._pump_due)
+        if batch.buffer.open is batch:
+            batch.buffer.due = True
+            self._due[batch.buffer] = None
+            self._connection.before_write(self._pump_due)
 
     def flush(self) -> None:
         """Mark all open batches as due."""
-        for lane in self._lanes.values():
-            if lane.open is not None:
-                self.send_soon(lane.open)
+        for buffer in self._buffers.values():
+            if buffer.open is not None:
+                self.send_soon(buffer.open)
 
-    def unanswered(self) -> list[OpenBatch]:
+    def unacknowledged(self) -> list[OpenBatch]:
         """Return all unacknowledged batches, including open ones."""
-        open_ones = [lane.open for lane in self._lanes.values() if lane.open is not None]
-        return [*self._owners.values(), *open_ones]
+        open_batches = [buffer.open for buffer in self._buffers.values() if buffer.open is not None]
+        return [*self._owners.values(), *open_batches]
 
     @property
     def is_full(self) -> bool:
         return self.buffered_bytes >= self.options.buffer_bytes_max
 
-    async def space(self) -> None:
+    async def wait_for_space(self) -> None:
         """Wait while the buffer is full."""
         while self.is_full and not self.closed:
             if self._space is None:
-                self._space = Answer()
-            await self._space.settled()
+                self._space = Future()
+            await self._space.wait_done()
 
     def close(self) -> None:
         """Stop accepting records and fail all unacknowledged batches."""
         if not self.closed:
             self.closed = True
             self.sticky = None
-            for connection in (self._connection, *self._others):
+            for connection in (self._connection, *self._leader_connections):
                 connection.listeners.pop(self, None)
-            self._others.clear()
-            for batch in self.unanswered():
-                batch.answer.reject(closed_error())
-            self._make_space()
+            self._leader_connections.clear()
+            for batch in self.unacknowledged():
+                batch.future.reject(closed_error())
+            self._notify_space()
 
     # Connection events
 
-    def came_up(self) -> None:
+    def on_connect(self) -> None:
         """Resume sending, with a new producer id if the cluster has changed."""
         if self._cluster_id != _cluster_of(self._connection) and self.options.transaction is None:
             self._cluster_id, self._identity = _cluster_of(self._connection), None
-            for lane in self._lanes.values():  # the new cluster may issue the same producer id to another client
-                lane.identity = None
-                lane.sequencer.forget_identity()
+            for (
+                buffer
+            ) in self._buffers.values():  # the new cluster may issue the same producer id to another client
+                buffer.identity = None
+                buffer.sequencer.forget_identity()
         self.pump()
 
-    def went_down(self) -> None:
+    def on_disconnect(self) -> None:
         """Retry or fail the batches that were in flight on a lost connection."""
-        self._others = {other: None for other in self._others if other.up}
-        for lane in self._lanes.values():
-            if not lane.via.up:
-                self._settle(lane.sequencer.lost())
-                lane.via = lane.goal = self._connection
-            self._pump(lane)
+        self._leader_connections = {other: None for other in self._leader_connections if other.up}
+        for buffer in self._buffers.values():
+            if not buffer.via.up:
+                self._settle(buffer.sequencer.on_disconnect())
+                buffer.via = buffer.target = self._connection
+            self._pump(buffer)
 
     # Sending batches
 
     def pump(self) -> None:
         """Send every batch that is ready."""
-        for lane in self._lanes.values():
-            self._pump(lane)
+        for buffer in self._buffers.values():
+            self._pump(buffer)
 
     def _pump_due(self) -> None:
         due, self._due = self._due, {}
-        for lane in due:
-            self._pump(lane)
+        for buffer in due:
+            self._pump(buffer)
 
-    def _pump(self, lane: Lane) -> None:
+    def _pump(self, buffer: PartitionBuffer) -> None:
         now_s = anyio.current_time()
-        sequencer = lane.sequencer
+        sequencer = buffer.sequencer
         self._settle(sequencer.expire(now_s))
-        self._send(lane, now_s)
-        if lane.due and lane.open is not None and sequencer.has_room:
-            self._close(lane, lane.open)
-            self._send(lane, now_s)
+        self._send(buffer, now_s)
+        if buffer.due and buffer.open is not None and sequencer.has_room:
+            self._close(buffer, buffer.open)
+            self._send(buffer, now_s)
         when_s = sequencer.next_time_s(now_s)
-        if when_s is not None and math.isfinite(when_s) and (lane.timer_s is None or when_s < lane.timer_s):
-            lane.timer_s = when_s
-            self._connection.timers.call_at(when_s, lambda: self._timer(lane, when_s))
+        if when_s is not None and math.isfinite(when_s) and (buffer.timer_s is None or when_s < buffer.timer_s):
+            buffer.timer_s = when_s
+            self._connection.timers.call_at(when_s, lambda: self._on_timer(buffer, when_s))
 
-    def _send(self, lane: Lane, now_s: float) -> None:
-        if self.closed or not self._change_over(lane):
+    def _send(self, buffer: PartitionBuffer, now_s: float) -> None:
+        if self.closed or not self._select_connection(buffer):
             return
-        for batch in lane.sequencer.take(now_s):
-            self._post(lane, batch)
-        if lane.sequencer.needs_identity and self._identify(lane):
-            for batch in lane.sequencer.take(now_s):
-                self._post(lane, batch)
+        for batch in buffer.sequencer.take(now_s):
+            self._post(buffer, batch)
+        if buffer.sequencer.needs_identity and self._identify(buffer):
+            for batch in buffer.sequencer.take(now_s):
+                self._post(buffer, batch)
 
-    def _change_over(self, lane: Lane) -> bool:
+    def _select_connection(self, buffer: PartitionBuffer) -> bool:
         """Switch the partition to its target connection if idle, and return whether it may send."""
-        if not lane.goal.ready or _cluster_of(lane.goal) != self._cluster_id:
-            lane.goal = self._connection
-        if lane.goal is not lane.via and lane.sequencer.idle:
-            lane.via = lane.goal
-        return lane.via is lane.goal and lane.via.ready
+        if not buffer.target.ready or _cluster_of(buffer.target) != self._cluster_id:
+            buffer.target = self._connection
+        if buffer.target is not buffer.via and buffer.sequencer.idle:
+            buffer.via = buffer.target
+        return buffer.via is buffer.target and buffer.via.ready
 
-    def _timer(self, lane: Lane, when_s: float) -> None:
-        if lane.timer_s == when_s:  # not superseded by an earlier timer
-            lane.timer_s = None
-            self._pump(lane)
+    def _on_timer(self, buffer: PartitionBuffer, when_s: float) -> None:
+        if buffer.timer_s == when_s:  # not superseded by an earlier timer
+            buffer.timer_s = None
+            self._pump(buffer)
 
-    def _post(self, lane: Lane, batch: Batch) -> None:
-        via = lane.via
+    def _post(self, buffer: PartitionBuffer, batch: Batch) -> None:
+        via = buffer.via
         via.post(
-            Publish(0, self.name, lane.partition, _wait_ms(via, batch)),
-            lambda reply: self._answered(lane, batch, via, reply),
+            Publish(0, self.name, buffer.partition, _wait_ms(via, batch)),
+            lambda reply: self._on_response(buffer, batch, via, reply),
             (batch.data,),
         )
 
-    def _answered(self, lane: Lane, batch: Batch, via: Connection, reply: Reply) -> None:
+    def _on_response(self, buffer: PartitionBuffer, batch: Batch, via: Connection, reply: Reply) -> None:
         if not via.up:
             return  # `on_disconnect` handles all in-flight batches together
         now_s = anyio.current_time()
         if isinstance(reply, Ok):
             stored = read_result(Published, reply)
-            self._settle(lane.sequencer.answered(batch, stored, now_s))
-            self._aim(lane, stored)
+            self._settle(buffer.sequencer.on_stored(batch, stored, now_s))
+            self._follow_leader_hint(buffer, stored)
         else:
-            self._settle(lane.sequencer.refused(batch, reply, now_s))
+            self._settle(buffer.sequencer.on_error(batch, reply, now_s))
             if isinstance(reply, NotLeader) and via is not self._connection:
-                self._leaders.refused(via)
-                lane.goal = self._connection
-        self._pump(lane)
+                self._leaders.on_not_leader(via)
+                buffer.target = self._connection
+        self._pump(buffer)
 
-    def _aim(self, lane: Lane, stored: Published) -> None:
+    def _follow_leader_hint(self, buffer: PartitionBuffer, stored: Published) -> None:
         """Choose the partition's target connection from the leader hint in a publish response."""
         if not stored.leader:  # the responding node is the leader, or has no hint
-            lane.goal = lane.via
+            buffer.target = buffer.via
             return
-        lane.goal = self._leaders.to(stored.leader, stored.address) or self._connection
-        if lane.goal is not self._connection and lane.goal not in self._others:
-            self._others[lane.goal] = lane.goal.listeners[self] = None
+        buffer.target = self._leaders.connection_to(stored.leader, stored.address) or self._connection
+        if buffer.target is not self._connection and buffer.target not in self._leader_connections:
+            self._leader_connections[buffer.target] = buffer.target.listeners[self] = None
 
-    def _identify(self, lane: Lane) -> bool:
+    def _identify(self, buffer: PartitionBuffer) -> bool:
         """Assign a producer id that this partition has not used, or request one and return False."""
-        if self._identity is not None and self._identity != lane.identity:
-            lane.identity = self._identity
-            lane.sequencer.identify(*self._identity)
+        if self._identity is not None and self._identity != buffer.identity:
+            buffer.identity = self._identity
+            buffer.sequencer.identify(*self._identity)
             return True
         if self.options.transaction is not None:
             return False  # a failed batch fails the whole transaction
-        if not self._asking_identity and self._connection.ready:
-            self._asking_identity = True
-            self._connection.post(NewProducer(0), self._identity_came)
+        if not self._identity_requested and self._connection.ready:
+            self._identity_requested = True
+            self._connection.post(NewProducer(0), self._on_identity)
         return False
 
-    def _identity_came(self, reply: Reply) -> None:
-        self._asking_identity = False
+    def _on_identity(self, reply: Reply) -> None:
+        self._identity_requested = False
         if isinstance(reply, Ok):
-            made = read_result(ProducerMade, reply)
-            self._identity = (made.producer_id, made.epoch)
+            producer = read_result(ProducerCreated, reply)
+            self._identity = (producer.producer_id, producer.epoch)
             self.pump()
         elif self._connection.up:
             self._connection.timers.call_later(IDENTITY_RETRY_S, self.pump)
@@ -418,74 +426,78 @@ class Outbox:
             owner = self._owners.pop(outcome.batch)
             self.buffered_bytes -= outcome.batch.size_bytes
             if outcome.stored is not None:
-                owner.answer.resolve(outcome.stored)
+                owner.future.resolve(outcome.stored)
             elif outcome.error is not None:
-                owner.answer.reject(outcome.error)
-                if not owner.watched and self.on_unwatched is not None:
-                    self.on_unwatched(outcome.error)
+                owner.future.reject(outcome.error)
+                if not owner.awaited and self.on_unawaited_error is not None:
+                    self.on_unawaited_error(outcome.error)
         if outcomes:
-            self._make_space()
+            self._notify_space()
 
-    def _make_space(self) -> None:
+    def _notify_space(self) -> None:
         if self._space is not None and (self.closed or not self.is_full):
             space, self._space = self._space, None
             space.resolve(None)
 
     # Building batches
 
-    def _lane(self, key: bytes | None, partition: int | None) -> Lane:
+    def _buffer_for(self, key: bytes | None, partition: int | None) -> PartitionBuffer:
         if partition is None:
-            partition = self._turn if key is None else partition_for_key(key, self.partitions)
-        lane = self._lanes.get(partition)
-        if lane is None:
+            partition = self._sticky_partition if key is None else partition_for_key(key, self.partitions)
+        buffer = self._buffers.get(partition)
+        if buffer is None:
             if not 0 <= partition < self.partitions:
                 raise NotFound(
                     f"{self.name!r} has no partition {partition}; nothing was stored. Use partitions 0 "
                     f"to {self.partitions - 1}."
                 )
-            lane = self._lanes[partition] = Lane(partition, self.options.idempotent, self._connection)
-        return lane
+            buffer = self._buffers[partition] = PartitionBuffer(
+                partition, self.options.idempotent, self._connection
+            )
+        return buffer
 
-    def _open_batch(self, lane: Lane) -> OpenBatch:
+    def _open_batch(self, buffer: PartitionBuffer) -> OpenBatch:
         now_s = anyio.current_time()
-        if now_s >= self._look_s:
-            self._look_s = now_s + PARTITIONS_LOOK_S
+        if now_s >= self._refresh_at_s:
+            self._refresh_at_s = now_s + PARTITIONS_REFRESH_S
             self._connection.spawn(self.refresh_partitions)
         if self.options.linger_s > 0 and not self._linger_armed:
             self._linger_armed = True
-            self._connection.timers.call_at(now_s + self.options.linger_s, self._lingered)
-        return OpenBatch(lane, now_s, self._connection.outside.wall_ms())
+            self._connection.timers.call_at(now_s + self.options.linger_s, self._on_linger)
+        return OpenBatch(buffer, now_s, self._connection.environment.wall_ms())
 
     async def refresh_partitions(self) -> None:
         """Update the partition count from the broker."""
         with suppress(PlaitError):  # retried at the next refresh
-            found = await partitions_now(self._connection, self.name, self.partitions)
-            self.partitions = max(self.partitions, found)
+            count = await current_partition_count(self._connection, self.name, self.partitions)
+            self.partitions = max(self.partitions, count)
 
-    def _lingered(self) -> None:
+    def _on_linger(self) -> None:
         """Mark batches past the linger time as due, and set the timer for the next one."""
         now_s = anyio.current_time()
         oldest_s = None
-        for lane in self._lanes.values():
-            if lane.open is None or lane.due:
+        for buffer in self._buffers.values():
+            if buffer.open is None or buffer.due:
                 continue
-            if lane.open.opened_s + self.options.linger_s <= now_s:  # same sum as the timer's, so it rounds alike
-                lane.due = True
-                self._pump(lane)
-            elif oldest_s is None or lane.open.opened_s < oldest_s:
-                oldest_s = lane.open.opened_s
+            if (
+                buffer.open.opened_s + self.options.linger_s <= now_s
+            ):  # same sum as the timer's, so it rounds alike
+                buffer.due = True
+                self._pump(buffer)
+            elif oldest_s is None or buffer.open.opened_s < oldest_s:
+                oldest_s = buffer.open.opened_s
         self._linger_armed = oldest_s is not None
         if oldest_s is not None:
-            self._connection.timers.call_at(oldest_s + self.options.linger_s, self._lingered)
+            self._connection.timers.call_at(oldest_s + self.options.linger_s, self._on_linger)
 
-    def _close(self, lane: Lane, opened: OpenBatch) -> None:
+    def _close(self, buffer: PartitionBuffer, opened: OpenBatch) -> None:
         """Encode and enqueue the open batch, and advance the sticky partition."""
         if self.sticky is opened:
             self.sticky = None
-        if lane.partition == self._turn:
-            self._turn = (self._turn + 1) % self.partitions
-        lane.open = None
-        lane.due = False
+        if buffer.partition == self._sticky_partition:
+            self._sticky_partition = (self._sticky_partition + 1) % self.partitions
+        buffer.open = None
+        buffer.due = False
         deadline_s = opened.opened_s + self.options.deadline_s
         data: bytes | bytearray = opened.encode(self.options.compression)
         if self.options.transaction is not None:
@@ -493,7 +505,7 @@ class Outbox:
         batch = Batch(data, opened.records, deadline_s)
         self._owners[batch] = opened
         self.buffered_bytes += batch.size_bytes
-        lane.sequencer.add(batch)
+        buffer.sequencer.add(batch)
 
     def _check_size(self, size_bytes: int) -> None:
         welcome = self._connection.welcome
@@ -520,11 +532,11 @@ def _wait_ms(via: Connection, batch: Batch) -> int:
     return max(0, int(left_s * 1_000))
 
 
-def _plain(content: Buffer | None, what: str) -> bytes:
+def _to_bytes(content: Buffer | None, field: str) -> bytes:
     if type(content) is bytes:
         return content
     if isinstance(content, bytes | bytearray | memoryview):
         return bytes(content)  # the caller may modify its buffer before the batch is encoded
     raise TypeError(
-        f"{what} must be bytes, got {type(content).__name__}: encode it first, for example text.encode()"
+        f"{field} must be bytes, got {type(content).__name__}: encode it first, for example text.encode()"
     )

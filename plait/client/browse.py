@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from plait.client.messages import Received
-from plait.client.partitions import partitions_now
+from plait.client.partitions import current_partition_count
 from plait.wire import Buffer
 from plait.wire.batch import Record
 from plait.wire.browse import Peek, Pending
@@ -64,21 +64,23 @@ class PeekedMessage(Received):
         "until_ms",
     )
 
-    def __init__(self, found: dict[str, Any], partition: int, namespace: str = "") -> None:
-        record = Record(found["offset"], found["timestamp_ms"], found["key"], found["value"], found["headers"])
+    def __init__(self, result: dict[str, Any], partition: int, namespace: str = "") -> None:
+        record = Record(
+            result["offset"], result["timestamp_ms"], result["key"], result["value"], result["headers"]
+        )
         super().__init__(record, partition, namespace)
-        self.state: State = found["state"]
-        self.deliveries: int = found["deliveries"]
+        self.state: State = result["state"]
+        self.deliveries: int = result["deliveries"]
         """The delivery count. Peeking does not increase it."""
-        self.first_delivery_ms: int | None = found.get("first_delivery_ms")
-        self.consumer: str = found.get("consumer", "")
+        self.first_delivery_ms: int | None = result.get("first_delivery_ms")
+        self.consumer: str = result.get("consumer", "")
         """The consumer that holds the lease, or "" if the message is not leased."""
-        self.lease_id: int | None = found.get("lease_id")
-        self.leased_ms: int | None = found.get("leased_ms")
+        self.lease_id: int | None = result.get("lease_id")
+        self.leased_ms: int | None = result.get("leased_ms")
         """When the current lease started."""
-        self.until_ms: int | None = found.get("until_ms")
+        self.until_ms: int | None = result.get("until_ms")
         """When the lease expires, or when a delayed message becomes available."""
-        self.expires_at_ms: int | None = found.get("expires_at_ms")
+        self.expires_at_ms: int | None = result.get("expires_at_ms")
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +153,7 @@ Held = PendingRange  # compatibility alias
 Peeked = PeekedMessage  # compatibility alias
 
 
-class Looking:
+class Browsable:
     """Read-only inspection methods of queues and shared subscriptions."""
 
     name: str
@@ -191,18 +193,18 @@ class Looking:
             )
         name, value = (header, None) if isinstance(header, str) else header or ("", None)
 
-        def ask(number: int, priority: int, offset: int, room: int) -> Request:
+        def build_request(number: int, priority: int, offset: int, remaining: int) -> Request:
             return Peek(
-                *(0, self.name, number, self._subscription, order, priority, offset, room, state or "", name),
+                *(0, self.name, number, self._subscription, order, priority, offset, remaining, state or "", name),
                 None if value is None else bytes(value),
                 0 if since is None else _ms(since),
                 I63_MAX if until is None else _ms(until),
             )
 
-        def read(found: dict[str, Any], number: int) -> list[PeekedMessage]:
-            return [PeekedMessage(each, number, self._connection.namespace) for each in found["messages"]]
+        def read(result: dict[str, Any], number: int) -> list[PeekedMessage]:
+            return [PeekedMessage(each, number, self._connection.namespace) for each in result["messages"]]
 
-        return await self._page(ask, read, limit, from_offset, partition, after)
+        return await self._page(build_request, read, limit, from_offset, partition, after)
 
     async def pending(
         self,
@@ -222,13 +224,13 @@ class Looking:
         """
         idle_ms = round(idle_s * 1_000)
 
-        def ask(number: int, _: int, offset: int, room: int) -> Request:
-            return Pending(0, self.name, number, self._subscription, offset, room, consumer or "", idle_ms)
+        def build_request(number: int, _: int, offset: int, remaining: int) -> Request:
+            return Pending(0, self.name, number, self._subscription, offset, remaining, consumer or "", idle_ms)
 
-        def read(found: dict[str, Any], number: int) -> list[PendingRange]:
-            return [PendingRange(partition=number, **each) for each in found["ranges"]]
+        def read(result: dict[str, Any], number: int) -> list[PendingRange]:
+            return [PendingRange(partition=number, **each) for each in result["ranges"]]
 
-        return await self._page(ask, read, limit, 0, partition, after)
+        return await self._page(build_request, read, limit, 0, partition, after)
 
     async def trace(self, partition: int, offset: int) -> Trace:
         """Return a message's current state and delivery history.
@@ -236,17 +238,17 @@ class Looking:
         The broker retains a bounded number of events; see `Trace.known_since_ms`. Raises NotFound if the offset
         has not been published yet.
         """
-        asked = await self._connection.request(
+        response = await self._connection.request(
             lambda: TraceRequest(0, self.name, partition, self._subscription, offset), Described
         )
-        found = asked.description
-        events = [TraceEvent(**each) for each in found["events"]]
-        known, acks = found["known_since_ms"], found["acks_since_ms"]
-        return Trace(partition, offset, found["state"], found["published_ms"], events, known, acks)
+        result = response.description
+        events = [TraceEvent(**each) for each in result["events"]]
+        known, acks = result["known_since_ms"], result["acks_since_ms"]
+        return Trace(partition, offset, result["state"], result["published_ms"], events, known, acks)
 
     async def _page(
         self,
-        ask: Callable[[int, int, int, int], Request],
+        build_request: Callable[[int, int, int, int], Request],
         read: Callable[[dict[str, Any], int], list[T]],
         limit: int,
         from_offset: int,
@@ -256,19 +258,21 @@ class Looking:
         """Scan partitions in turn until the page is full or the broker reaches its scan limit."""
         if limit < 1:
             raise BadRequest(f"limit must be at least 1, got {limit}.")
-        number, priority, offset = _place(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
+        number, priority, offset = _parse_cursor(after) if after else (partition or 0, PRIORITY_MAX, from_offset)
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
         while True:
-            asked = (number, priority, offset, limit - len(items))
-            found = await self._connection.request(lambda asked=asked: ask(*asked), Described)  # type: ignore[misc]  # bound now
-            items += read(found.description, number)
-            place = found.description["after"]
-            if place is not None:
-                priority, offset = place
+            arguments = (number, priority, offset, limit - len(items))
+            result = await self._connection.request(
+                lambda arguments=arguments: build_request(*arguments), Described
+            )  # type: ignore[misc]  # bound now
+            items += read(result.description, number)
+            cursor = result.description["after"]
+            if cursor is not None:
+                priority, offset = cursor
                 return Page(items, f"{number}:{priority}:{offset}")
             if number >= last and partition is None:
-                self.partitions = await partitions_now(self._connection, self.name, self.partitions)
+                self.partitions = await current_partition_count(self._connection, self.name, self.partitions)
                 last = self.partitions - 1
             if number >= last:
                 return Page(items, None)
@@ -277,7 +281,7 @@ class Looking:
                 return Page(items, f"{number}:{priority}:{offset}")
 
 
-def _place(after: str) -> tuple[int, int, int]:
+def _parse_cursor(after: str) -> tuple[int, int, int]:
     """Parse a page cursor into (partition, priority, offset)."""
     try:
         number, priority, offset = map(int, after.split(":"))

@@ -16,13 +16,13 @@ from plait.client.accumulator import (
     BATCH_BYTES,
     BATCH_BYTES_MAX,
     BUFFER_BYTES_MAX,
+    Accumulator,
+    AccumulatorOptions,
     Compression,
     OpenBatch,
-    Outbox,
-    OutboxOptions,
 )
 from plait.client.address import parse_addresses
-from plait.client.browse import Looking
+from plait.client.browse import Browsable
 from plait.client.connection import Connection, closed_error
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.dead_letter import check_dead_letter, warn_if_missing
@@ -30,12 +30,12 @@ from plait.client.delivery import DeliveryOptions
 from plait.client.environment import ClientEnvironment
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.group import HANDOVER_S, SESSION_S, GroupSubscription, PartitionsHook
-from plait.client.leaders import Leaders
+from plait.client.leaders import LeaderPool
 from plait.client.messages import Headers, Message, Received, header_pairs
 from plait.client.producer import Producer
-from plait.client.queue_admin import REDRIVE_LOOK_S, RedriveStatus, begin_redrive, delete, purge, redrive_status
+from plait.client.queue_admin import REDRIVE_POLL_S, RedriveStatus, begin_redrive, delete, purge, redrive_status
 from plait.client.reader import Position, Reader, locate
-from plait.client.shared_subscription import HasSubscriptions, SharedConsumer, SharedOptions
+from plait.client.shared_subscription import SharedConsumer, SharedOptions, SubscriptionAdmin
 from plait.client.subscription import AUTO_COMMIT_S, Subscription
 from plait.client.transaction import TRANSACTION_S, Transaction
 from plait.wire import Buffer
@@ -51,10 +51,10 @@ from plait.wire.messages import (
     Describe,
     Described,
     DescribeGroup,
+    Empty,
     Groups,
     Listed,
     ListNames,
-    Nothing,
     Resize,
 )
 from plait.wire.transactions import DescribeTransaction, EndTransaction, Transactions
@@ -118,8 +118,8 @@ class Client:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._leaders = Leaders(connection)
-        self._outboxes: dict[str, Outbox] = {}
+        self._leaders = LeaderPool(connection)
+        self._accumulators: dict[str, Accumulator] = {}
 
     @property
     def cluster_id(self) -> str:
@@ -146,13 +146,13 @@ class Client:
 
     async def describe(self, name: str) -> Description:
         """Return the settings and current state of a topic or queue. Raises NotFound."""
-        found = await self._connection.request(lambda: Describe(0, name), Described)
-        return _description(found.description)
+        result = await self._connection.request(lambda: Describe(0, name), Described)
+        return _description(result.description)
 
     async def list(self, kind: Kind | None = None) -> Sequence[Description]:
         """List the namespace's topics and queues, or only those of `kind`, sorted by name."""
-        found = await self._connection.request(lambda: ListNames(0, kind or ""), Listed)
-        return sorted((_description(item) for item in found.items), key=lambda each: each.name)
+        result = await self._connection.request(lambda: ListNames(0, kind or ""), Listed)
+        return sorted((_description(item) for item in result.items), key=lambda each: each.name)
 
     async def cluster_status(self) -> dict[str, Any]:
         """Return the cluster's status. `nodes` has each node's metadata and, if reachable, its own report."""
@@ -163,8 +163,8 @@ class Client:
 
         Adding partitions may map keys to different partitions. Raises NotFound, SettingInvalid or LimitReached.
         """
-        found = await self._connection.request(lambda: Resize(0, name, partitions, replicas), Described)
-        return _description(found.description)
+        result = await self._connection.request(lambda: Resize(0, name, partitions, replicas), Described)
+        return _description(result.description)
 
     async def change(self, /, name: str, **settings: Any) -> Description:
         """Update the given settings of a live topic or queue, and return once all partitions have applied them.
@@ -173,16 +173,16 @@ class Client:
         Raises OutcomeUnknown if the settings are stored but an unreachable partition may not have applied them.
         """
         check_dead_letter(settings)
-        found = await self._connection.request(lambda: Change(0, name, settings), Described)
-        warn_if_missing(found.description, name, settings)
-        return _description(found.description)
+        result = await self._connection.request(lambda: Change(0, name, settings), Described)
+        warn_if_missing(result.description, name, settings)
+        return _description(result.description)
 
     async def change_node(self, node_id: int, state: Literal["active", "draining", "leaving"]) -> None:
         """Activate a node, drain its replicas, or drain it and remove it permanently ("leaving").
 
         `cluster_status` shows the progress. Raises NotFound, or Unavailable for the last active node.
         """
-        await self._connection.request(lambda: ChangeNode(0, node_id, state), Nothing)
+        await self._connection.request(lambda: ChangeNode(0, node_id, state), Empty)
 
     async def cluster_settings(self) -> Sequence[dict[str, Any]]:
         """List the cluster-wide settings.
@@ -200,8 +200,8 @@ class Client:
         Raises SettingInvalid, or Unavailable while a node's version does not support a setting. Neither error
         changes anything.
         """
-        asked = dict(values), list(reset)
-        return (await self._connection.request(lambda: ChangeClusterSettings(0, *asked), Listed)).items
+        arguments = dict(values), list(reset)
+        return (await self._connection.request(lambda: ChangeClusterSettings(0, *arguments), Listed)).items
 
     async def delete(self, name: str) -> None:
         """Delete a topic or queue and all its messages. Raises NotFound.
@@ -212,8 +212,8 @@ class Client:
         try:
             await delete(self._connection, name)
         finally:
-            if (outbox := self._outboxes.pop(name, None)) is not None:
-                outbox.close()
+            if (accumulator := self._accumulators.pop(name, None)) is not None:
+                accumulator.close()
 
     def transaction(self, name: str, *, timeout_s: float = TRANSACTION_S) -> Transaction:
         """Publish and acknowledge atomically: `async with client.transaction("worker-7") as transaction:`.
@@ -237,8 +237,8 @@ class Client:
 
         A transaction whose outcome is already decided keeps that outcome. Raises NotFound.
         """
-        found = await self.describe_transaction(name)
-        end = EndTransaction(0, name, found["producer_id"], found["epoch"], False)
+        result = await self.describe_transaction(name)
+        end = EndTransaction(0, name, result["producer_id"], result["epoch"], False)
         await self._connection.request(lambda: end, Described)
         return await self.describe_transaction(name)
 
@@ -252,27 +252,27 @@ class Client:
         Each partition of a topic has its current and target owner, committed offset (`position`, -1 if none) and
         `lag`. Raises NotFound if the group has no members.
         """
-        found = await self._connection.request(lambda: DescribeGroup(0, subscription), Described)
-        for topic in found.description["topics"]:
+        result = await self._connection.request(lambda: DescribeGroup(0, subscription), Described)
+        for topic in result.description["topics"]:
             for each in topic["partitions"]:
                 located = await locate(self._connection, topic["name"], each["partition"], "end")
                 each["lag"] = max(0, located.end - max(each["position"], located.start))
-        return found.description
+        return result.description
 
     async def aclose(self) -> None:
         """Flush pending publishes, cancel consumers, leave consumer groups and close the connection."""
         with anyio.move_on_after(CLOSE_S):
-            for outbox in self._outboxes.values():
-                batches = outbox.unanswered()
-                outbox.flush()
+            for accumulator in self._accumulators.values():
+                batches = accumulator.unacknowledged()
+                accumulator.flush()
                 for batch in batches:
-                    await batch.answer.settled()
+                    await batch.future.wait_done()
             for receiver in list(self._connection.receivers.values()):
                 await receiver.cancel()
             for member in list(self._connection.memberships):
                 await member.leave()
-        for outbox in self._outboxes.values():
-            outbox.close()
+        for accumulator in self._accumulators.values():
+            accumulator.close()
         self._connection.closed = True
 
     async def _get_or_create(self, kind: Kind, name: str, create: bool, settings: dict[str, Any]) -> Description:
@@ -283,36 +283,38 @@ class Client:
             )
         try:
             if not create or not settings:
-                return self._known(self._of_kind(kind, await self.describe(name)))
+                return self._drop_stale_accumulator(self._check_kind(kind, await self.describe(name)))
         except NotFound:
             if not create:
                 raise
-        made = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
-        warn_if_missing(made.description, name, settings)
-        return self._known(_description(made.description))
+        created = await self._connection.request(lambda: Create(0, kind, name, settings), Described)
+        warn_if_missing(created.description, name, settings)
+        return self._drop_stale_accumulator(_description(created.description))
 
-    def _known(self, found: Description) -> Description:
-        outbox = self._outboxes.get(found.name)
-        if outbox is not None and outbox.partitions > found.partitions:
-            del self._outboxes[found.name]  # another client deleted and recreated it
-        return found
+    def _drop_stale_accumulator(self, result: Description) -> Description:
+        accumulator = self._accumulators.get(result.name)
+        if accumulator is not None and accumulator.partitions > result.partitions:
+            del self._accumulators[result.name]  # another client deleted and recreated it
+        return result
 
-    def _of_kind(self, kind: Kind, found: Description) -> Description:
-        if found.kind != kind:
-            raise WrongKind(f"{found.name!r} is a {found.kind}, not a {kind}; nothing was done.")
-        return found
+    def _check_kind(self, kind: Kind, result: Description) -> Description:
+        if result.kind != kind:
+            raise WrongKind(f"{result.name!r} is a {result.kind}, not a {kind}; nothing was done.")
+        return result
 
-    def _outbox(self, name: str, partitions: int, arranged: bool) -> Outbox:
+    def _accumulator(self, name: str, partitions: int, arranged: bool) -> Accumulator:
         """Return the accumulator shared by `publish` and `publish_many` calls for a topic or queue."""
-        outbox = self._outboxes.get(name)
-        if outbox is None or outbox.options.arranged != arranged:
-            options = OutboxOptions(deadline_s=self._connection.deadline_s, arranged=arranged)
-            outbox = self._outboxes[name] = Outbox(self._connection, self._leaders, name, partitions, options)
-        outbox.partitions = max(outbox.partitions, partitions)
-        return outbox
+        accumulator = self._accumulators.get(name)
+        if accumulator is None or accumulator.options.group_by_priority != arranged:
+            options = AccumulatorOptions(deadline_s=self._connection.deadline_s, group_by_priority=arranged)
+            accumulator = self._accumulators[name] = Accumulator(
+                self._connection, self._leaders, name, partitions, options
+            )
+        accumulator.partitions = max(accumulator.partitions, partitions)
+        return accumulator
 
 
-class _Named:
+class _Destination:
     """Publishing and administration methods common to queues and topics."""
 
     arranged = False
@@ -346,19 +348,19 @@ class _Named:
         Raises Overloaded if backpressure lasts until the deadline, RecordTooLarge, StorageFull, TimedOut (not
         stored), or OutcomeUnknown (no response by the deadline, so possibly stored).
         """
-        outbox = self._client._outbox(self.name, self.partitions, self.arranged)
-        if isinstance(partition, int) and partition >= outbox.partitions:
-            await outbox.refresh_partitions()
-        await outbox.space()
-        batch, number = outbox.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
-        batch.watched = True
-        outbox.send_soon(batch)
+        accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
+        if isinstance(partition, int) and partition >= accumulator.partitions:
+            await accumulator.refresh_partitions()
+        await accumulator.wait_for_space()
+        batch, number = accumulator.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
+        batch.awaited = True
+        accumulator.send_soon(batch)
         try:
-            stored = await batch.answer.wait()
+            stored = await batch.future.wait()
         except NotFound:
             await self._refresh_partitions()
             raise
-        offset = stored.base_offset + batch.place(number)
+        offset = stored.base_offset + batch.encoded_index(number)
         return Receipt(stored.partition, offset, stored.timestamp_ms, stored.duplicate)
 
     async def publish_many(self, messages: Iterable[Buffer | Message | Received]) -> int:
@@ -366,33 +368,33 @@ class _Named:
 
         Raises the first failed batch's error (see `publish`). Its `details["stored"]` counts the stored messages.
         """
-        outbox = self._client._outbox(self.name, self.partitions, self.arranged)
+        accumulator = self._client._accumulator(self.name, self.partitions, self.arranged)
         batches: dict[OpenBatch, None] = {}
         count = 0
         for message in messages:
-            if outbox.is_full:
-                await outbox.space()
+            if accumulator.is_full:
+                await accumulator.wait_for_space()
             if isinstance(message, Message):
                 pairs = header_pairs(message.headers, message.delivery)
-                batch, _ = outbox.add(message.value, message.key, pairs, message.timestamp_ms, None)
+                batch, _ = accumulator.add(message.value, message.key, pairs, message.timestamp_ms, None)
             elif isinstance(message, Received):
                 items = [(name, value or b"") for name, value in message.header_items]
                 value = message.value if message.has_value or message.key is None else None
-                batch, _ = outbox.add(value, message.key, items, message.timestamp_ms, None)
+                batch, _ = accumulator.add(value, message.key, items, message.timestamp_ms, None)
             else:
-                batch, _ = outbox.add(message, None, (), None, None)
+                batch, _ = accumulator.add(message, None, (), None, None)
             count += 1
             if batch not in batches:
-                batch.watched = True
+                batch.awaited = True
                 batches[batch] = None
                 await checkpoint()  # yield once per batch so that other tasks can run
         for batch in batches:
-            outbox.send_soon(batch)
+            accumulator.send_soon(batch)
         for batch in batches:
-            await batch.answer.settled()
-        failed = [batch for batch in batches if batch.answer.error is not None]
+            await batch.future.wait_done()
+        failed = [batch for batch in batches if batch.future.error is not None]
         if failed:
-            error = failed[0].answer.error
+            error = failed[0].future.error
             if isinstance(error, PlaitError):
                 error.details["stored"] = count - sum(batch.records for batch in failed)
             if isinstance(error, NotFound):
@@ -403,7 +405,7 @@ class _Named:
     async def _refresh_partitions(self) -> None:
         """Let the next publish succeed if the topic was recreated with fewer partitions."""
         with suppress(PlaitError):
-            self._client._known(await self.describe())
+            self._client._drop_stale_accumulator(await self.describe())
 
     def producer(
         self,
@@ -427,29 +429,29 @@ class _Named:
         """
         if not 1 <= batch_bytes <= BATCH_BYTES_MAX:
             raise SettingInvalid(f"batch_bytes must be from 1 to {BATCH_BYTES_MAX}, got {batch_bytes}.")
-        options = OutboxOptions(
+        options = AccumulatorOptions(
             linger_s=linger_ms / 1000,
             batch_bytes=batch_bytes,
             buffer_bytes_max=max(buffer_bytes_max, batch_bytes),
             compression=compression,
             idempotent=idempotent,
             deadline_s=self._connection.deadline_s if deadline_s is None else deadline_s,
-            arranged=self.arranged,
+            group_by_priority=self.arranged,
         )
         leaders = self._client._leaders
-        return Producer(Outbox(self._connection, leaders, self.name, self.partitions, options))
+        return Producer(Accumulator(self._connection, leaders, self.name, self.partitions, options))
 
     async def change(self, /, **settings: Any) -> Description:
         """Update this topic's or queue's settings. See `Client.change`."""
-        found = await self._client.change(self.name, **settings)
-        self.settings, self.partitions = found.settings, found.partitions
-        return found
+        result = await self._client.change(self.name, **settings)
+        self.settings, self.partitions = result.settings, result.partitions
+        return result
 
     async def describe(self) -> Description:
         """Return this topic's or queue's settings and current state. Raises NotFound."""
-        found = await self._client.describe(self.name)
-        self.partitions = found.partitions
-        return found
+        result = await self._client.describe(self.name)
+        self.partitions = result.partitions
+        return result
 
     async def delete(self) -> None:
         """Delete this topic or queue and all its messages. See `Client.delete`."""
@@ -459,7 +461,7 @@ class _Named:
         return f"{type(self).__name__}({self.name!r}, partitions={self.partitions})"
 
 
-class Queue(_Named, Looking):
+class Queue(_Destination, Browsable):
     """A work queue: each message goes to one consumer and is removed when acknowledged. See `Client.queue`."""
 
     arranged = True
@@ -489,8 +491,8 @@ class Queue(_Named, Looking):
         check_prefetch(prefetch)
         check_prefetch_bytes(prefetch_bytes)
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
-        wishes = {"priority": priority, "exclusive": exclusive}
-        options = {name: value for name, value in wishes.items() if value}
+        requested = {"priority": priority, "exclusive": exclusive}
+        options = {name: value for name, value in requested.items() if value}
         attach = partial(Attachment, self._connection, self.name, prefetch, lease_ms, auto_extend, options)
         return Consumer(partial(attach, prefetch_bytes=prefetch_bytes), prefetch, self.partitions)
 
@@ -531,11 +533,11 @@ class Queue(_Named, Looking):
         With `wait=False` this returns immediately; see `redrive_status` and `stop_redrive`. Raises InUse if a
         redrive is already running, or NotFound if `to` does not exist.
         """
-        found = await begin_redrive(self._connection, self.name, to, from_, limit)
-        while wait and found.state == "running":
-            await anyio.sleep(REDRIVE_LOOK_S)
-            found = await self.redrive_status()
-        return found
+        result = await begin_redrive(self._connection, self.name, to, from_, limit)
+        while wait and result.state == "running":
+            await anyio.sleep(REDRIVE_POLL_S)
+            result = await self.redrive_status()
+        return result
 
     async def redrive_status(self) -> RedriveStatus:
         """Return the progress of this queue's latest redrive."""
@@ -548,7 +550,7 @@ class Queue(_Named, Looking):
         return await redrive_status(self._connection, self.name, stop=True)
 
 
-class Topic(_Named, HasSubscriptions):
+class Topic(_Destination, SubscriptionAdmin):
     """A replayable log in which every subscription receives every message. See `Client.topic`."""
 
     @overload
@@ -732,5 +734,5 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
             await self._group.__aexit__(None, None, None)
 
 
-def _description(found: dict[str, Any]) -> Description:
-    return Description(found["name"], found["kind"], found["partitions"], found.get("settings", {}), found)
+def _description(result: dict[str, Any]) -> Description:
+    return Description(result["name"], result["kind"], result["partitions"], result.get("settings", {}), result)

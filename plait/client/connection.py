@@ -19,10 +19,10 @@ from typing import Any, Protocol, TypeVar
 import anyio
 
 from plait.client.backoff import Backoff
-from plait.client.core import Answered, ConnectionCore, Ended
+from plait.client.core import ConnectionCore, ConnectionEnded, ResponseReceived
 from plait.client.environment import ClientEnvironment, Stream
-from plait.client.failover import Address, Route
-from plait.client.future import Answer
+from plait.client.failover import Address, Failover
+from plait.client.future import Future
 from plait.client.timers import Timers
 from plait.wire import Buffer
 from plait.wire.errors import (
@@ -34,7 +34,7 @@ from plait.wire.errors import (
     TimedOut,
     Unavailable,
 )
-from plait.wire.layouts import READING
+from plait.wire.layouts import READ_ONLY
 from plait.wire.messages import (
     ConsumerGone,
     Deliver,
@@ -47,7 +47,7 @@ from plait.wire.messages import (
 
 RECEIVE_BYTES_MAX = 256 * 1024
 """Maximum size of one socket read."""
-FAREWELL_S = 0.5
+FINAL_WRITE_S = 0.5
 """Maximum time that a cancelled client spends on its final write."""
 CLOSE_S = 1.0
 """Timeout for closing the socket."""
@@ -57,11 +57,11 @@ QUIET_S = 10.0
 """The client sends a PING after receiving nothing for this long."""
 DEAD_S = 15.0
 """The connection is dropped after receiving nothing for this long, which detects half-open sockets."""
-CONNECT_ATTEMPT_OF_SEVERAL_S = 1.5
+FAILOVER_CONNECT_ATTEMPT_S = 1.5
 """Replaces CONNECT_ATTEMPT_S when another broker is available."""
-QUIET_OF_SEVERAL_S = 2.0
+FAILOVER_QUIET_S = 2.0
 """Replaces QUIET_S when another broker is available."""
-DEAD_OF_SEVERAL_S = 3.5
+FAILOVER_DEAD_S = 3.5
 """Replaces DEAD_S when another broker is available."""
 PINGS_PER_TIMEOUT = 4
 """Heartbeats sent within the broker's heartbeat timeout."""
@@ -76,9 +76,9 @@ Callback = Callable[[Reply], None]
 class Listener(Protocol):
     """An observer of connect and disconnect events."""
 
-    def came_up(self) -> None: ...
+    def on_connect(self) -> None: ...
 
-    def went_down(self) -> None: ...
+    def on_disconnect(self) -> None: ...
 
 
 class Receiver(Protocol):
@@ -86,9 +86,9 @@ class Receiver(Protocol):
 
     failed: bool
 
-    def delivered(self, deliver: Deliver) -> None: ...
+    def on_deliver(self, deliver: Deliver) -> None: ...
 
-    def gone(self, error: PlaitError) -> None: ...
+    def on_gone(self, error: PlaitError) -> None: ...
 
     async def cancel(self) -> None: ...
 
@@ -110,12 +110,12 @@ class Connection:
         name: str,
         namespace: str,
         deadline_s: float,
-        outside: ClientEnvironment,
+        environment: ClientEnvironment,
     ) -> None:
         self.deadline_s = deadline_s
-        self.outside = outside
+        self.environment = environment
         self.timers = Timers()
-        self.life = 0
+        self.incarnation = 0
         """The number of successful connects."""
         self.closed = False
         self.fatal: PlaitError | None = None
@@ -123,17 +123,17 @@ class Connection:
         self.listeners: dict[Listener, None] = {}
         self.receivers: dict[int, Receiver] = {}
         self.memberships: dict[Member, None] = {}
-        self.spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None] = _nowhere
+        self.spawn: Callable[[Callable[[], Coroutine[Any, Any, None]]], None] = _spawn_unset
         """Starts a task that runs until the client closes. Set by the connection's owner."""
         self.name = name
         self.welcome: Welcome | None = None
         """The most recent handshake response."""
-        self._route = Route(addresses, outside.random)
+        self._failover = Failover(addresses, environment.random)
         self.namespace = namespace
         self._core: ConnectionCore[Callback] | None = None
-        self._leaving = anyio.Event()
-        self._answered = anyio.Event()
-        self._up: Answer[None] = Answer()
+        self._draining = anyio.Event()
+        self._response_received = anyio.Event()
+        self._up: Future[None] = Future()
         self._down_since_s = anyio.current_time()
         self._last_error: Exception | None = None
         self._tags = 0
@@ -141,8 +141,8 @@ class Connection:
         self._wake = anyio.Event()
         self._sending = False
         """A write is in progress, so a frame may be partly sent."""
-        self._heard_s = 0.0
-        self._orphans: deque[Callable[[], None]] = deque()
+        self._last_received_s = 0.0
+        self._cleanups: deque[Callable[[], None]] = deque()
         self._thread = threading.get_ident()
 
     # Interface for the rest of the client
@@ -155,15 +155,15 @@ class Connection:
     @property
     def ready(self) -> bool:
         """Whether new requests may start: the connection is up and not draining for a redirect."""
-        return self._core is not None and not self._leaving.is_set()
+        return self._core is not None and not self._draining.is_set()
 
     @property
-    def in_haste(self) -> bool:
+    def can_fail_over(self) -> bool:
         """Whether to use the shorter timeouts because another broker is available."""
-        return self._route.has_choice
+        return self._failover.has_alternative
 
     @property
-    def down_too_long(self) -> PlaitError | None:
+    def outage_error(self) -> PlaitError | None:
         """The error to raise if the client is closed, has failed, or was disconnected for `deadline_s`."""
         if self.fatal is not None or self.closed:
             return self.fatal or closed_error()
@@ -181,16 +181,16 @@ class Connection:
         self._tags += 1
         return self._tags
 
-    def post(self, request: Request, then: Callback, payload: Sequence[Buffer] = ()) -> None:
+    def post(self, request: Request, callback: Callback, payload: Sequence[Buffer] = ()) -> None:
         """Send a request and invoke the callback once with its response or error.
 
         Requires `up`. The callback runs in the reader task and must not block.
         """
         assert self._core is not None, "posted without a connection"
-        self._core.request(request, then, payload)
+        self._core.request(request, callback, payload)
         self._wake.set()
 
-    def soon(self, collect: Callable[[], None]) -> None:
+    def before_write(self, collect: Callable[[], None]) -> None:
         """Call `collect` once before the next write, or immediately if disconnected."""
         if self._core is None:
             collect()
@@ -198,23 +198,25 @@ class Connection:
             self._collectors[collect] = None
             self._wake.set()
 
-    def orphaned(self, clean_up: Callable[[], None]) -> None:
+    def schedule_cleanup(self, clean_up: Callable[[], None]) -> None:
         """Schedule `clean_up` for the next write. Safe to call from a finalizer in any thread."""
-        self._orphans.append(clean_up)
+        self._cleanups.append(clean_up)
         if threading.get_ident() == self._thread and not self.closed:
             self._wake.set()
 
-    async def request(self, make: Callable[[], Request], result: type[R], *, again: bool = True) -> R:
+    async def request(
+        self, build_request: Callable[[], Request], result: type[R], *, idempotent: bool = True
+    ) -> R:
         """Send a request and return its result, retrying transient errors until the deadline.
 
         A request whose response was lost is retried only if `idempotent`. Raises PlaitError. A final transient
         error becomes OutcomeUnknown if an earlier attempt may have taken effect.
         """
-        doubts: list[PlaitError] = []
+        ambiguous: list[PlaitError] = []
         try:
-            return await self._request(make, result, again, doubts)
+            return await self._request(build_request, result, idempotent, ambiguous)
         except PlaitError as error:
-            if doubts and not error.unknown and (error.retriable or isinstance(error, Closed)):
+            if ambiguous and not error.unknown and (error.retriable or isinstance(error, Closed)):
                 raise OutcomeUnknown(
                     "A request got no response: it may or may not have been carried out. Retrying "
                     f"failed: {error.message}"
@@ -222,25 +224,25 @@ class Connection:
             raise
 
     async def _request(
-        self, make: Callable[[], Request], result: type[R], again: bool, doubts: list[PlaitError]
+        self, build_request: Callable[[], Request], result: type[R], idempotent: bool, ambiguous: list[PlaitError]
     ) -> R:
         """Run the retry loop, appending the errors of attempts with an unknown outcome to `ambiguous`."""
         deadline_s = self.deadline_at_s
-        backoff = Backoff(self.outside.random)
+        backoff = Backoff(self.environment.random)
         while True:
             await self.wait_until_up(deadline_s - anyio.current_time())
-            answer: Answer[Ok] = Answer()
-            request = make()
-            self.post(request, partial(_give, answer))
+            future: Future[Ok] = Future()
+            request = build_request()
+            self.post(request, partial(_complete, future))
             try:
                 with anyio.fail_after(max(0.0, deadline_s - anyio.current_time())):
-                    return read_result(result, await answer.wait())  # type: ignore[type-var]  # R is a result class
+                    return read_result(result, await future.wait())  # type: ignore[type-var]  # R is a result class
             except TimeoutError:
-                raise _no_answer(self.deadline_s, again and type(request) in READING) from None
+                raise _timeout_error(self.deadline_s, idempotent and type(request) in READ_ONLY) from None
             except PlaitError as error:
-                if error.unknown and type(request) not in READING:
-                    doubts.append(error)
-                if not error.retriable or (error.unknown and not again):
+                if error.unknown and type(request) not in READ_ONLY:
+                    ambiguous.append(error)
+                if not error.retriable or (error.unknown and not idempotent):
                     raise
                 wait_s = max(error.retry_after_s, backoff.next_s())
                 if anyio.current_time() + wait_s >= deadline_s:
@@ -257,11 +259,11 @@ class Connection:
             if left_s <= 0:
                 raise self.unavailable(within_s)
             with anyio.move_on_after(left_s):
-                await self._up.settled()
+                await self._up.wait_done()
 
     def unavailable(self, waited_s: float) -> Unavailable:
         """Build the error for when no broker is reachable."""
-        where = ", ".join(f"{host}:{port}" for host, port in self._route.addresses)
+        where = ", ".join(f"{host}:{port}" for host, port in self._failover.addresses)
         cause = f" ({self._last_error})" if self._last_error is not None else ""
         return Unavailable(
             f"No broker answered at {where} within {waited_s:.3g} s{cause}; nothing was done. "
@@ -273,11 +275,11 @@ class Connection:
     async def run(self) -> None:
         """Reconnect until cancelled, closed or permanently rejected by a broker."""
         while self.fatal is None and not self.closed:
-            address, wait_s = self._route.next()
+            address, wait_s = self._failover.next()
             if wait_s > 0:
                 await anyio.sleep(wait_s)
             await self._attempt(address)
-            self._route.ended(anyio.current_time())
+            self._failover.on_disconnect(anyio.current_time())
         self._up.resolve(None)  # wake waiters so that they see `fatal`
 
     async def _attempt(self, address: Address) -> None:
@@ -286,21 +288,21 @@ class Connection:
         core: ConnectionCore[Callback] = ConnectionCore(self.name, self.namespace)
         try:
             try:
-                with anyio.fail_after(CONNECT_ATTEMPT_OF_SEVERAL_S if self.in_haste else CONNECT_ATTEMPT_S):
-                    stream = await self.outside.connect(*address)
-                    await self._shake_hands(stream, core, address)
+                with anyio.fail_after(FAILOVER_CONNECT_ATTEMPT_S if self.can_fail_over else CONNECT_ATTEMPT_S):
+                    stream = await self.environment.connect(*address)
+                    await self._handshake(stream, core, address)
             except (OSError, TimeoutError, anyio.BrokenResourceError, anyio.EndOfStream, PlaitError) as error:
-                self._note(error)
+                self._record_error(error)
                 if isinstance(error, PlaitError) and not error.retriable:
                     self.fatal = error  # a retry would get the same response
             if core.welcome is not None and stream is not None:
-                await self._live(stream, core)
+                await self._serve(stream, core)
         finally:
             if stream is not None:  # also on cancellation, or the broker would keep waiting
                 with anyio.move_on_after(CLOSE_S, shield=True):
                     await stream.aclose()
 
-    async def _shake_hands(self, stream: Stream, core: ConnectionCore[Callback], address: Address) -> None:
+    async def _handshake(self, stream: Stream, core: ConnectionCore[Callback], address: Address) -> None:
         await stream.send(core.outgoing() or b"")
         while core.welcome is None:
             data = await stream.receive(RECEIVE_BYTES_MAX)
@@ -312,42 +314,42 @@ class Connection:
                     "native address of `plait serve`."
                 ) from error
             for event in events:
-                if isinstance(event, Ended):
+                if isinstance(event, ConnectionEnded):
                     raise event.error
         try:
-            self._check(core.welcome)  # before listeners see the connection
+            self._check_welcome(core.welcome)  # before listeners see the connection
         except PlaitError:
             core.welcome = None
             raise
 
-    def _check(self, welcome: Welcome) -> None:
+    def _check_welcome(self, welcome: Welcome) -> None:
         """Let subclasses reject a broker after the handshake by raising PlaitError."""
 
-    async def _live(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
+    async def _serve(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
         self._sending = False
         try:
-            self._came_up(core)
+            self._on_connect(core)
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._write, stream, core, tasks.cancel_scope, name="plait client writer")
                 tasks.start_soon(self._watch, core, tasks.cancel_scope, name="plait client watch")
                 tasks.start_soon(self._send_heartbeats, name="plait client heartbeat")
-                tasks.start_soon(self._leave, core, tasks.cancel_scope, name="plait client move")
+                tasks.start_soon(self._drain, core, tasks.cancel_scope, name="plait client move")
                 await self._read(stream, core)
                 tasks.cancel_scope.cancel()
         except anyio.get_cancelled_exc_class():
-            await self._say_farewell(stream, core)
+            await self._leave_groups(stream, core)
             raise
         finally:
-            self._went_down(core)
+            self._on_disconnect(core)
 
-    async def _say_farewell(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
+    async def _leave_groups(self, stream: Stream, core: ConnectionCore[Callback]) -> None:
         """Leave consumer groups on cancellation, so that they rebalance without waiting for a session timeout."""
         for membership in list(self.memberships):
             membership.abandon()
         data = core.outgoing()
         if data is not None and not self._sending:  # writing after a partial frame would corrupt the stream
             with (
-                anyio.move_on_after(FAREWELL_S, shield=True),
+                anyio.move_on_after(FINAL_WRITE_S, shield=True),
                 suppress(anyio.BrokenResourceError, anyio.ClosedResourceError),
             ):
                 await stream.send(data)
@@ -356,29 +358,29 @@ class Connection:
         try:
             while True:
                 data = await stream.receive(RECEIVE_BYTES_MAX)
-                self._heard_s = anyio.current_time()
+                self._last_received_s = anyio.current_time()
                 for event in core.feed(data):
-                    if isinstance(event, Answered):
-                        self._judge(event.result)
+                    if isinstance(event, ResponseReceived):
+                        self._check_redirect(event.result)
                         event.token(event.result)
                     elif isinstance(event, Deliver):
                         if (receiver := self.receivers.get(event.tag)) is not None:
-                            receiver.delivered(event)
+                            receiver.on_deliver(event)
                     elif isinstance(event, ConsumerGone):
                         error = event.error()
-                        self._judge(error)
+                        self._check_redirect(error)
                         if (receiver := self.receivers.get(event.tag)) is not None:
-                            receiver.gone(error)
-                    elif isinstance(event, Ended):
+                            receiver.on_gone(error)
+                    elif isinstance(event, ConnectionEnded):
                         raise event.error
         except (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, PlaitError) as error:
-            self._note(error)
+            self._record_error(error)
 
     async def _write(self, stream: Stream, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
         try:
             while True:
-                while self._orphans:
-                    self._orphans.popleft()()
+                while self._cleanups:
+                    self._cleanups.popleft()()
                 while self._collectors:
                     collectors, self._collectors = self._collectors, {}
                     for collect in collectors:
@@ -392,37 +394,41 @@ class Connection:
                     self._wake = anyio.Event()
                     await self._wake.wait()
         except (anyio.BrokenResourceError, anyio.ClosedResourceError) as error:
-            self._note(error)
+            self._record_error(error)
             scope.cancel()
 
-    def _judge(self, reply: Reply) -> None:
+    def _check_redirect(self, reply: Reply) -> None:
         """Start draining the connection if a response redirects to another broker."""
         if isinstance(reply, Ok):
-            self._route.led()
-        elif isinstance(reply, NotLeader) and self.ready and self._route.refused(reply, anyio.current_time()):
-            self._note(reply)
-            self._leaving.set()
-        self._answered.set()
+            self._failover.on_success()
+        elif (
+            isinstance(reply, NotLeader)
+            and self.ready
+            and self._failover.on_not_leader(reply, anyio.current_time())
+        ):
+            self._record_error(reply)
+            self._draining.set()
+        self._response_received.set()
 
-    async def _leave(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
+    async def _drain(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
         """Wait for a redirect, then disconnect once in-flight requests finish or DRAIN_S passes."""
-        await self._leaving.wait()
+        await self._draining.wait()
         with anyio.move_on_after(DRAIN_S):
             while core.pending_short:
-                self._answered = anyio.Event()
-                await self._answered.wait()
+                self._response_received = anyio.Event()
+                await self._response_received.wait()
         scope.cancel()
 
     async def _watch(self, core: ConnectionCore[Callback], scope: anyio.CancelScope) -> None:
-        quiet_s, dead_s = (QUIET_OF_SEVERAL_S, DEAD_OF_SEVERAL_S) if self.in_haste else (QUIET_S, DEAD_S)
+        quiet_s, dead_s = (FAILOVER_QUIET_S, FAILOVER_DEAD_S) if self.can_fail_over else (QUIET_S, DEAD_S)
         while True:
-            heard_s = self._heard_s
-            await anyio.sleep(max(0.0, heard_s + quiet_s - anyio.current_time()))
-            if self._heard_s == heard_s:  # do not check the clock: a sleep may end slightly early
+            received_s = self._last_received_s
+            await anyio.sleep(max(0.0, received_s + quiet_s - anyio.current_time()))
+            if self._last_received_s == received_s:  # do not check the clock: a sleep may end slightly early
                 self.post(Ping(0), _ignore)
                 await anyio.sleep(dead_s - quiet_s)
-                if self._heard_s == heard_s:
-                    self._note(TimedOut(f"the broker has been silent for {dead_s:g} s"))
+                if self._last_received_s == received_s:
+                    self._record_error(TimedOut(f"the broker has been silent for {dead_s:g} s"))
                     scope.cancel()
                     return
 
@@ -433,32 +439,32 @@ class Connection:
             await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
             self.post(Ping(0), _ignore)
 
-    def _came_up(self, core: ConnectionCore[Callback]) -> None:
+    def _on_connect(self, core: ConnectionCore[Callback]) -> None:
         assert core.welcome is not None, "connected without a WELCOME"
         self._core = core
-        self._leaving = anyio.Event()
-        self._route.came_up(core.welcome.node_id, anyio.current_time())
+        self._draining = anyio.Event()
+        self._failover.on_connect(core.welcome.node_id, anyio.current_time())
         self.welcome = core.welcome
-        self.life += 1
-        self._heard_s = anyio.current_time()
+        self.incarnation += 1
+        self._last_received_s = anyio.current_time()
         self._wake = anyio.Event()
         self._last_error = None
-        up, self._up = self._up, Answer()
+        up, self._up = self._up, Future()
         up.resolve(None)
         for listener in list(self.listeners):
-            listener.came_up()
+            listener.on_connect()
 
-    def _went_down(self, core: ConnectionCore[Callback]) -> None:
+    def _on_disconnect(self, core: ConnectionCore[Callback]) -> None:
         self._core = None
         self._down_since_s = anyio.current_time()
         lost = OutcomeUnknown(
             "The connection was lost before the response arrived: the request may or may not have been "
             "carried out."
         )
-        for then in core.lost():
-            then(lost)
+        for callback in core.lost():
+            callback(lost)
         for listener in list(self.listeners):
-            listener.went_down()
+            listener.on_disconnect()
         collectors, self._collectors = self._collectors, {}
         for collect in collectors:
             collect()
@@ -469,9 +475,9 @@ class Connection:
         """Wake waiting consumers if still disconnected at the deadline, so that they raise Unavailable."""
         if not self.up:
             for listener in list(self.listeners):
-                listener.went_down()
+                listener.on_disconnect()
 
-    def _note(self, error: Exception) -> None:
+    def _record_error(self, error: Exception) -> None:
         """Record the cause of a disconnect, preferring the broker's error to the EOF that follows it."""
         if isinstance(error, TimeoutError):
             error = TimedOut("the connection attempt timed out")
@@ -480,7 +486,7 @@ class Connection:
         self._last_error = error
 
 
-def _nowhere(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def _spawn_unset(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
     raise AssertionError("Connection.spawn is not set")
 
 
@@ -489,15 +495,15 @@ def closed_error() -> Closed:
     return Closed("The client is closed; nothing was done. Use it inside its `async with` block.")
 
 
-def _give(answer: Answer[Ok], reply: Reply) -> None:
+def _complete(future: Future[Ok], reply: Reply) -> None:
     if isinstance(reply, Ok):
-        answer.resolve(reply)
+        future.resolve(reply)
     else:
-        answer.reject(reply)
+        future.reject(reply)
 
 
-def _no_answer(waited_s: float, only_read: bool) -> PlaitError:
-    if only_read:
+def _timeout_error(waited_s: float, read_only: bool) -> PlaitError:
+    if read_only:
         return TimedOut(f"No response within {waited_s:g} s. Retry, or increase `deadline_s`.")
     return OutcomeUnknown(f"No response within {waited_s:g} s: the request may or may not have been carried out.")
 

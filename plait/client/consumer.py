@@ -22,10 +22,10 @@ from anyio.lowlevel import checkpoint
 from plait.client.backoff import Backoff
 from plait.client.connection import Connection, Reply, closed_error
 from plait.client.flow import PREFETCH_BYTES, FlowControl
-from plait.client.future import Answer
-from plait.client.leases import Lease, LeaseBook, Settling
+from plait.client.future import Future
+from plait.client.leases import Lease, LeaseTracker, Settlement
 from plait.client.messages import Leased
-from plait.client.partitions import partitions_now
+from plait.client.partitions import current_partition_count
 from plait.client.queue_admin import CLAIM_RECORDS, claim
 from plait.wire.batch import RecordRun, iterate_run
 from plait.wire.errors import LeaseLost, NotFound, NotLeader, PlaitError, SettingInvalid
@@ -35,7 +35,7 @@ from plait.wire.requests import Request
 
 PREFETCH_RECORDS = 100
 """Default limit on a consumer's unacknowledged messages."""
-TURN_RECORDS_MAX = 128
+YIELD_RECORDS_MAX = 128
 """Messages returned between yields to the event loop, which sends pending acks."""
 EXTENSIONS_PER_LEASE = 3
 """Renewals per lease period, so that a lease survives missed renewals."""
@@ -69,9 +69,9 @@ class Attachment:
         self.lease_ms = lease_ms
         """The lease duration requested from the broker; never 0."""
         self.options = options or {}
-        self.book = LeaseBook(self._dirty)
-        self.book.source, self.book.subscription = queue, subscription
-        self.book.namespace = connection.namespace
+        self.tracker = LeaseTracker(self._dirty)
+        self.tracker.source, self.tracker.subscription = queue, subscription
+        self.tracker.namespace = connection.namespace
         self.error: PlaitError | None = None
         """The error that ended the consumer."""
         self._ready: deque[Leased] = deque()  # the next messages, all of one lease
@@ -92,18 +92,18 @@ class Attachment:
         self._flow = FlowControl(connection, self.tag, prefetch_bytes)
         self._runs: deque[tuple[Lease, RecordRun]] = deque()
         self._wake: anyio.Event | None = None
-        self._settling: dict[Settling, None] = {}
+        self._in_flight: dict[Settlement, None] = {}
         self._abandoned = False
         self._attached = False
-        self.made: Request | None = None
+        self.subscribe_request: Request | None = None
         """The request that recreates the shared subscription, kept until the first successful attach."""
-        self._backoff = Backoff(connection.outside.random)
+        self._backoff = Backoff(connection.environment.random)
         connection.listeners[self] = None
         connection.receivers[self.tag] = self
         if connection.ready:
-            self.came_up()
+            self.on_connect()
         if auto_extend:
-            self._extend_again()
+            self._renew_leases()
         self._tick(self._awake_s)
 
     # Interface for Consumer
@@ -138,7 +138,7 @@ class Attachment:
 
     async def wait(self) -> None:
         """Wait for deliveries. Raises Unavailable, Closed, or the error that ended the consumer."""
-        error = self.error or self.connection.down_too_long
+        error = self.error or self.connection.outage_error
         if error is not None or self.closed:
             raise error or closed_error()
         if not self._runs:
@@ -154,9 +154,9 @@ class Attachment:
     async def flush(self) -> None:
         """Wait until all settlements are confirmed, and raise any error from the unawaited ones."""
         self._collect()
-        for settling in list(self._settling):
-            await settling.answer.settled()
-        lost, self.book.lost_records = self.book.lost_records, 0
+        for settlement in list(self._in_flight):
+            await settlement.future.wait_done()
+        lost, self.tracker.lost_records = self.tracker.lost_records, 0
         failure, self.failure = self.failure, None
         if failure is not None:
             raise failure
@@ -171,16 +171,16 @@ class Attachment:
         """Send pending settlements, requeue the remaining messages and stop delivery."""
         if self.closed:
             return
-        answer: Answer[None] = Answer()
+        future: Future[None] = Future()
         with anyio.move_on_after(CANCEL_S):
             if self.connection.up:
                 self._collect()
                 if not self.closed:
                     self.closed = True  # prevents a second CANCEL while this one waits
-                    self.connection.post(self._cancel_request(), lambda _: answer.resolve(None))
-                    await answer.settled()
-                for settling in list(self._settling):
-                    await settling.answer.settled()
+                    self.connection.post(self._cancel_request(), lambda _: future.resolve(None))
+                    await future.wait_done()
+                for settlement in list(self._in_flight):
+                    await settlement.future.wait_done()
         self._close()
 
     def abandon(self) -> None:
@@ -190,23 +190,23 @@ class Attachment:
             self._auto_extend = False
             self.drop_runs()
             self._end_if_abandoned()
-            self.connection.timers.call_later(self.lease_ms / 1000, self.end_soon)
+            self.connection.timers.call_later(self.lease_ms / 1000, self.cancel_soon)
 
     # Connection events
 
-    def came_up(self) -> None:
+    def on_connect(self) -> None:
         if not self._attached and not self.closed:
             if self._abandoned:
                 self._close()
                 return
             self._attached = True
-            options = {**self.options, "probe": True} if self._broker_knows_seen else self.options
+            options = {**self.options, "probe": True} if self._supports_seen else self.options
             self.connection.post(
                 Consume(0, self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, options),
-                self._consume_answered,
+                self._on_consume_response,
             )
 
-    def went_down(self) -> None:
+    def on_disconnect(self) -> None:
         self._detached()
         self._notify()
 
@@ -218,16 +218,16 @@ class Attachment:
         self.current = iter(())
         self._forget_leases()
 
-    def delivered(self, deliver: Deliver) -> None:
+    def on_deliver(self, deliver: Deliver) -> None:
         if self._abandoned or self.error is not None:
             return  # CANCEL will requeue them
         now_s = anyio.current_time()
         if not deliver.runs:  # a lease has timed out, and the broker is probing the consumer
             self._probed = True
-            self.book.distrust()
+            self.tracker.mark_unverified()
         for each in deliver.runs:
             run = each.run
-            lease = self.book.grant(
+            lease = self.tracker.grant(
                 deliver.partition, each.lease_id, run.first_offset, run.count, each.deliveries, now_s
             )
             lease.valid_until_s = self._awake_s + self.lease_ms / 1000
@@ -235,7 +235,7 @@ class Attachment:
             self._flow.add(len(run.body))
         self._notify()
 
-    def gone(self, error: PlaitError) -> None:
+    def on_gone(self, error: PlaitError) -> None:
         if error.retriable and not self._abandoned:  # the queue's leader is changing
             self._detached()
             self._attach_later()
@@ -245,89 +245,89 @@ class Attachment:
             self._forget_leases()
         self._notify()
 
-    def _consume_answered(self, reply: Reply) -> None:
+    def _on_consume_response(self, reply: Reply) -> None:
         if isinstance(reply, Ok):
             self._backoff.reset()
-            self.made = None
+            self.subscribe_request = None
             return
         self._attached = False
-        made = self.made
-        if isinstance(reply, NotFound) and made is not None and self.connection.up and not self.closed:
-            self.connection.post(made, self._made_again)  # auto-deleted with its last consumer
+        request = self.subscribe_request
+        if isinstance(reply, NotFound) and request is not None and self.connection.up and not self.closed:
+            self.connection.post(request, self._on_resubscribed)  # auto-deleted with its last consumer
         elif not reply.retriable:
-            self.gone(reply)
+            self.on_gone(reply)
         else:
             self._attach_later()
 
-    def _made_again(self, reply: Reply) -> None:
+    def _on_resubscribed(self, reply: Reply) -> None:
         if isinstance(reply, Ok) or reply.retriable:
             self._attach_later()
         else:
-            self.gone(reply)
+            self.on_gone(reply)
 
     def _attach_later(self) -> None:
         if self.connection.up:  # otherwise `on_connect` reattaches
-            self.connection.timers.call_later(self._backoff.next_s(), self._attach_again)
+            self.connection.timers.call_later(self._backoff.next_s(), self._reattach)
 
-    def _attach_again(self) -> None:
+    def _reattach(self) -> None:
         if self.connection.ready:
-            self.came_up()
+            self.on_connect()
 
     # Settlements
 
     def _dirty(self) -> None:
-        self.connection.soon(self._collect)
+        self.connection.before_write(self._collect)
 
     def _collect(self) -> None:
-        for settling in self.book.collect():
+        for settlement in self.tracker.collect():
             if not self._attached:
-                self._fail(settling, _never_sent())
+                self._fail(settlement, _unsent_error())
                 continue
-            self._settling[settling] = None
-            for ranges in settling.frames():
+            self._in_flight[settlement] = None
+            for ranges in settlement.frames():
                 self.connection.post(
                     Settle(
                         0,
                         self.tag,
-                        settling.partition,
-                        settling.action,
-                        settling.span_ms,
+                        settlement.partition,
+                        settlement.action,
+                        settlement.span_ms,
                         [(lease_id, first, last) for lease_id, first, last in ranges],
                     ),
-                    lambda reply, settling=settling: self._settled(settling, reply),  # type: ignore[misc]  # bound now
+                    lambda reply, settlement=settlement: self._on_settle_response(settlement, reply),  # type: ignore[misc]  # bound now
                 )
         self._end_if_abandoned()
 
-    def _settled(self, settling: Settling, reply: Reply) -> None:
+    def _on_settle_response(self, settlement: Settlement, reply: Reply) -> None:
         if isinstance(reply, Ok):
-            settling.answered(read_result(Settled, reply).lost)
-            if settling.answer.done:
-                self._settling.pop(settling, None)
-                if settling.unwatched:
-                    self.book.lost_records += sum(last - first + 1 for first, last in settling.lost)
+            settlement.on_response(read_result(Settled, reply).lost)
+            if settlement.future.done:
+                self._in_flight.pop(settlement, None)
+                if settlement.unawaited:
+                    self.tracker.lost_records += sum(last - first + 1 for first, last in settlement.lost)
         else:
             # NotFound means that the broker ended this consumer and its notification has not arrived yet.
             ended = isinstance(reply, NotLeader | NotFound)
-            self._fail(settling, _never_done() if ended else reply)
+            self._fail(settlement, _leader_changed_error() if ended else reply)
 
-    def _fail(self, settling: Settling, error: PlaitError) -> None:
-        self._settling.pop(settling, None)
-        settling.answer.reject(error)
-        if settling.unwatched:
+    def _fail(self, settlement: Settlement, error: PlaitError) -> None:
+        self._in_flight.pop(settlement, None)
+        settlement.future.reject(error)
+        if settlement.unawaited:
             self.failure = error
 
-    def _extend_again(self) -> None:
+    def _renew_leases(self) -> None:
         if self._auto_extend and not self.closed:
             older_s = self.lease_ms / 1000 / EXTENSIONS_PER_LEASE
-            self.book.renew(anyio.current_time(), older_s / 2, self.lease_ms)
-            self.connection.timers.call_later(older_s, self._extend_again)
+            self.tracker.renew(anyio.current_time(), older_s / 2, self.lease_ms)
+            self.connection.timers.call_later(older_s, self._renew_leases)
 
     # Lease validity
 
     def _tick(self, awake_s: float) -> None:
         if not self.closed:
             self._awake_s = awake_s
-            if not self._auto_extend and not self.has_claimed and self._broker_knows_seen:
+            if not self._auto_extend and not self.has_claimed and self._supports_seen:
                 self._release_unseen(awake_s + self.lease_ms / 2000)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
             self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
@@ -349,7 +349,7 @@ class Attachment:
 
     def release(self, lease: Lease, offset: int) -> None:
         """Requeue a record, uncounted if the broker supports that."""
-        self.book.settle(lease, offset, "release" if self._broker_knows_seen else "return")
+        self.tracker.settle(lease, offset, "release" if self._supports_seen else "return")
 
     def _check_awake(self, late_s: float) -> None:
         """Detect a blocked event loop. Deliveries may then be stale until a round trip has drained the socket."""
@@ -376,7 +376,7 @@ class Attachment:
         lost = {offset for first, last in read_result(Settled, reply).lost for offset in range(first, last + 1)}
         for message in self._take_current() if lost else ():
             if message.lease is lease and message.offset in lost:
-                self.book.taken(lease, message.offset)
+                self.tracker.untrack(lease, message.offset)
             else:
                 self._ready.append(message)
         lease.valid_until_s = until_s
@@ -397,36 +397,36 @@ class Attachment:
     # Shutdown
 
     @property
-    def _broker_knows_seen(self) -> bool:
+    def _supports_seen(self) -> bool:
         return self.connection.welcome is not None and self.connection.welcome.has(FEATURE_SEEN)
 
     def _cancel_request(self) -> Cancel:
         """Build CANCEL. Without `seen` the broker assumes a crash, and isolates messages to find a poison one."""
         self.drop_runs()
-        if not self._broker_knows_seen or (self.failed and self.book.open_records > 1):
+        if not self._supports_seen or (self.failed and self.tracker.open_records > 1):
             return Cancel(0, self.tag)
         return Cancel(0, self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
 
     def drop_runs(self) -> None:
         """Discard prefetched messages. The broker requeues them on CANCEL."""
         for lease, run in self._runs:
-            self.book.release(lease, run.count)
+            self.tracker.release(lease, run.count)
         self._runs.clear()
         for message in self._take_current():
-            self.book.release(message.lease, 1)
+            self.tracker.release(message.lease, 1)
         self.current = iter(())
 
     def _forget_leases(self) -> None:
         self._ready.clear()
         self._seen.clear()
-        for settling in self.book.forget():
-            self._fail(settling, _never_sent())
+        for settlement in self.tracker.forget():
+            self._fail(settlement, _unsent_error())
 
     def _end_if_abandoned(self) -> None:
-        if self._abandoned and not self.book.open_records:
-            self.end_soon()
+        if self._abandoned and not self.tracker.open_records:
+            self.cancel_soon()
 
-    def end_soon(self) -> None:
+    def cancel_soon(self) -> None:
         """Cancel without waiting for the response. Unsettled messages are requeued."""
         if not self.closed:
             self.closed = True
@@ -465,8 +465,8 @@ class Consumer:
         self._attach = attach
         self._partitions = partitions
         self._attachment: Attachment | None = None
-        self._turn_records = max(1, min(TURN_RECORDS_MAX, prefetch // 4))
-        self._left = self._turn_records
+        self._yield_records = max(1, min(YIELD_RECORDS_MAX, prefetch // 4))
+        self._left = self._yield_records
         self._closed = False
 
     async def start(self) -> None:
@@ -475,7 +475,7 @@ class Consumer:
             raise closed_error()
         if self._attachment is None:
             attachment = self._attachment = self._attach()
-            weakref.finalize(self, attachment.connection.orphaned, attachment.abandon).atexit = False
+            weakref.finalize(self, attachment.connection.schedule_cleanup, attachment.abandon).atexit = False
 
     async def claim(
         self,
@@ -496,16 +496,18 @@ class Consumer:
         """
         await self.start()
         assert self._attachment is not None, "started"
-        places = None if offsets is None else list(offsets)
-        if places is None and idle_s is None:
+        positions = None if offsets is None else list(offsets)
+        if positions is None and idle_s is None:
             raise SettingInvalid("Specify which messages to claim with `idle_s`, `offsets` or both.")
         if limit < 1:
             raise SettingInvalid(f"limit must be at least 1, got {limit}.")
-        if places is None:
+        if positions is None:
             attachment = self._attachment
-            self._partitions = await partitions_now(attachment.connection, attachment.queue, self._partitions)
+            self._partitions = await current_partition_count(
+                attachment.connection, attachment.queue, self._partitions
+            )
         self._attachment.has_claimed = True
-        return await claim(self._attachment, self._partitions, places, idle_s or 0, limit, counts)
+        return await claim(self._attachment, self._partitions, positions, idle_s or 0, limit, counts)
 
     async def flush(self) -> None:
         """Wait until all settlements so far, including those from `ack_soon`, are durable.
@@ -558,11 +560,11 @@ class Consumer:
             await self.aclose()
         elif self._attachment is not None:
             self._closed = True
-            self._attachment.end_soon()
+            self._attachment.cancel_soon()
 
     async def _next(self) -> Leased:
         """Yield to the event loop, then wait for the next message."""
-        self._left = self._turn_records
+        self._left = self._yield_records
         if self._attachment is None:
             await self.start()
         attachment = self._attachment
@@ -585,14 +587,14 @@ def _leased(run: RecordRun, lease: Lease) -> Iterator[Leased]:
     return map(Leased, iterate_run(run), repeat(lease))
 
 
-def _never_sent() -> LeaseLost:
+def _unsent_error() -> LeaseLost:
     return LeaseLost(
         "The connection was lost before this settlement was sent, so the messages will be redelivered. "
         "Make processing idempotent."
     )
 
 
-def _never_done() -> LeaseLost:
+def _leader_changed_error() -> LeaseLost:
     return LeaseLost(
         "The queue's leader changed before this settlement was applied, so the messages will be "
         "redelivered. Make processing idempotent."

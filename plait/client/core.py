@@ -26,7 +26,7 @@ from plait.wire.messages import (
     Ok,
     Request,
     Welcome,
-    parse_answer,
+    parse_response,
 )
 from plait.wire.subscribing import FETCH_MATCHING, POSITION
 
@@ -38,7 +38,7 @@ _CORRELATION_MAX = (1 << 32) - 1
 
 
 @dataclass(slots=True)
-class Answered(Generic[T]):
+class ResponseReceived(Generic[T]):
     """The result or error of one request, with the request's token."""
 
     token: T
@@ -46,13 +46,13 @@ class Answered(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class ConnectionEnded:
     """The broker closed the connection with this error."""
 
     error: PlaitError
 
 
-Event = Welcome | Answered[T] | Deliver | ConsumerGone | Ended
+Event = Welcome | ResponseReceived[T] | Deliver | ConsumerGone | ConnectionEnded
 
 
 class ConnectionCore(Generic[T]):
@@ -66,7 +66,7 @@ class ConnectionCore(Generic[T]):
         self._reader = FrameReader(INCOMING_FRAME_BYTES_MAX)
         self._outgoing: list[Buffer] = []
         self._pending: dict[int, T] = {}
-        self._fetches: dict[int, None] = {}  # correlation ids of pending long polls
+        self._long_polls: dict[int, None] = {}  # correlation ids of pending long polls
         self._correlation = 1
         options = {OPTION_LEADERS: True, OPTION_HEARTBEAT: True}
         self._send(Hello(1, client=name, namespace=namespace, options=options), ())
@@ -79,7 +79,7 @@ class ConnectionCore(Generic[T]):
     @property
     def pending_short(self) -> int:
         """The number of in-flight requests, excluding long polls such as FETCH and HEARTBEAT."""
-        return len(self._pending) - len(self._fetches)
+        return len(self._pending) - len(self._long_polls)
 
     def request(self, request: Request, token: T, payload: Sequence[Buffer] = ()) -> None:
         """Assign a correlation id to a request and queue it for sending."""
@@ -91,7 +91,7 @@ class ConnectionCore(Generic[T]):
         self._send(request, payload)
         self._pending[request.correlation] = token
         if request.KIND in (FETCH, HEARTBEAT, FETCH_MATCHING, POSITION):
-            self._fetches[request.correlation] = None
+            self._long_polls[request.correlation] = None
 
     def outgoing(self) -> bytes | None:
         """Take the bytes to write to the socket, or None if there are none."""
@@ -107,23 +107,23 @@ class ConnectionCore(Generic[T]):
         self._reader.feed(data)
         events: list[Event[T]] = []
         for head, payload in self._reader.frames():
-            answer = parse_answer(head, payload)
-            if isinstance(answer, Deliver | ConsumerGone):
-                events.append(answer)
-            elif isinstance(answer, Welcome):
-                events.append(self._welcomed(answer))
-            elif isinstance(answer, Ok):
-                if answer.correlation:  # 0 is a heartbeat
-                    events.append(Answered(self._token(answer.correlation), answer))
+            response = parse_response(head, payload)
+            if isinstance(response, Deliver | ConsumerGone):
+                events.append(response)
+            elif isinstance(response, Welcome):
+                events.append(self._on_welcome(response))
+            elif isinstance(response, Ok):
+                if response.correlation:  # 0 is a heartbeat
+                    events.append(ResponseReceived(self._token(response.correlation), response))
             else:
-                events.append(self._failed(answer))
+                events.append(self._on_error(response))
         return events
 
     def lost(self) -> list[T]:
         """Clear the in-flight requests after a disconnect, and return their tokens in send order."""
         tokens = list(self._pending.values())
         self._pending.clear()
-        self._fetches.clear()
+        self._long_polls.clear()
         return tokens
 
     def _send(self, request: Request, payload: Sequence[Buffer]) -> None:
@@ -131,19 +131,19 @@ class ConnectionCore(Generic[T]):
         self._outgoing += frame
         self.outgoing_bytes += sum(map(len, frame))
 
-    def _welcomed(self, answer: Welcome) -> Welcome:
-        if self.welcome is not None or not VERSION_MIN <= answer.version <= VERSION_MAX:
-            raise BadRequest(f"unexpected WELCOME with version {answer.version}")
-        self.welcome = answer
-        return answer
+    def _on_welcome(self, response: Welcome) -> Welcome:
+        if self.welcome is not None or not VERSION_MIN <= response.version <= VERSION_MAX:
+            raise BadRequest(f"unexpected WELCOME with version {response.version}")
+        self.welcome = response
+        return response
 
-    def _failed(self, answer: Failed) -> Event[T]:
-        if answer.correlation == 0 or self.welcome is None:
-            return Ended(answer.error())
-        return Answered(self._token(answer.correlation), answer.error())
+    def _on_error(self, response: Failed) -> Event[T]:
+        if response.correlation == 0 or self.welcome is None:
+            return ConnectionEnded(response.error())
+        return ResponseReceived(self._token(response.correlation), response.error())
 
     def _token(self, correlation: int) -> T:
-        self._fetches.pop(correlation, None)
+        self._long_polls.pop(correlation, None)
         try:
             return self._pending.pop(correlation)
         except KeyError:

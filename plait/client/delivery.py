@@ -11,9 +11,9 @@ from typing import Any, TypedDict, cast
 
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, TIME_MS_MAX, Delivery
 from plait.wire.errors import BadRequest
-from plait.wire.priority_batch import Asked
+from plait.wire.priority_batch import PreparedHeaders
 
-ASKED_MAX = 1_024
+HEADER_CACHE_MAX = 1_024
 """The number of option combinations whose encoded headers are cached."""
 
 
@@ -40,17 +40,17 @@ class DeliveryOptions(TypedDict, total=False):
     """The queue to send replies to. The broker does not interpret it."""
 
 
-def asked(options: DeliveryOptions) -> Asked:
+def cached_headers(options: DeliveryOptions) -> PreparedHeaders:
     """Return the result of `delivery_headers`, cached for equal options."""
     try:
-        return _remembered(tuple(options), *options.values())
+        return _encode_cached(tuple(options), *options.values())
     except TypeError:  # an unknown option or unhashable value; the uncached call gives the clearer error
-        return Asked(delivery_headers(options))
+        return PreparedHeaders(delivery_headers(options))
 
 
-@lru_cache(maxsize=ASKED_MAX, typed=True)
-def _remembered(names: tuple[str, ...], *values: Any) -> Asked:
-    return Asked(delivery_headers(cast(DeliveryOptions, dict(zip(names, values, strict=True)))))
+@lru_cache(maxsize=HEADER_CACHE_MAX, typed=True)
+def _encode_cached(names: tuple[str, ...], *values: Any) -> PreparedHeaders:
+    return PreparedHeaders(delivery_headers(cast(DeliveryOptions, dict(zip(names, values, strict=True)))))
 
 
 def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
@@ -59,28 +59,28 @@ def delivery_headers(options: DeliveryOptions) -> list[tuple[str, bytes]]:
     if unknown:
         raise TypeError(f"unknown delivery option {min(unknown)!r}; valid options are {', '.join(_NAMES)}")
     for name, value in options.items():
-        types, words = _TYPES[name]
+        types, expected = _TYPES[name]
         if value is not None and (not isinstance(value, types) or isinstance(value, bool)):
-            raise TypeError(f"{name} must be {words}, got {value!r}")
-    asked = Delivery(
+            raise TypeError(f"{name} must be {expected}, got {value!r}")
+    delivery = Delivery(
         deliver_at_ms=_time_ms(options.get("deliver_at")),
-        delay_ms=span_ms("delay_s", options.get("delay_s")),
+        delay_ms=duration_ms("delay_s", options.get("delay_s")),
         expires_at_ms=_time_ms(options.get("expires_at")),
-        ttl_ms=span_ms("ttl_s", options.get("ttl_s")),
+        ttl_ms=duration_ms("ttl_s", options.get("ttl_s")),
         priority=options.get("priority") or 0,
         group=options.get("group") or "",
         dedup=options.get("dedup_id") or "",
     )
-    told = ((CORRELATION_ID, options.get("correlation_id")), (REPLY_TO, options.get("reply_to")))
-    return [*asked.headers(), *((name, text.encode()) for name, text in told if text is not None)]
+    reply_headers = ((CORRELATION_ID, options.get("correlation_id")), (REPLY_TO, options.get("reply_to")))
+    return [*delivery.headers(), *((name, text.encode()) for name, text in reply_headers if text is not None)]
 
 
-def span_ms(name: str, seconds: float | None, most_ms: int = TIME_MS_MAX) -> int | None:
+def duration_ms(name: str, seconds: float | None, max_ms: int = TIME_MS_MAX) -> int | None:
     """Convert a duration to milliseconds. Raises BadRequest if it is out of range."""
     if seconds is None:
         return None
-    if not 0 <= seconds * 1_000 <= most_ms:  # also rejects NaN
-        raise BadRequest(f"{name} must be a number of seconds from 0 to {most_ms // 1_000:,}, got {seconds}.")
+    if not 0 <= seconds * 1_000 <= max_ms:  # also rejects NaN
+        raise BadRequest(f"{name} must be a number of seconds from 0 to {max_ms // 1_000:,}, got {seconds}.")
     return round(seconds * 1_000)
 
 
@@ -91,11 +91,11 @@ def _time_ms(when: datetime | None) -> int:
 
 _NAMES = sorted(DeliveryOptions.__annotations__)
 _SECONDS = ((int, float), "a number of seconds")
-_WHEN = (datetime, "a datetime")
+_DATETIME = (datetime, "a datetime")
 _TEXT = (str, "text")
 _TYPES: dict[str, tuple[Any, str]] = {
     **dict.fromkeys(("delay_s", "ttl_s"), _SECONDS),
-    **dict.fromkeys(("deliver_at", "expires_at"), _WHEN),
+    **dict.fromkeys(("deliver_at", "expires_at"), _DATETIME),
     **dict.fromkeys(("group", "dedup_id", "correlation_id", "reply_to"), _TEXT),
     "priority": (int, "an integer"),
 }

@@ -26,7 +26,7 @@ FETCH_BYTES = 1024 * 1024
 """Bytes requested per FETCH."""
 FETCH_AHEAD_BYTES = 2 * 1024 * 1024
 """Fetching pauses while a partition has this many unread bytes."""
-PORTION_BYTES = 128 * 1024
+SLICE_BYTES = 128 * 1024
 """Bytes decoded between yields to the event loop."""
 FETCH_WAIT_MS = 5_000
 """Long-poll timeout of a FETCH."""
@@ -42,10 +42,10 @@ class Chunk:
     batches: memoryview
     namespace: str = ""
     """The client's namespace."""
-    given_out: bool = False
+    exhausted: bool = False
     """Whether `slices` has been iterated to its end."""
 
-    def portions(self, stop_at: int | None) -> Iterator[Iterator[Received]]:
+    def slices(self, stop_at: int | None) -> Iterator[Iterator[Received]]:
         """Yield the records from `first` to `stop_at` (exclusive) in slices of about SLICE_BYTES.
 
         Raises BatchInvalid.
@@ -54,10 +54,10 @@ class Chunk:
         start = at = 0
         while at < len(self.batches):
             at += LENGTH_END + int.from_bytes(self.batches[at + LENGTH_END - 4 : at + LENGTH_END], "big")
-            if at - start >= PORTION_BYTES or at >= len(self.batches):
+            if at - start >= SLICE_BYTES or at >= len(self.batches):
                 yield self._messages(self.batches[start:at], last)
                 start = at
-        self.given_out = True
+        self.exhausted = True
 
     def _messages(self, batches: memoryview, last: int) -> Iterator[Received]:
         records = chain.from_iterable(self._records(batch, last) for batch in split(batches))
@@ -82,13 +82,13 @@ class ChunkReader(Protocol):
     def filter(self) -> Filter | None:
         """The server-side filter, if any."""
 
-    def chunk_came(self, fetcher: Fetcher) -> None:
+    def on_chunk(self, fetcher: Fetcher) -> None:
         """Handle a new chunk, or a change in the fetcher's `error` or `done`."""
 
     def partitions_seen(self, count: int) -> None:
         """Handle the partition count in a response, which is 0 if not reported."""
 
-    def trimmed(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
+    def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
         """Return the offset to resume at after OffsetOutOfRange, or None to fail."""
 
 
@@ -117,9 +117,9 @@ class Fetcher:
         self._reader = reader
         self._chunks: deque[Chunk] = deque()
         self._ahead_bytes = 0
-        self._asked = 0
-        self._waiting = False
-        self._backoff = Backoff(connection.outside.random)
+        self._request_id = 0
+        self._in_flight = False
+        self._backoff = Backoff(connection.environment.random)
 
     @property
     def done(self) -> bool:
@@ -129,22 +129,31 @@ class Fetcher:
     def pump(self) -> None:
         """Send a FETCH if none is in flight and the buffer has room."""
         if (
-            not self._waiting
+            not self._in_flight
             and not self.closed
             and not self.done
             and self.error is None
             and self._ahead_bytes < FETCH_AHEAD_BYTES
             and self._connection.ready
         ):
-            self._waiting = True
-            self._asked += 1
-            asked = self._asked
-            self._connection.post(self._fetch(), lambda reply: self._answered(reply, asked))
+            self._in_flight = True
+            self._request_id += 1
+            request_id = self._request_id
+            self._connection.post(self._fetch(), lambda reply: self._on_response(reply, request_id))
 
     def _fetch(self) -> Request:
-        how = (self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, self._nearest)
-        wanted = self._reader.filter
-        return Fetch(0, *how) if wanted is None else FetchMatching(0, *how, wanted.plain())
+        arguments = (
+            self._topic.wire_name,
+            self.partition,
+            self.position,
+            FETCH_BYTES,
+            FETCH_WAIT_MS,
+            self._nearest,
+        )
+        record_filter = self._reader.filter
+        return (
+            Fetch(0, *arguments) if record_filter is None else FetchMatching(0, *arguments, record_filter.plain())
+        )
 
     @property
     def _nearest(self) -> bool:
@@ -163,18 +172,18 @@ class Fetcher:
 
     def seek(self, offset: int) -> None:
         """Discard the buffer and fetch from `offset`."""
-        self._asked += 1  # invalidates any in-flight response
-        self._waiting = False
+        self._request_id += 1  # invalidates any in-flight response
+        self._in_flight = False
         self._chunks.clear()
         self._ahead_bytes = 0
         self.position = offset
         self.error = None
         self.pump()
 
-    def _answered(self, reply: Reply, asked: int) -> None:
-        if asked != self._asked or self.closed:
+    def _on_response(self, reply: Reply, request_id: int) -> None:
+        if request_id != self._request_id or self.closed:
             return
-        self._waiting = False
+        self._in_flight = False
         if isinstance(reply, Ok):
             self._backoff.reset()
             self._fetched(read_result(Fetched, reply), reply.payload)
@@ -185,7 +194,7 @@ class Fetcher:
                 self._connection.timers.call_later(self._backoff.next_s(), self.pump)
         else:
             self.error = reply
-            self._reader.chunk_came(self)
+            self._reader.on_chunk(self)
 
     def _fetched(self, fetched: Fetched, batches: memoryview) -> None:
         self.end_offset = fetched.end_offset
@@ -194,20 +203,20 @@ class Fetcher:
             if self._chunks and not batches:  # merge empty chunks so that they cannot pile up
                 self._chunks[-1].next_offset = fetched.next_offset
             else:
-                place = self.partition, self.position, fetched.next_offset
-                self._chunks.append(Chunk(*place, batches, self._connection.namespace))
+                bounds = self.partition, self.position, fetched.next_offset
+                self._chunks.append(Chunk(*bounds, batches, self._connection.namespace))
             self._ahead_bytes += len(batches)
             self.position = fetched.next_offset
-            self._reader.chunk_came(self)
+            self._reader.on_chunk(self)
         self.pump()
 
     def _out_of_range(self, error: OffsetOutOfRange) -> None:
-        go_on_at = self._reader.trimmed(self, error)
-        if go_on_at is not None and go_on_at != self.position:
-            self.position = go_on_at
+        resume_at = self._reader.on_out_of_range(self, error)
+        if resume_at is not None and resume_at != self.position:
+            self.position = resume_at
             if self.done:  # no further response will wake the reader
-                self._reader.chunk_came(self)
+                self._reader.on_chunk(self)
             self.pump()
         else:
             self.error = error
-            self._reader.chunk_came(self)
+            self._reader.on_chunk(self)

@@ -10,7 +10,7 @@ import anyio
 T = TypeVar("T")
 
 
-class Answer(Generic[T]):
+class Future(Generic[T]):
     """A result that is set once. Later calls to `resolve` or `reject` are ignored."""
 
     __slots__ = ("_callbacks", "_event", "_value", "done", "error")
@@ -20,7 +20,7 @@ class Answer(Generic[T]):
         self.error: Exception | None = None
         self._value: T | None = None
         self._event: anyio.Event | None = None
-        self._callbacks: list[Callable[[Answer[T]], None]] | None = None
+        self._callbacks: list[Callable[[Future[T]], None]] | None = None
 
     def resolve(self, value: T) -> None:
         if not self.done:
@@ -32,7 +32,7 @@ class Answer(Generic[T]):
             self.error = error
             self._finish()
 
-    def then(self, callback: Callable[[Answer[T]], None]) -> None:
+    def then(self, callback: Callable[[Future[T]], None]) -> None:
         """Call `callback` with this future on completion, or immediately if already done."""
         if self.done:
             callback(self)
@@ -41,7 +41,7 @@ class Answer(Generic[T]):
         else:
             self._callbacks.append(callback)
 
-    async def settled(self) -> None:
+    async def wait_done(self) -> None:
         """Wait for completion without raising the future's error."""
         if not self.done:
             if self._event is None:
@@ -50,7 +50,7 @@ class Answer(Generic[T]):
 
     async def wait(self) -> T:
         """Wait for completion, then return the value or raise the error."""
-        await self.settled()
+        await self.wait_done()
         if self.error is not None:
             raise self.error
         return self._value  # type: ignore[return-value]  # resolve() stored a T

@@ -17,7 +17,7 @@ import anyio
 from plait.client.connection import Connection, closed_error
 from plait.client.membership import Membership
 from plait.client.messages import Received
-from plait.client.reader import Fetching, Position, locate
+from plait.client.reader import FetcherSet, Position, locate
 from plait.client.subscription import Subscription
 from plait.wire.errors import PlaitError, StaleGeneration
 from plait.wire.filters import Filter
@@ -59,9 +59,9 @@ class GroupSubscription(Subscription):
         on_assigned: PartitionsHook | None,
         on_revoked: PartitionsHook | None,
         nearest: bool,
-        wanted: Filter | None = None,
+        record_filter: Filter | None = None,
     ) -> None:
-        super().__init__(connection, topic, name, (), from_, auto_commit_s, nearest, wanted)
+        super().__init__(connection, topic, name, (), from_, auto_commit_s, nearest, record_filter)
         self._session_s = session_s
         self._handover_s = handover_s
         self._on_assigned = on_assigned
@@ -75,7 +75,7 @@ class GroupSubscription(Subscription):
         self._handing_over: anyio.Event | None = None
         """Present while a revocation waits for the current message to be processed."""
         self._ready_losses = 0
-        self._missed = False
+        self._lost_progress = False
         """Whether a session was lost with uncommitted progress."""
 
     @property
@@ -104,12 +104,12 @@ class GroupSubscription(Subscription):
             if self._closed:
                 raise closed_error()
             connection = self._connection
-            fetching = self._fetching = Fetching(connection, self._nearest, self._filter, endless=True)
-            weakref.finalize(self, connection.orphaned, fetching.close).atexit = False
+            fetching = self._fetching = FetcherSet(connection, self._nearest, self._filter, endless=True)
+            weakref.finalize(self, connection.schedule_cleanup, fetching.close).atexit = False
             membership = Membership(connection, self._topic, self.name, self._session_s)
             self._membership = membership
             membership.subscription = weakref.ref(self)
-            weakref.finalize(self, connection.orphaned, membership.abandon).atexit = False
+            weakref.finalize(self, connection.schedule_cleanup, membership.abandon).atexit = False
             connection.spawn(membership.run)
             self._begin_auto_commit()
         assert self._membership is not None, "the membership is created with the fetchers"
@@ -120,19 +120,19 @@ class GroupSubscription(Subscription):
         self._ready_losses = self._losses
         return super().take_ready(limit)
 
-    def gave(self, message: Received) -> bool:
+    def mark_delivered(self, message: Received) -> bool:
         if self._ready_losses != self._losses:
             return False  # the partition may have been reassigned
-        return super().gave(message)
+        return super().mark_delivered(message)
 
     async def __anext__(self) -> Received:
         if self._handing_over is not None:
-            self._came_back()
+            self._finish_current()
         if self._membership is None:
             await self.start()
             assert self._membership is not None, "started"
         if anyio.current_time() >= self._membership.deadline_s:
-            self._membership.look()
+            self._membership.check_expiry()
         return await super().__anext__()
 
     async def commit(self) -> None:
@@ -141,19 +141,19 @@ class GroupSubscription(Subscription):
         Raises StaleGeneration if the session expired. Uncommitted messages are then redelivered, even if this
         member processed them.
         """
-        missed, self._missed = self._missed, False
+        lost_progress, self._lost_progress = self._lost_progress, False
         await super().commit()
-        if missed:
-            raise self._missed_out()
+        if lost_progress:
+            raise self._session_expired_error()
 
     def uncommitted(self) -> list[Commit | MemberCommit]:
         """Build the pending commit requests. Raises StaleGeneration like `commit`."""
-        missed, self._missed = self._missed, False
-        if missed:
-            raise self._missed_out()
+        lost_progress, self._lost_progress = self._lost_progress, False
+        if lost_progress:
+            raise self._session_expired_error()
         return super().uncommitted()
 
-    def _missed_out(self) -> StaleGeneration:
+    def _session_expired_error(self) -> StaleGeneration:
         return StaleGeneration(
             f"This member's session expired and its partitions of {self._name!r} were reassigned; "
             "uncommitted messages will be redelivered. Avoid blocking the event loop, which sends "
@@ -168,19 +168,19 @@ class GroupSubscription(Subscription):
         assert membership is not None, "started"
         while not self._closed:
             if self._lost:
-                gone, self._lost = self._lost, set()
-                await _call(self._on_revoked, gone)
+                revoked, self._lost = self._lost, set()
+                await _call(self._on_revoked, revoked)
             if not membership.alive:
                 return
-            generation, told = membership.generation, membership.partitions
-            new, gone = told - self._active, self._active - told
+            generation, assigned = membership.generation, membership.partitions
+            new, revoked = assigned - self._active, self._active - assigned
             if new:
-                await self._take_up(new)
-            if gone:
-                await self._let_go(gone)
+                await self._assign(new)
+            if revoked:
+                await self._revoke(revoked)
             if generation != membership.generation or not membership.alive:
                 continue
-            if gone:
+            if revoked:
                 await membership.acknowledge(generation)
             elif not new:
                 membership.acknowledged = generation
@@ -192,13 +192,13 @@ class GroupSubscription(Subscription):
         self._lost |= self._active
         for partition in self._active:
             self._stop(partition)
-        self._missed = self._missed or bool(self._changed(self._positions_now(with_current=True)))
+        self._lost_progress = self._lost_progress or bool(self._changed(self._positions_now(with_current=True)))
         self._next.clear()
         self._committed.clear()
         self._active.clear()
         self._partitions = []
-        self._current, self._portions = iter(()), iter(())
-        self._chunk = self._given = None
+        self._current, self._slices = iter(()), iter(())
+        self._chunk = self._last_message = None
         if self._handing_over is not None:
             self._handing_over.set()
             self._handing_over = None
@@ -210,9 +210,9 @@ class GroupSubscription(Subscription):
 
     # Rebalancing
 
-    async def _take_up(self, new: Iterable[int]) -> None:
+    async def _assign(self, new: Iterable[int]) -> None:
         losses = self._losses
-        positions = await self._begin_at(sorted(new))
+        positions = await self._start_offsets(sorted(new))
         if losses != self._losses or self._closed:
             return
         for partition, offset in positions.items():
@@ -221,58 +221,58 @@ class GroupSubscription(Subscription):
         self._partitions = self.assigned
         await _call(self._on_assigned, positions)
 
-    async def _begin_at(self, partitions: list[int]) -> dict[int, int]:
+    async def _start_offsets(self, partitions: list[int]) -> dict[int, int]:
         """Return the starting offsets of newly assigned partitions.
 
         Initial positions other than "beginning" are committed immediately. Otherwise the next owner could resolve
         them to a later offset and skip messages.
         """
         losses = self._losses
-        known = await self._seeking.stored()
-        found, movable = {}, {}
+        known = await self._seek_watcher.fetch_committed()
+        offsets, movable = {}, {}
         for partition in partitions:
             if partition in known:
-                found[partition] = known[partition]
+                offsets[partition] = known[partition]
                 continue
-            wanted = self._initial_position(partition, known)
-            found[partition] = self._offset_at(await locate(self._connection, self._topic, partition, wanted))
-            if wanted != "beginning":
-                movable[partition] = found[partition]
+            position = self._initial_position(partition, known)
+            offsets[partition] = self._offset_at(await locate(self._connection, self._topic, partition, position))
+            if position != "beginning":
+                movable[partition] = offsets[partition]
         if losses == self._losses:
             await self._commit(movable)
             for partition in partitions:
                 if partition in known and losses == self._losses:
                     self._committed[partition] = known[partition]
-        return found
+        return offsets
 
-    async def _let_go(self, gone: Iterable[int]) -> None:
+    async def _revoke(self, revoked: Iterable[int]) -> None:
         losses = self._losses
-        for partition in gone:
+        for partition in revoked:
             self._stop(partition)
-        if self._chunk is not None and self._chunk.partition in gone:
-            self._current, self._portions = iter(()), iter(())
-            if self._given is not None:
+        if self._chunk is not None and self._chunk.partition in revoked:
+            self._current, self._slices = iter(()), iter(())
+            if self._last_message is not None:
                 waiting = self._handing_over = anyio.Event()
                 with anyio.move_on_after(self._handover_s):
                     await waiting.wait()
                 if not waiting.is_set():  # timed out; the next owner reads the message again
-                    self._chunk = self._given = self._handing_over = None
-        await _call(self._on_revoked, gone)
+                    self._chunk = self._last_message = self._handing_over = None
+        await _call(self._on_revoked, revoked)
         if losses != self._losses:
-            self._lost -= set(gone)  # already reported
+            self._lost -= set(revoked)  # already reported
             return
         if self._auto_commit_s is not None:
             with suppress(PlaitError):  # the next owner reads uncommitted messages again
-                await self._commit({each: self._next[each] for each in gone if each in self._next})
-        for partition in gone:
+                await self._commit({each: self._next[each] for each in revoked if each in self._next})
+        for partition in revoked:
             self._next.pop(partition, None)
             self._committed.pop(partition, None)
             self._active.discard(partition)
         self._partitions = self.assigned
 
-    def _came_back(self) -> None:
+    def _finish_current(self) -> None:
         """Mark the current message as processed, and let a waiting revocation proceed."""
-        self._leave_chunk()
+        self._mark_processed()
         if self._handing_over is not None:
             self._handing_over.set()
             self._handing_over = None
@@ -284,16 +284,16 @@ class GroupSubscription(Subscription):
     async def _end(self) -> None:
         if self._membership is not None:
             self._closed = True
-            self._fetching_closed()
+            self._stop_fetching()
             for positions in (self._next, self._committed):
                 positions.clear()  # a member cannot commit after leaving
             self._active.clear()
-            self._chunk = self._given = None
+            self._chunk = self._last_message = None
             await self._membership.leave()
         await super()._end()
 
-    def _fetching_closed(self) -> None:
-        self._current, self._portions = iter(()), iter(())
+    def _stop_fetching(self) -> None:
+        self._current, self._slices = iter(()), iter(())
         if self._fetching is not None:
             self._fetching.close()
 
@@ -301,12 +301,20 @@ class GroupSubscription(Subscription):
         assert self._membership is not None, "started"
         membership = self._membership
         return MemberCommit(
-            0, self.name, membership.member, membership.generation, self._name, positions, self._seeking.sought
+            0,
+            self.name,
+            membership.member,
+            membership.generation,
+            self._name,
+            positions,
+            self._seek_watcher.seek_epoch,
         )
 
-    def _noted(self, positions: list[tuple[int, int]]) -> None:
+    def _record_committed(self, positions: list[tuple[int, int]]) -> None:
         """Record commits for owned partitions only, since a response may arrive after the session is lost."""
-        super()._noted([(partition, offset) for partition, offset in positions if partition in self._active])
+        super()._record_committed(
+            [(partition, offset) for partition, offset in positions if partition in self._active]
+        )
 
 
 async def _call(hook: PartitionsHook | None, partitions: Iterable[int]) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from plait.client.future import Answer
+from plait.client.future import Future
 from plait.wire.errors import LeaseLost, PlaitError
 
 SETTLE_FRAME_RANGES_MAX = 2_000
@@ -22,22 +22,29 @@ class Lease:
 
     __slots__ = (
         "ahead",
-        "book",
         "deliveries",
         "first",
+        "incarnation",
         "last",
         "lease_id",
-        "life",
         "open_records",
         "partition",
         "renewed_s",
+        "tracker",
         "valid_until_s",
     )
 
     def __init__(
-        self, book: LeaseBook, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float
+        self,
+        tracker: LeaseTracker,
+        partition: int,
+        lease_id: int,
+        first: int,
+        count: int,
+        deliveries: int,
+        now_s: float,
     ) -> None:
-        self.book = book
+        self.tracker = tracker
         self.partition = partition
         self.lease_id = lease_id
         self.first = first
@@ -48,36 +55,36 @@ class Lease:
         self.ahead: list[int] | None = None
         """Offsets that were settled out of order."""
         self.renewed_s = now_s
-        self.life = book.life
+        self.incarnation = tracker.incarnation
         self.valid_until_s = 0.0
         """The lease cannot expire before this time. Afterwards it is verified before use."""
 
 
-class Settling:
+class Settlement:
     """A batch of settlements with the same partition and action, and the broker's response."""
 
     __slots__ = (
         "_frames_open",
         "_items",
         "action",
-        "answer",
+        "future",
         "lost",
         "partition",
         "renews",
         "span_ms",
-        "unwatched",
+        "unawaited",
     )
 
     def __init__(self, partition: int, action: str, span_ms: int = 0) -> None:
         self.partition = partition
         self.action = action
         self.span_ms = span_ms
-        self.unwatched = False
+        self.unawaited = False
         """A caller did not await the result, so `Consumer.flush` reports any failure."""
         self.lost: list[Range] = []
         self.renews: list[tuple[Lease, float]] = []
         """The leases being extended, each with its new expiry time if the extension succeeds."""
-        self.answer: Answer[None] = Answer()
+        self.future: Future[None] = Future()
         self._items: list[list[int]] = []
         self._frames_open = 0
 
@@ -91,7 +98,7 @@ class Settling:
                 return
         items.append([lease_id, first, last])
 
-    def frames(self, most: int = SETTLE_FRAME_RANGES_MAX) -> list[list[list[int]]]:
+    def frames(self, limit: int = SETTLE_FRAME_RANGES_MAX) -> list[list[list[int]]]:
         """Take all ranges, sorted and merged, in frames of at most `limit` ranges."""
         self._items.sort()
         joined: list[list[int]] = []
@@ -101,11 +108,11 @@ class Settling:
             else:
                 joined.append(item)
         self._items = []
-        portions = [joined[at : at + most] for at in range(0, len(joined), most)]
-        self._frames_open = len(portions)
-        return portions
+        frames = [joined[at : at + limit] for at in range(0, len(joined), limit)]
+        self._frames_open = len(frames)
+        return frames
 
-    def answered(self, lost: list[Range]) -> None:
+    def on_response(self, lost: list[Range]) -> None:
         """Handle one frame's response, which lists the ranges whose lease was lost."""
         self.lost += lost
         self._frames_open -= 1
@@ -113,7 +120,7 @@ class Settling:
             for lease, until_s in self.renews:
                 intact = not any(first <= lease.last and lease.first <= last for first, last in self.lost)
                 lease.valid_until_s = until_s if intact else 0.0
-            self.answer.resolve(None)
+            self.future.resolve(None)
 
     async def confirmed(self, offset: int) -> None:
         """Wait for the response. Raises the request's error, or LeaseLost if the lease on `offset` was lost."""
@@ -121,21 +128,21 @@ class Settling:
 
     async def confirmed_all(self, ranges: Sequence[Range]) -> None:
         """Wait for the response like `confirmed`, checking every offset in `ranges`."""
-        await self.answer.wait()
+        await self.future.wait()
         for first, last in self.lost:
             for low, high in ranges:
                 if first <= high and low <= last:
                     raise lease_lost(self.partition, max(first, low), self.action)
 
 
-class LeaseBook:
+class LeaseTracker:
     """All leases of one consumer. Calls `dirty` when there are settlements to collect.
 
     `incarnation` increases on each detach. The broker has requeued the leases of earlier incarnations.
     """
 
     def __init__(self, dirty: Callable[[], None]) -> None:
-        self.life = 0
+        self.incarnation = 0
         self.open_records = 0
         """The number of leased, unsettled records."""
         self.source = ""
@@ -148,7 +155,7 @@ class LeaseBook:
         """The number of unawaited settlements that failed because the lease was lost."""
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
-        self._settlings: dict[tuple[int, str, int], Settling] = {}
+        self._settlements: dict[tuple[int, str, int], Settlement] = {}
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
         """Record a new lease from the broker."""
@@ -157,10 +164,10 @@ class LeaseBook:
         self.open_records += count
         return lease
 
-    def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> Settling:
+    def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> Settlement:
         """Queue `action` for one record. For "return", `span_ms` is the redelivery delay."""
-        if lease.life != self.life:
-            return too_late(lease, offset, action)
+        if lease.incarnation != self.incarnation:
+            return lost_settlement(lease, offset, action)
         if offset == lease.first:
             lease.first = offset + 1
         elif offset < lease.first:
@@ -173,38 +180,38 @@ class LeaseBook:
         self.open_records -= 1
         if not lease.open_records:
             del self._leases[lease]
-        settling = self._settlings.get((lease.partition, action, span_ms))
-        if settling is None:
-            settling = self._open(lease.partition, action, span_ms)
-        settling.add(lease.lease_id, offset, offset)
-        return settling
+        settlement = self._settlements.get((lease.partition, action, span_ms))
+        if settlement is None:
+            settlement = self._open(lease.partition, action, span_ms)
+        settlement.add(lease.lease_id, offset, offset)
+        return settlement
 
     def settle_up_to(
         self, lease: Lease, offset: int, action: str, span_ms: int = 0
-    ) -> tuple[Settling, list[Range]]:
+    ) -> tuple[Settlement, list[Range]]:
         """Settle a record and all earlier deliveries from its partition. Also return the affected ranges."""
-        if lease.life != self.life:
-            return too_late(lease, offset, action), [(offset, offset)]
+        if lease.incarnation != self.incarnation:
+            return lost_settlement(lease, offset, action), [(offset, offset)]
         if offset < lease.first:
             return _covered(lease, action), []
-        settling, settled = self._open(lease.partition, action, span_ms), []
+        settlement, settled = self._open(lease.partition, action, span_ms), []
         for each in list(self._leases):  # in the order of delivery
             if each.partition == lease.partition:
                 for first, last in self._take_up_to(each, offset if each is lease else each.last):
-                    settling.add(each.lease_id, first, last)
+                    settlement.add(each.lease_id, first, last)
                     settled.append((first, last))
             if each is lease:
                 break
-        return settling, settled
+        return settlement, settled
 
     def _take_up_to(self, lease: Lease, offset: int) -> list[Range]:
         """Mark a lease's unsettled records through `offset` as settled, and return their ranges."""
-        behind, taken = lease.first, []
+        start, taken = lease.first, []
         ahead = sorted(lease.ahead or ())
-        for settled in [*(each for each in ahead if behind <= each <= offset), offset + 1]:
-            if behind < settled:
-                taken.append((behind, settled - 1))
-            behind = settled + 1
+        for settled in [*(each for each in ahead if start <= each <= offset), offset + 1]:
+            if start < settled:
+                taken.append((start, settled - 1))
+            start = settled + 1
         lease.first = max(lease.first, offset + 1)
         lease.ahead = [each for each in ahead if each > offset]
         count = sum(last - first + 1 for first, last in taken)
@@ -216,28 +223,28 @@ class LeaseBook:
 
     def settle_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
         """Settle a record without a waiter. `Consumer.flush` reports failures."""
-        self._unwatched(self.settle(lease, offset, action, span_ms))
+        self._mark_unawaited(self.settle(lease, offset, action, span_ms))
 
     def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
         """Settle cumulatively without a waiter. `Consumer.flush` reports failures."""
-        self._unwatched(self.settle_up_to(lease, offset, action, span_ms)[0])
+        self._mark_unawaited(self.settle_up_to(lease, offset, action, span_ms)[0])
 
-    def _unwatched(self, settling: Settling) -> None:
-        settling.unwatched = True
-        if settling.answer.error is not None:
+    def _mark_unawaited(self, settlement: Settlement) -> None:
+        settlement.unawaited = True
+        if settlement.future.error is not None:
             self.lost_records += 1
 
     def release(self, lease: Lease, count: int) -> None:
         """Stop tracking `count` records of a lease without settling them."""
-        if lease.life == self.life:
+        if lease.incarnation == self.incarnation:
             lease.open_records -= count
             self.open_records -= count
             if not lease.open_records:
                 del self._leases[lease]
 
-    def taken(self, lease: Lease, offset: int) -> None:
+    def untrack(self, lease: Lease, offset: int) -> None:
         """Stop tracking a record that a transaction took over or whose lease was lost."""
-        if lease.life == self.life:
+        if lease.incarnation == self.incarnation:
             if lease.ahead is None:
                 lease.ahead = []
             lease.ahead.append(offset)
@@ -246,46 +253,46 @@ class LeaseBook:
 
     async def extend(self, lease: Lease, offset: int, span_ms: int) -> None:
         """Extend one record's lease. Raises LeaseLost."""
-        if lease.life != self.life:
+        if lease.incarnation != self.incarnation:
             raise lease_lost(lease.partition, offset, "extend")
-        settling = self._open(lease.partition, "extend", span_ms)
-        settling.add(lease.lease_id, offset, offset)
-        await settling.confirmed(offset)
+        settlement = self._open(lease.partition, "extend", span_ms)
+        settlement.add(lease.lease_id, offset, offset)
+        await settlement.confirmed(offset)
 
     def renew(self, now_s: float, older_s: float, span_ms: int) -> None:
         """Extend every lease that was granted or renewed at least `older_s` seconds ago."""
         for lease in self._leases:
             if now_s - lease.renewed_s >= older_s:
                 lease.renewed_s = now_s
-                settling = self._open(lease.partition, "extend", span_ms)
-                settling.add(lease.lease_id, lease.first, lease.last)
-                settling.renews.append((lease, now_s + span_ms / 1000))
+                settlement = self._open(lease.partition, "extend", span_ms)
+                settlement.add(lease.lease_id, lease.first, lease.last)
+                settlement.renews.append((lease, now_s + span_ms / 1000))
 
-    def distrust(self) -> None:
+    def mark_unverified(self) -> None:
         """Mark all leases for verification, since the broker does not report which one timed out."""
         for lease in self._leases:
             lease.valid_until_s = 0.0
 
-    def collect(self) -> list[Settling]:
+    def collect(self) -> list[Settlement]:
         """Take the settlements that are waiting to be sent."""
-        settlings = list(self._settlings.values())
-        self._settlings.clear()
-        return settlings
+        settlements = list(self._settlements.values())
+        self._settlements.clear()
+        return settlements
 
-    def forget(self) -> list[Settling]:
+    def forget(self) -> list[Settlement]:
         """Drop all leases after a detach, and return the unsent settlements for the caller to fail."""
-        self.life += 1
+        self.incarnation += 1
         self._leases.clear()
         self.open_records = 0
         return self.collect()
 
-    def _open(self, partition: int, action: str, span_ms: int) -> Settling:
+    def _open(self, partition: int, action: str, span_ms: int) -> Settlement:
         key = (partition, action, span_ms)
-        settling = self._settlings.get(key)
-        if settling is None:
-            settling = self._settlings[key] = Settling(partition, action, span_ms)
+        settlement = self._settlements.get(key)
+        if settlement is None:
+            settlement = self._settlements[key] = Settlement(partition, action, span_ms)
             self._dirty()
-        return settling
+        return settlement
 
 
 def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
@@ -299,16 +306,16 @@ def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
     )
 
 
-def _covered(lease: Lease, action: str) -> Settling:
+def _covered(lease: Lease, action: str) -> Settlement:
     """Return a completed settlement for a record that a cumulative settlement already covered."""
-    settling = Settling(lease.partition, action)
-    settling.answer.resolve(None)
-    return settling
+    settlement = Settlement(lease.partition, action)
+    settlement.future.resolve(None)
+    return settlement
 
 
-def too_late(lease: Lease, offset: int, action: str) -> Settling:
+def lost_settlement(lease: Lease, offset: int, action: str) -> Settlement:
     """Return a settlement that has failed with LeaseLost."""
-    settling = Settling(lease.partition, action)
+    settlement = Settlement(lease.partition, action)
     error: PlaitError = lease_lost(lease.partition, offset, action)
-    settling.answer.reject(error)
-    return settling
+    settlement.future.reject(error)
+    return settlement

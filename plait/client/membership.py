@@ -17,7 +17,7 @@ import anyio
 from plait.client.connection import Connection, closed_error
 from plait.client.pinning import PinnedTopic
 from plait.wire.errors import PlaitError, StaleGeneration
-from plait.wire.messages import Assigned, Heartbeat, Join, Leave, Nothing
+from plait.wire.messages import Assigned, Empty, Heartbeat, Join, Leave
 
 if TYPE_CHECKING:
     from plait.client.group import GroupSubscription
@@ -36,7 +36,7 @@ class Membership:
     """One member's session. References the subscription weakly, so dropping the subscription leaves the group."""
 
     def __init__(self, connection: Connection, topic: PinnedTopic, group: str, session_s: float) -> None:
-        self.member = f"{connection.outside.random.getrandbits(MEMBER_ID_BITS):016x}"
+        self.member = f"{connection.environment.random.getrandbits(MEMBER_ID_BITS):016x}"
         self.generation = 0
         """The latest generation received from the coordinator."""
         self.partitions: frozenset[int] = frozenset()
@@ -54,7 +54,7 @@ class Membership:
         self._group = group
         self._session_s = session_s
         self._closed = False
-        self._news = anyio.Event()
+        self._changed = anyio.Event()
         self._joined = anyio.Event()
         self._scope = anyio.CancelScope()
         connection.memberships[self] = None
@@ -64,8 +64,8 @@ class Membership:
         try:
             with self._scope:
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._follow, name="plait group member")
-                    await self._keep()
+                    tasks.start_soon(self._apply_assignments, name="plait group member")
+                    await self._maintain_session()
         finally:
             self.abandon()  # leave the group on cancellation too
             self._connection.memberships.pop(self, None)
@@ -82,7 +82,7 @@ class Membership:
     async def acknowledge(self, generation: int) -> None:
         """Confirm to the coordinator that partitions revoked in `generation` are no longer being read."""
         self.acknowledged = generation
-        await self._beat(wait_s=0)
+        await self._send_heartbeat(wait_s=0)
 
     async def leave(self) -> None:
         """Leave the group. If the request fails, the partitions are reassigned when the session expires."""
@@ -93,7 +93,7 @@ class Membership:
         if self.generation and self._connection.up:
             with anyio.move_on_after(LEAVE_S):
                 try:
-                    await self._connection.request(lambda: Leave(0, self._group, self.member), Nothing)
+                    await self._connection.request(lambda: Leave(0, self._group, self.member), Empty)
                 except PlaitError:
                     return  # the session will expire
 
@@ -113,41 +113,41 @@ class Membership:
                 subscription.failed(error)
             self.abandon()
 
-    def look(self) -> None:
+    def check_expiry(self) -> None:
         """Drop all partitions if the session has expired."""
         if self.alive and anyio.current_time() >= self.deadline_s:
-            self._lose()
+            self._expire_session()
 
     def _subscription(self) -> GroupSubscription | None:
         return self.subscription() if self.subscription is not None else None
 
-    async def _keep(self) -> None:
+    async def _maintain_session(self) -> None:
         """Join and send heartbeats, rejoining whenever the coordinator evicts the member."""
         try:
             await self._topic.refresh()
             while True:
                 sent_s = anyio.current_time()
-                self._heard(sent_s, await self._connection.request(self._join, Assigned))
+                self._on_assignment(sent_s, await self._connection.request(self._join, Assigned))
                 self._joined.set()
                 while True:
                     try:
-                        await self._beat(self._wait_s)
+                        await self._send_heartbeat(self._wait_s)
                     except StaleGeneration:
-                        self._lose()
+                        self._expire_session()
                         break
         except PlaitError as error:
-            self._lose()
+            self._expire_session()
             self.fail(error)
 
     @property
     def _wait_s(self) -> float:
         return min(HEARTBEAT_WAIT_S, self._session_s / 3, self._connection.deadline_s / 2)
 
-    async def _beat(self, wait_s: float) -> None:
+    async def _send_heartbeat(self, wait_s: float) -> None:
         sent_s = anyio.current_time()
         wait_ms = int(wait_s * 1000)
-        told = await self._connection.request(lambda: self._heartbeat(wait_ms), Assigned)
-        self._heard(sent_s, told)
+        assignment = await self._connection.request(lambda: self._heartbeat(wait_ms), Assigned)
+        self._on_assignment(sent_s, assignment)
 
     def _join(self) -> Join:
         return Join(0, self._group, self.member, self._connection.name, [self._topic.wire_name], self._session_ms)
@@ -160,33 +160,33 @@ class Membership:
     def _session_ms(self) -> int:
         return round(self._session_s * 1000)
 
-    def _heard(self, sent_s: float, told: Assigned) -> None:
+    def _on_assignment(self, sent_s: float, assignment: Assigned) -> None:
         """Renew the session and update the assignment from the response to a request sent at `sent_s`."""
         deadline_s = sent_s + self._session_s * (1 - DRIFT_SHARE)
-        if deadline_s <= anyio.current_time() or told.generation < self.generation:
+        if deadline_s <= anyio.current_time() or assignment.generation < self.generation:
             return  # expired, or superseded by a newer response
         self.deadline_s = max(self.deadline_s, deadline_s)
-        self._connection.timers.call_at(self.deadline_s, self.look)
+        self._connection.timers.call_at(self.deadline_s, self.check_expiry)
         self.alive = True
-        self.generation = told.generation
-        partitions = frozenset(told.partitions.get(self._topic.name, ()))
-        if partitions != self.partitions or self.acknowledged != told.generation:
+        self.generation = assignment.generation
+        partitions = frozenset(assignment.partitions.get(self._topic.name, ()))
+        if partitions != self.partitions or self.acknowledged != assignment.generation:
             self.partitions = partitions
-            self._news.set()
+            self._changed.set()
 
-    def _lose(self) -> None:
+    def _expire_session(self) -> None:
         """End the session and drop all partitions."""
         self.alive = False
         self.partitions = frozenset()
         if (subscription := self._subscription()) is not None:
             subscription.lost()
-        self._news.set()
+        self._changed.set()
 
-    async def _follow(self) -> None:
+    async def _apply_assignments(self) -> None:
         """Apply each assignment change to the subscription."""
         while True:
-            await self._news.wait()
-            self._news = anyio.Event()
+            await self._changed.wait()
+            self._changed = anyio.Event()
             subscription = self._subscription()
             if subscription is None:
                 self.abandon()
@@ -194,7 +194,7 @@ class Membership:
             try:
                 await subscription.reconcile()
             except StaleGeneration:
-                self._lose()  # the heartbeat loop will get the same error and rejoin
+                self._expire_session()  # the heartbeat loop will get the same error and rejoin
             except Exception as error:  # a callback's or a fatal error; iteration raises it
                 self.fail(error)
                 return

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Unpack
 
-from plait.client.delivery import DeliveryOptions, asked, span_ms
-from plait.client.leases import Lease, Settling, too_late
+from plait.client.delivery import DeliveryOptions, cached_headers, duration_ms
+from plait.client.leases import Lease, Settlement, lost_settlement
 from plait.wire import Buffer
 from plait.wire.batch import Record
 from plait.wire.dead_letters import Death, read_deaths
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery, read_delivery
 from plait.wire.fields import I31_MAX
-from plait.wire.priority_batch import Asked
+from plait.wire.priority_batch import PreparedHeaders
 
 Headers = Mapping[str, Buffer | None] | Iterable[tuple[str, Buffer | None]]
 """Message headers: a mapping, or (name, value) pairs if names repeat. Order is preserved, and a value may be None.
@@ -139,13 +139,13 @@ class Leased(Received):
         self._record = record
         self.partition = lease.partition
         self.lease = lease
-        self._settled: bool | Settling = False
+        self._settled: bool | Settlement = False
         """Whether the message is settled, or the settlement itself if a caller awaited it."""
 
     @property
     def deaths(self) -> Sequence[Death]:
         """The message's dead-letter events with their reasons, newest first."""
-        return read_deaths(self._record.headers, self.lease.book.namespace)
+        return read_deaths(self._record.headers, self.lease.tracker.namespace)
 
     @property
     def deliveries(self) -> int:
@@ -194,8 +194,8 @@ class Leased(Received):
 
     async def extend(self, lease_s: float) -> None:
         """Extend the lease to `lease_s` seconds from now. Raises the same errors as `ack`."""
-        lease_ms = span_ms("lease_s", lease_s, I31_MAX) or 0
-        await self.lease.book.extend(self.lease, self._record.offset, lease_ms)
+        lease_ms = duration_ms("lease_s", lease_s, I31_MAX) or 0
+        await self.lease.tracker.extend(self.lease, self._record.offset, lease_ms)
 
     def settle_elsewhere(self) -> bool:
         """Make the caller responsible for settling the message. Return False if it is already settled."""
@@ -204,19 +204,19 @@ class Leased(Received):
         self._settled = True
         return True
 
-    def came_back(self) -> None:
+    def mark_requeued(self) -> None:
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
-        self._settled = too_late(self.lease, self._record.offset, "ack")
+        self._settled = lost_settlement(self.lease, self._record.offset, "ack")
 
     async def _settle(self, action: str, delay_s: float = 0, *, up_to: bool = False) -> None:
         before = self._settled
         if before is False:
-            place = self.lease, self._record.offset, action, _delay_ms(delay_s)
+            arguments = self.lease, self._record.offset, action, _delay_ms(delay_s)
             if up_to:
-                self._settled, settled = self.lease.book.settle_up_to(*place)
+                self._settled, settled = self.lease.tracker.settle_up_to(*arguments)
                 await self._settled.confirmed_all(settled)
             else:
-                self._settled = self.lease.book.settle(*place)
+                self._settled = self.lease.tracker.settle(*arguments)
                 await self._settled.confirmed(self._record.offset)
         elif before is not True:  # a repeated call gets the first call's result
             await before.confirmed(self._record.offset)
@@ -225,12 +225,12 @@ class Leased(Received):
         if not self._settled:
             delay_ms = _delay_ms(delay_s) if delay_s else 0
             self._settled = True
-            settle = self.lease.book.settle_up_to_soon if up_to else self.lease.book.settle_soon
+            settle = self.lease.tracker.settle_up_to_soon if up_to else self.lease.tracker.settle_soon
             settle(self.lease, self._record.offset, action, delay_ms)
 
 
 def _delay_ms(delay_s: float) -> int:
-    return span_ms("delay_s", delay_s, I31_MAX) or 0
+    return duration_ms("delay_s", delay_s, I31_MAX) or 0
 
 
 def header_pairs(headers: Headers | None, delivery: DeliveryOptions) -> tuple[tuple[str, Buffer | None], ...]:
@@ -239,11 +239,11 @@ def header_pairs(headers: Headers | None, delivery: DeliveryOptions) -> tuple[tu
     Raises TypeError for a wrong type, and BadRequest for an invalid option value.
     """
     if not headers:
-        return asked(delivery) if delivery else ()
-    if type(headers) is Asked and not delivery:
+        return cached_headers(delivery) if delivery else ()
+    if type(headers) is PreparedHeaders and not delivery:
         return headers
     pairs = _pairs(headers)
-    return (*pairs, *asked(delivery)) if delivery else pairs
+    return (*pairs, *cached_headers(delivery)) if delivery else pairs
 
 
 def _pairs(headers: Headers) -> tuple[tuple[str, Buffer | None], ...]:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from plait.client.connection import Connection
 
 
-async def partitions_now(connection: Connection, name: str, known: int) -> int:
+async def current_partition_count(connection: Connection, name: str, known: int) -> int:
     """Return the current partition count, which is at least `known`. Raises PlaitError.
 
     Probes for the next partition first, which is much cheaper for the broker than DESCRIBE.

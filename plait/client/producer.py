@@ -8,7 +8,7 @@ from typing import Unpack
 import anyio
 from anyio.lowlevel import checkpoint
 
-from plait.client.accumulator import RECORD_OVERHEAD_BYTES, Outbox
+from plait.client.accumulator import RECORD_OVERHEAD_BYTES, Accumulator
 from plait.client.delivery import DeliveryOptions
 from plait.client.messages import Headers, header_pairs
 from plait.wire import Buffer
@@ -28,11 +28,11 @@ class Producer:
     Leaving the block flushes. `send` only buffers, so a failed batch raises from the next `send` or `flush`.
     """
 
-    def __init__(self, outbox: Outbox) -> None:
-        self._outbox = outbox
-        self._batch_bytes = outbox.options.batch_bytes
+    def __init__(self, accumulator: Accumulator) -> None:
+        self._accumulator = accumulator
+        self._batch_bytes = accumulator.options.batch_bytes
         self._error: PlaitError | None = None
-        outbox.on_unwatched = self._failed
+        accumulator.on_unawaited_error = self._failed
 
     async def send(
         self,
@@ -51,7 +51,7 @@ class Producer:
 
         Raises RecordTooLarge, Closed, or (once) the error of an earlier record that could not be stored.
         """
-        batch = self._outbox.sticky
+        batch = self._accumulator.sticky
         if (
             batch is not None
             and type(value) is bytes
@@ -67,22 +67,22 @@ class Producer:
                 batch.values.append(value)
                 return
         self._raise_error()
-        outbox = self._outbox
-        if isinstance(partition, int) and partition >= outbox.partitions:
-            await outbox.refresh_partitions()
-        before = outbox.buffered_bytes
-        outbox.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
-        if outbox.is_full:
-            await outbox.space()
-        elif outbox.buffered_bytes != before:
+        accumulator = self._accumulator
+        if isinstance(partition, int) and partition >= accumulator.partitions:
+            await accumulator.refresh_partitions()
+        before = accumulator.buffered_bytes
+        accumulator.add(value, key, header_pairs(headers, delivery), timestamp_ms, partition)
+        if accumulator.is_full:
+            await accumulator.wait_for_space()
+        elif accumulator.buffered_bytes != before:
             await checkpoint()  # yield once per batch so that other tasks can run
 
     async def flush(self) -> None:
         """Wait until all records sent so far are durable. Raises the first failed batch's error."""
-        batches = self._outbox.unanswered()
-        self._outbox.flush()
+        batches = self._accumulator.unacknowledged()
+        self._accumulator.flush()
         for batch in batches:
-            await batch.answer.settled()
+            await batch.future.wait_done()
         await checkpoint()
         self._raise_error()
 
@@ -91,7 +91,7 @@ class Producer:
         try:
             await self.flush()
         finally:
-            self._outbox.close()
+            self._accumulator.close()
 
     async def __aenter__(self) -> Producer:
         return self
@@ -109,10 +109,10 @@ class Producer:
         except PlaitError:
             pass  # do not mask the block's own exception
         finally:
-            self._outbox.close()
+            self._accumulator.close()
 
     def _failed(self, error: PlaitError) -> None:
-        self._outbox.sticky = None  # force the next send onto the slow path, which raises
+        self._accumulator.sticky = None  # force the next send onto the slow path, which raises
         if self._error is None:
             self._error = error
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from plait.client.connection import Connection
 from plait.wire.errors import NotFound, SettingInvalid, Unavailable
 from plait.wire.kinds import CLAIM_RANGES_MAX, FEATURE_ID
-from plait.wire.messages import Delete, Describe, Described, Listed, Nothing
+from plait.wire.messages import Delete, Describe, Described, Empty, Listed
 from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ CLAIM_RECORDS = 100
 """Default limit of `Consumer.claim`."""
 
 
-REDRIVE_LOOK_S = 0.1
+REDRIVE_POLL_S = 0.1
 """Polling interval while waiting for a redrive."""
 
 
@@ -47,22 +47,22 @@ Redriven = RedriveStatus  # compatibility alias
 
 async def delete(connection: Connection, name: str) -> None:
     """Delete a topic or queue by id, so that a retry cannot delete a newer one with the same name."""
-    if not _tells_apart(connection):  # an older broker deletes by name, so a retry is unsafe
-        await connection.request(lambda: Delete(0, name), Nothing, again=False)
+    if not _supports_ids(connection):  # an older broker deletes by name, so a retry is unsafe
+        await connection.request(lambda: Delete(0, name), Empty, idempotent=False)
         return
-    found = await connection.request(lambda: Describe(0, name, _tells_apart(connection)), Described)
+    found = await connection.request(lambda: Describe(0, name, _supports_ids(connection)), Described)
     with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
-        await connection.request(lambda: Delete(0, name, _only(connection, found.description)), Nothing)
+        await connection.request(lambda: Delete(0, name, _topic_id(connection, found.description)), Empty)
 
 
-def _tells_apart(connection: Connection) -> bool:
+def _supports_ids(connection: Connection) -> bool:
     """Return whether the broker accepts topic ids in requests."""
     return connection.welcome is not None and connection.welcome.has(FEATURE_ID)
 
 
-def _only(connection: Connection, found: Mapping[str, Any]) -> int:
+def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
     """Return the topic id for a retriable request. Raises Unavailable if the broker does not support ids."""
-    if not _tells_apart(connection):
+    if not _supports_ids(connection):
         raise Unavailable(
             "The client reconnected to a broker of an older version, which cannot detect whether "
             f"{found['name']!r} was recreated; nothing was done. Try again."
@@ -76,17 +76,17 @@ async def begin_redrive(
     """Start a redrive. A random token makes retries idempotent."""
     if limit is not None and limit < 1:
         raise SettingInvalid(f"limit must be at least 1, got {limit}.")
-    token = f"{connection.outside.random.getrandbits(128):032x}"
-    asked = queue, token, to or "", from_ or "", limit or 0
-    return _redriven((await connection.request(lambda: Redrive(0, *asked), Listed)).items)
+    token = f"{connection.environment.random.getrandbits(128):032x}"
+    arguments = queue, token, to or "", from_ or "", limit or 0
+    return _combine_statuses((await connection.request(lambda: Redrive(0, *arguments), Listed)).items)
 
 
 async def redrive_status(connection: Connection, queue: str, stop: bool) -> RedriveStatus:
     """Return the progress of the latest redrive, stopping it first if `stop` is true."""
-    return _redriven((await connection.request(lambda: Redrives(0, queue, stop), Listed)).items)
+    return _combine_statuses((await connection.request(lambda: Redrives(0, queue, stop), Listed)).items)
 
 
-def _redriven(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
+def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
     """Combine the redrive statuses of all partitions."""
     waiting: Counter[str] = Counter()
     stayed: Counter[str] = Counter()
@@ -94,7 +94,7 @@ def _redriven(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
         waiting.update(each["waiting"])
         stayed.update(each["stayed"])
     states = [each["state"] for each in partitions]
-    state = next((word for word in ("running", "stopped", "done") if word in states), "none")
+    state = next((candidate for candidate in ("running", "stopped", "done") if candidate in states), "none")
     problem = next((each["problem"] for each in partitions if each["problem"]), "")
     moved = sum(each["moved"] for each in partitions)
     return RedriveStatus(state, moved, dict(waiting), dict(stayed), problem)  # type: ignore[arg-type]  # a valid literal
@@ -103,29 +103,29 @@ def _redriven(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
     """Purge a queue by id up to its described end offsets, so that a retry cannot remove newer messages."""
     before = [(each["partition"], each["end"]) for each in queue.details["partitions_detail"]]
-    tells_apart = _tells_apart(connection)
+    supports_ids = _supports_ids(connection)
 
-    def only_this() -> Purge:
-        return Purge(0, queue.name, before, leased, _only(connection, queue.details) if tells_apart else 0)
+    def build_request() -> Purge:
+        return Purge(0, queue.name, before, leased, _topic_id(connection, queue.details) if supports_ids else 0)
 
-    done = await connection.request(only_this, Described, again=tells_apart)
-    return int(done.description["records"])
+    response = await connection.request(build_request, Described, idempotent=supports_ids)
+    return int(response.description["records"])
 
 
 async def claim(
     attachment: Attachment,
     partitions: int,
-    places: Sequence[tuple[int, int]] | None,
+    positions: Sequence[tuple[int, int]] | None,
     idle_s: float,
     limit: int,
     counts: bool,
 ) -> list[tuple[int, int]]:
     """Claim messages from each partition in turn until `limit` is reached."""
     claimed: list[tuple[int, int]] = []
-    for partition, ranges in _portions(partitions, places):
+    for partition, ranges in _claim_chunks(partitions, positions):
         while len(claimed) < limit:
             left = limit - len(claimed)
-            done = await attachment.connection.request(
+            response = await attachment.connection.request(
                 lambda partition=partition, ranges=ranges, left=left: Claim(  # type: ignore[misc]  # bound now
                     0, attachment.tag, partition, ranges, round(idle_s * 1_000), left, counts
                 ),
@@ -133,7 +133,7 @@ async def claim(
             )
             found = [
                 (partition, offset)
-                for first, last in done.description["ranges"]
+                for first, last in response.description["ranges"]
                 for offset in range(first, last + 1)
             ]
             claimed += found
@@ -142,15 +142,15 @@ async def claim(
     return claimed
 
 
-def _portions(
-    partitions: int, places: Sequence[tuple[int, int]] | None
+def _claim_chunks(
+    partitions: int, positions: Sequence[tuple[int, int]] | None
 ) -> list[tuple[int, list[tuple[int, int]]]]:
     """Split offsets into one (partition, ranges) pair per request. An empty range list matches any message."""
-    if places is None:
+    if positions is None:
         return [(partition, []) for partition in range(partitions)]
-    portions: list[tuple[int, list[tuple[int, int]]]] = []
-    for partition, offset in sorted(places):
-        if not portions or portions[-1][0] != partition or len(portions[-1][1]) == CLAIM_RANGES_MAX:
-            portions.append((partition, []))
-        portions[-1][1].append((offset, offset))
-    return portions
+    chunks: list[tuple[int, list[tuple[int, int]]]] = []
+    for partition, offset in sorted(positions):
+        if not chunks or chunks[-1][0] != partition or len(chunks[-1][1]) == CLAIM_RANGES_MAX:
+            chunks.append((partition, []))
+        chunks[-1][1].append((offset, offset))
+    return chunks

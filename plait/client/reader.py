@@ -24,21 +24,21 @@ Position = int | datetime | Literal["beginning", "end"]
 """A start position: an offset, an aware datetime (the first record at or after it), "beginning" or "end"."""
 
 
-class Fetching:
+class FetcherSet:
     """A reader's fetchers, registered as a connection listener.
 
     This is separate from `Reader` so that an unclosed reader can be garbage-collected, which stops its fetchers.
     """
 
     def __init__(
-        self, connection: Connection, nearest: bool, wanted: Filter | None = None, *, endless: bool = False
+        self, connection: Connection, nearest: bool, record_filter: Filter | None = None, *, endless: bool = False
     ) -> None:
         """`nearest` allows follower reads. An `endless` set is never done, because partitions may be assigned
         later.
         """
         self.connection = connection
         self.nearest = nearest
-        self.filter = wanted
+        self.filter = record_filter
         self.error: Exception | None = None
         """The error that ended reading."""
         self._endless = endless
@@ -50,14 +50,14 @@ class Fetching:
         self._wake: anyio.Event | None = None
         connection.listeners[self] = None
 
-    def came_up(self) -> None:
+    def on_connect(self) -> None:
         for fetcher in self.fetchers.values():
             fetcher.pump()
 
-    def went_down(self) -> None:
+    def on_disconnect(self) -> None:
         self._notify()
 
-    def chunk_came(self, fetcher: Fetcher) -> None:
+    def on_chunk(self, fetcher: Fetcher) -> None:
         self._ready[fetcher] = None
         self._notify()
 
@@ -70,7 +70,7 @@ class Fetching:
         if self.on_partitions is not None and (callback := self.on_partitions()) is not None:
             callback(count)
 
-    def trimmed(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
+    def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
         """Skip and count the records that retention removed, resuming at the log start offset."""
         start = error.details.get("start")
         if type(start) is not int or start <= fetcher.position:
@@ -114,7 +114,7 @@ class Fetching:
 
     async def wait(self) -> None:
         """Wait until `take` may return a chunk. Raises Unavailable or Closed."""
-        error = self.connection.down_too_long
+        error = self.connection.outage_error
         if error is not None:
             raise error
         self._wake = anyio.Event()
@@ -153,10 +153,10 @@ class Reader:
         from_: Position | dict[int, Position],
         to_end: bool,
         nearest: bool = False,
-        wanted: Filter | None = None,
+        record_filter: Filter | None = None,
     ) -> None:
         self._connection = connection
-        self._filter = wanted
+        self._filter = record_filter
         self._name = name
         self._topic = PinnedTopic(connection, name)
         self._reads_all = partitions is None
@@ -164,9 +164,9 @@ class Reader:
         self._from = from_
         self._to_end = to_end
         self._nearest = nearest
-        self._fetching: Fetching | None = None
+        self._fetching: FetcherSet | None = None
         self._current: Iterator[Received] = iter(())
-        self._portions: Iterator[Iterator[Received]] = iter(())
+        self._slices: Iterator[Iterator[Received]] = iter(())
         self._stop_at: dict[int, int] = {}
         self._closed = False
 
@@ -185,8 +185,8 @@ class Reader:
         if self._reads_all:
             self._partitions = list(range(count))
         positions = await self._positions()
-        fetching = self._fetching = Fetching(self._connection, self._nearest, self._filter)
-        weakref.finalize(self, self._connection.orphaned, fetching.close).atexit = False
+        fetching = self._fetching = FetcherSet(self._connection, self._nearest, self._filter)
+        weakref.finalize(self, self._connection.schedule_cleanup, fetching.close).atexit = False
         fetching.on_partitions = weakref.WeakMethod(self._follow_partitions)
         for partition, offset in positions.items():
             fetching.add(self._topic, partition, offset, self._stop_at.get(partition))
@@ -194,7 +194,7 @@ class Reader:
     async def aclose(self) -> None:
         """Stop fetching."""
         self._closed = True
-        self._current, self._portions = iter(()), iter(())
+        self._current, self._slices = iter(()), iter(())
         if self._fetching is not None:
             self._fetching.close()
 
@@ -202,7 +202,7 @@ class Reader:
         """Return up to `limit` prefetched messages without waiting or advancing the offset to commit."""
         return list(islice(self._current, limit))
 
-    def gave(self, message: Received) -> bool:
+    def mark_delivered(self, message: Received) -> bool:
         """Mark a message from `take_ready` as delivered. Return False if it is stale and must be skipped."""
         return True
 
@@ -213,7 +213,7 @@ class Reader:
         for message in self._current:
             return message
         while True:
-            await self._next_portion()
+            await self._next_slice()
             for message in self._current:
                 return message
 
@@ -226,21 +226,21 @@ class Reader:
     ) -> None:
         await self.aclose()
 
-    async def _next_portion(self) -> None:
+    async def _next_slice(self) -> None:
         """Advance to the next slice of messages. Raises StopAsyncIteration at the end."""
         if self._fetching is None:
             await self.start()
             assert self._fetching is not None, "started"
         await checkpoint()
         while not self._closed:
-            for portion in self._portions:
-                self._current = portion
+            for messages in self._slices:
+                self._current = messages
                 return
             self._chunk_done()
             chunk = self._fetching.take()
             if chunk is not None:
                 self._chunk_taken(chunk)
-                self._portions = chunk.portions(self._stop_at.get(chunk.partition))
+                self._slices = chunk.slices(self._stop_at.get(chunk.partition))
             elif self._fetching.done:
                 break
             else:
@@ -266,33 +266,33 @@ class Reader:
 
     async def _positions(self) -> dict[int, int]:
         """Return each partition's start offset and, with `to_end`, record its stop offset."""
-        found = {}
+        offsets = {}
         for partition in self._partitions:
-            wanted = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
-            located = await locate(self._connection, self._topic, partition, wanted)
-            found[partition] = located.offset
+            position = self._from.get(partition, "beginning") if isinstance(self._from, dict) else self._from
+            located = await locate(self._connection, self._topic, partition, position)
+            offsets[partition] = located.offset
             if self._to_end:
                 self._stop_at[partition] = located.end
-        return found
+        return offsets
 
 
-async def locate(connection: Connection, name: str | PinnedTopic, partition: int, wanted: Position) -> Located:
+async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:
     """Resolve a position to an offset, along with the partition's start and end. Raises PlaitError."""
     at: str | int
-    if wanted == "beginning":
+    if position == "beginning":
         at = "start"
-    elif isinstance(wanted, datetime):
-        if wanted.tzinfo is None:
+    elif isinstance(position, datetime):
+        if position.tzinfo is None:
             raise BadRequest(
                 "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
             )
-        at = max(0, int(wanted.timestamp() * 1000))
-    elif wanted == "end" or (type(wanted) is int and wanted >= 0):
+        at = max(0, int(position.timestamp() * 1000))
+    elif position == "end" or (type(position) is int and position >= 0):
         at = "end"
     else:
-        raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {wanted!r}.')
+        raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')
     topic = PinnedTopic(connection, name) if isinstance(name, str) else name
     located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
-    if type(wanted) is int:
-        return Located(wanted, located.start, located.end)
+    if type(position) is int:
+        return Located(position, located.start, located.end)
     return located

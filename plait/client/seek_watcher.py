@@ -23,11 +23,11 @@ UNKNOWN = -1
 """The seek epoch before the first response, and with brokers that do not support seeks."""
 
 
-class Seeking:
+class SeekWatcher:
     """Watches for seeks on behalf of one reader. Each response callback sends the next poll."""
 
     def __init__(self, connection: Connection, topic: PinnedTopic, subscription: Subscription) -> None:
-        self.sought = UNKNOWN
+        self.seek_epoch = UNKNOWN
         """The latest seek epoch that the reader has seen."""
         self._moved: dict[int, int] = {}
         """Seek targets received since `fetch_committed` for partitions that are not being read yet."""
@@ -35,25 +35,27 @@ class Seeking:
         self._topic = topic
         self._name = subscription.name
         self._subscription = weakref.ref(subscription)
-        self._asked = False
+        self._in_flight = False
         self._closed = False
-        self._backoff = Backoff(connection.outside.random)
+        self._backoff = Backoff(connection.environment.random)
 
-    async def stored(self) -> dict[int, int]:
+    async def fetch_committed(self) -> dict[int, int]:
         """Return committed offsets by partition and start watching. Pass them through `corrected` before use."""
         connection = self._connection
         self._moved.clear()
         if connection.welcome is None or not connection.welcome.has(FEATURE_SEEK):
-            answer = await connection.request(lambda: Committed(0, self._name, self._topic.wire_name), Positions)
-            return dict(answer.positions)
-        found = await connection.request(
+            committed = await connection.request(
+                lambda: Committed(0, self._name, self._topic.wire_name), Positions
+            )
+            return dict(committed.positions)
+        response = await connection.request(
             lambda: Position(0, self._name, self._topic.wire_name, UNKNOWN, 0), Positioned
         )
-        self._heard(found)
-        if not self._asked and not self._closed:
+        self._on_position(response)
+        if not self._in_flight and not self._closed:
             connection.listeners[self] = None
-            self._ask()
-        return dict(found.positions)
+            self._poll()
+        return dict(response.positions)
 
     def moved(self, partition: int, offset: int) -> None:
         """Record a seek on a partition that is not being read yet."""
@@ -63,41 +65,41 @@ class Seeking:
         """Return `positions` updated with the seeks received since `fetch_committed`."""
         return {partition: self._moved.get(partition, offset) for partition, offset in positions.items()}
 
-    def came_up(self) -> None:
-        self._ask()
+    def on_connect(self) -> None:
+        self._poll()
 
-    def went_down(self) -> None:
+    def on_disconnect(self) -> None:
         """Do nothing, since the pending poll fails through its callback."""
 
     def close(self) -> None:
         self._closed = True
         self._connection.listeners.pop(self, None)
 
-    def _ask(self) -> None:
+    def _poll(self) -> None:
         welcome = self._connection.welcome
-        if self._asked or self._closed or not self._connection.ready or welcome is None:
+        if self._in_flight or self._closed or not self._connection.ready or welcome is None:
             return
         if welcome.has(FEATURE_SEEK):
-            self._asked = True
-            asked = Position(0, self._name, self._topic.wire_name, self.sought, SEEK_WAIT_MS)
-            self._connection.post(asked, self._answered)
+            self._in_flight = True
+            request = Position(0, self._name, self._topic.wire_name, self.seek_epoch, SEEK_WAIT_MS)
+            self._connection.post(request, self._on_response)
 
-    def _answered(self, reply: Reply) -> None:
-        self._asked = False
+    def _on_response(self, reply: Reply) -> None:
+        self._in_flight = False
         if self._closed:
             return
         if isinstance(reply, Ok):
             self._backoff.reset()
-            self._heard(read_result(Positioned, reply))
-            self._ask()
+            self._on_position(read_result(Positioned, reply))
+            self._poll()
         elif reply.retriable and self._connection.up:  # otherwise polling resumes on reconnect
-            self._connection.timers.call_later(self._backoff.next_s(), self._ask)
+            self._connection.timers.call_later(self._backoff.next_s(), self._poll)
 
-    def _heard(self, found: Positioned) -> None:
+    def _on_position(self, response: Positioned) -> None:
         subscription = self._subscription()
         if subscription is None:
             self.close()
-        elif found.sought != self.sought:
-            if self.sought != UNKNOWN:
-                subscription.was_sought(dict(found.positions))
-            self.sought = found.sought
+        elif response.sought != self.seek_epoch:
+            if self.seek_epoch != UNKNOWN:
+                subscription.on_seek(dict(response.positions))
+            self.seek_epoch = response.sought

@@ -20,11 +20,11 @@ from fastcrc import crc32
 from plait.wire.errors import OutcomeUnknown, PlaitError, SequenceOutOfOrder, TimedOut
 from plait.wire.messages import Published
 
-BATCHES_UNDER_WAY_MAX = 5
+BATCHES_IN_FLIGHT_MAX = 5
 """Maximum in-flight batches per partition. Matches the broker's deduplication window."""
 IDENTITIES_PER_BATCH_MAX = 3
 """The number of producer ids to try for a batch before raising SequenceOutOfOrder."""
-RETRY_AFTER_LEAST_S = 0.02
+RETRY_AFTER_MIN_S = 0.02
 """Minimum delay before retrying a rejected batch."""
 LAST_TRY_S = 1.0
 """A rejected batch is not retried with less time left, because a definite error is better than an unknown outcome.
@@ -44,11 +44,11 @@ class Batch:
         "count",
         "data",
         "deadline_s",
-        "doubtful",
         "failed",
         "identities",
+        "last_error",
+        "maybe_stored",
         "number",
-        "refusal",
         "sequence",
         "size_bytes",
     )
@@ -61,11 +61,11 @@ class Batch:
         self.number = 0
         self.sequence: int | None = None
         self.identities = 0
-        self.doubtful = False
+        self.maybe_stored = False
         """Whether an attempt had an unknown outcome, so the batch may be stored."""
         self.failed = False
         """Whether failure was already reported to the producer, so a late response is ignored."""
-        self.refusal: PlaitError | None = None
+        self.last_error: PlaitError | None = None
         """The error of the latest attempt."""
 
 
@@ -78,7 +78,7 @@ class Outcome:
     error: PlaitError | None
 
 
-def stamp(data: bytes | bytearray, producer_id: int, epoch: int, sequence: int) -> bytearray:
+def with_producer_fields(data: bytes | bytearray, producer_id: int, epoch: int, sequence: int) -> bytearray:
     """Copy a RecordBatch v2, setting its producer fields (bytes 43 to 56) and recomputing its CRC (at 17)."""
     stamped = bytearray(data)
     _IDENTITY.pack_into(stamped, _IDENTITY_AT, producer_id, epoch, sequence)
@@ -92,8 +92,8 @@ class Sequencer:
     def __init__(self, idempotent: bool) -> None:
         self._idempotent = idempotent
         self._waiting: deque[Batch] = deque()
-        self._under_way: list[Batch] = []
-        self._refused: list[Batch] = []
+        self._in_flight: list[Batch] = []
+        self._retries: list[Batch] = []
         self._not_before_s = 0.0
         self._count = 0
         self._identity: tuple[int, int] | None = None
@@ -107,12 +107,12 @@ class Sequencer:
     @property
     def has_room(self) -> bool:
         """Whether the in-flight window has room and no batch is queued."""
-        return not self._waiting and not self._refused and len(self._under_way) < BATCHES_UNDER_WAY_MAX
+        return not self._waiting and not self._retries and len(self._in_flight) < BATCHES_IN_FLIGHT_MAX
 
     @property
     def idle(self) -> bool:
         """Whether no batch is in flight, so the connection can be switched safely."""
-        return not self._under_way
+        return not self._in_flight
 
     @property
     def needs_identity(self) -> bool:
@@ -122,7 +122,7 @@ class Sequencer:
             and self._identity is None
             and bool(self._waiting)
             and self._waiting[0].sequence is None
-            and not self._under_way
+            and not self._in_flight
         )
 
     def identify(self, producer_id: int, epoch: int) -> None:
@@ -134,7 +134,7 @@ class Sequencer:
     def forget_identity(self) -> None:
         """Drop the producer id. Batches that are sent or retried from now on get a new one."""
         self._identity, self._gap = None, False
-        for batch in (*self._under_way, *self._refused, *self._waiting):
+        for batch in (*self._in_flight, *self._retries, *self._waiting):
             batch.sequence = None
 
     def add(self, batch: Batch) -> None:
@@ -146,75 +146,75 @@ class Sequencer:
     def take(self, now_s: float) -> list[Batch]:
         """Return the batches to send now, in order, and mark them as in flight."""
         taken: list[Batch] = []
-        if self._refused or now_s < self._not_before_s:
+        if self._retries or now_s < self._not_before_s:
             return taken
-        most = BATCHES_UNDER_WAY_MAX if self._known or not self._idempotent else 1
-        while self._waiting and len(self._under_way) < most:
+        limit = BATCHES_IN_FLIGHT_MAX if self._known or not self._idempotent else 1
+        while self._waiting and len(self._in_flight) < limit:
             first = self._waiting[0]
-            if _is_last_moment(first, now_s) or not self._ready(first):
+            if _too_late_to_retry(first, now_s) or not self._ready(first):
                 break
             batch = self._waiting.popleft()
-            self._under_way.append(batch)
+            self._in_flight.append(batch)
             taken.append(batch)
         return taken
 
-    def answered(self, batch: Batch, stored: Published, now_s: float) -> list[Outcome]:
+    def on_stored(self, batch: Batch, stored: Published, now_s: float) -> list[Outcome]:
         """Handle the broker's confirmation that a batch is stored."""
-        self._under_way.remove(batch)
+        self._in_flight.remove(batch)
         self._known = True
         if stored.throttle_ms:
             self._not_before_s = max(self._not_before_s, now_s + stored.throttle_ms / 1000)
-        self._turn_back()
+        self._requeue_retries()
         return [] if batch.failed else [Outcome(batch, stored, None)]
 
-    def refused(self, batch: Batch, error: PlaitError, now_s: float) -> list[Outcome]:
+    def on_error(self, batch: Batch, error: PlaitError, now_s: float) -> list[Outcome]:
         """Handle an error response by scheduling a retry or failing the batch."""
-        self._under_way.remove(batch)
-        final = self._judge(batch, error, now_s)
+        self._in_flight.remove(batch)
+        final = self._final_error(batch, error, now_s)
         if final is not None or batch.failed:
             self._gap = self._gap or batch.sequence is not None
         else:
-            batch.refusal = error
-            self._refused.append(batch)
-        self._turn_back()
+            batch.last_error = error
+            self._retries.append(batch)
+        self._requeue_retries()
         return [] if final is None or batch.failed else [Outcome(batch, None, final)]
 
-    def lost(self) -> list[Outcome]:
+    def on_disconnect(self) -> list[Outcome]:
         """Handle a disconnect: retry in-flight batches if idempotent, or else fail them with OutcomeUnknown."""
-        under_way, self._under_way = self._under_way, []
+        in_flight, self._in_flight = self._in_flight, []
         outcomes = []
-        for batch in under_way:
-            batch.doubtful = True
+        for batch in in_flight:
+            batch.maybe_stored = True
             if batch.failed:
                 self._gap = self._idempotent
             elif self._idempotent:
-                self._refused.append(batch)
+                self._retries.append(batch)
             else:
                 outcomes.append(Outcome(batch, None, _unknown(batch)))
         self._not_before_s = 0.0
-        self._turn_back()
+        self._requeue_retries()
         return outcomes
 
     def expire(self, now_s: float) -> list[Outcome]:
         """Fail the batches whose deadline has passed."""
         outcomes = []
-        for batch in self._under_way:
+        for batch in self._in_flight:
             if batch.deadline_s <= now_s and not batch.failed:
-                batch.failed = batch.doubtful = True  # occupies the window until the broker responds
+                batch.failed = batch.maybe_stored = True  # occupies the window until the broker responds
                 outcomes.append(Outcome(batch, None, _unknown(batch)))
-        for source in (self._refused, self._waiting):
+        for source in (self._retries, self._waiting):
             late = [batch for batch in source if batch.deadline_s <= now_s]
             for batch in late:
                 source.remove(batch)
                 self._gap = self._gap or batch.sequence is not None
-                outcomes.append(Outcome(batch, None, _too_late(batch)))
-        self._turn_back()
+                outcomes.append(Outcome(batch, None, _deadline_error(batch)))
+        self._requeue_retries()
         return outcomes
 
     def next_time_s(self, now_s: float) -> float | None:
         """Return the next deadline or retry time, if any."""
-        times = [batch.deadline_s for batch in self._under_way if not batch.failed]
-        times += [batch.deadline_s for batch in self._refused]
+        times = [batch.deadline_s for batch in self._in_flight if not batch.failed]
+        times += [batch.deadline_s for batch in self._retries]
         if self._waiting:
             times.append(self._waiting[0].deadline_s)  # the oldest is first
             if self._not_before_s > now_s:
@@ -225,7 +225,7 @@ class Sequencer:
         if not self._idempotent or batch.sequence is not None:
             return True
         if self._gap:
-            if not self._under_way:  # no batch with the old id is left
+            if not self._in_flight:  # no batch with the old id is left
                 self._identity = None
                 self._gap = False
             return False
@@ -233,26 +233,26 @@ class Sequencer:
             return False
         batch.sequence = self._next_sequence
         batch.identities += 1
-        batch.data = stamp(batch.data, *self._identity, batch.sequence)
+        batch.data = with_producer_fields(batch.data, *self._identity, batch.sequence)
         self._next_sequence = (self._next_sequence + batch.count) & 0x7FFFFFFF
         return True
 
-    def _judge(self, batch: Batch, error: PlaitError, now_s: float) -> PlaitError | None:
+    def _final_error(self, batch: Batch, error: PlaitError, now_s: float) -> PlaitError | None:
         """Return the error that fails the batch, or None to retry it."""
         if isinstance(error, SequenceOutOfOrder) and self._idempotent:
-            return self._judge_sequence(batch, error)
+            return self._final_sequence_error(batch, error)
         if error.unknown:
-            batch.doubtful = True
+            batch.maybe_stored = True
             return None if self._idempotent else error
         if not error.retriable:  # an earlier attempt may still have succeeded
-            return _unknown(batch) if batch.doubtful else error
-        self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_LEAST_S))
+            return _unknown(batch) if batch.maybe_stored else error
+        self._not_before_s = max(self._not_before_s, now_s + max(error.retry_after_s, RETRY_AFTER_MIN_S))
         return None
 
-    def _judge_sequence(self, batch: Batch, error: PlaitError) -> PlaitError | None:
-        if self._refused and not self._gap:
+    def _final_sequence_error(self, batch: Batch, error: PlaitError) -> PlaitError | None:
+        if self._retries and not self._gap:
             return None  # retry after the earlier rejected batch
-        if batch.doubtful:
+        if batch.maybe_stored:
             return _unknown(batch)  # the broker may have stored it and then expired this producer
         if batch.identities >= IDENTITIES_PER_BATCH_MAX:
             return error
@@ -260,16 +260,16 @@ class Sequencer:
         self._gap = True
         return None
 
-    def _turn_back(self) -> None:
+    def _requeue_retries(self) -> None:
         """Requeue rejected batches in their original order once nothing is in flight."""
-        if self._refused and not self._under_way:
-            self._refused.sort(key=_number)
-            self._waiting.extendleft(reversed(self._refused))
-            self._refused.clear()
+        if self._retries and not self._in_flight:
+            self._retries.sort(key=_number)
+            self._waiting.extendleft(reversed(self._retries))
+            self._retries.clear()
 
 
-def _is_last_moment(batch: Batch, now_s: float) -> bool:
-    refused = batch.refusal is not None and not batch.doubtful
+def _too_late_to_retry(batch: Batch, now_s: float) -> bool:
+    refused = batch.last_error is not None and not batch.maybe_stored
     return refused and batch.deadline_s - now_s < LAST_TRY_S
 
 
@@ -285,11 +285,11 @@ def _unknown(batch: Batch) -> OutcomeUnknown:
     )
 
 
-def _too_late(batch: Batch) -> PlaitError:
-    if batch.doubtful:
+def _deadline_error(batch: Batch) -> PlaitError:
+    if batch.maybe_stored:
         return _unknown(batch)
-    if batch.refusal is not None:
-        return batch.refusal
+    if batch.last_error is not None:
+        return batch.last_error
     return TimedOut(
         f"A batch of {batch.count} records could not be sent within its deadline; it was not stored. "
         "Check that the broker can be reached, or allow more time with `deadline_s`.",

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
-from plait.client.browse import Looking
+from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.dead_letter import check_dead_letter, warn_if_missing
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
 from plait.client.reader import Position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
-from plait.wire.messages import Described, Listed, Nothing, Positions, Subscriptions
+from plait.wire.messages import Described, Empty, Listed, Positions, Subscriptions
 from plait.wire.subscribing import Seek, Subscribe, Unsubscribe
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class SharedConsumer(Consumer):
         connection: Connection,
         topic: str,
         partitions: int,
-        made: Subscribe,
+        request: Subscribe,
         prefetch: int,
         lease_ms: int,
         auto_extend: bool,
@@ -55,14 +55,14 @@ class SharedConsumer(Consumer):
     ) -> None:
         def attach() -> Attachment:
             attachment = Attachment(
-                connection, topic, prefetch, lease_ms, auto_extend, None, made.subscription, prefetch_bytes
+                connection, topic, prefetch, lease_ms, auto_extend, None, request.subscription, prefetch_bytes
             )
-            attachment.made = made
+            attachment.subscribe_request = request
             return attachment
 
         super().__init__(attach, prefetch, partitions)
         self._connection = connection
-        self._made = made
+        self._subscribe_request = request
 
     async def start(self) -> None:
         """Create the subscription if needed and start consuming. Iteration calls this automatically.
@@ -70,11 +70,11 @@ class SharedConsumer(Consumer):
         Raises AlreadyExists if the subscription has different settings.
         """
         if self._attachment is None and not self._closed:
-            await _subscribe(self._connection, self._made)
+            await _subscribe(self._connection, self._subscribe_request)
         await super().start()
 
 
-class SharedSubscription(Looking):
+class SharedSubscription(Browsable):
     """A handle for inspecting a shared subscription, returned by `Topic.shared_subscription`."""
 
     def __init__(self, connection: Connection, topic: str, partitions: int, name: str) -> None:
@@ -84,7 +84,7 @@ class SharedSubscription(Looking):
         self._subscription = name
 
 
-class HasSubscriptions:
+class SubscriptionAdmin:
     """The subscription management methods of `Topic`."""
 
     name: str
@@ -106,9 +106,9 @@ class HasSubscriptions:
         check_prefetch(prefetch)
         check_prefetch_bytes(prefetch_bytes)
         lease_ms = int(self.settings["lease_ms"]) if lease_s is None else max(1, round(lease_s * 1000))
-        made = Subscribe(0, self.name, name, _settings(from_, options))
+        request = Subscribe(0, self.name, name, _settings(from_, options))
         return SharedConsumer(
-            self._connection, self.name, self.partitions, made, prefetch, lease_ms, auto_extend, prefetch_bytes
+            self._connection, self.name, self.partitions, request, prefetch, lease_ms, auto_extend, prefetch_bytes
         )
 
     async def create_subscription(
@@ -118,8 +118,8 @@ class HasSubscriptions:
 
         Raises AlreadyExists only if the subscription exists with settings that differ from those given.
         """
-        made = Subscribe(0, self.name, name, _settings(from_, options))
-        return await _subscribe(self._connection, made)
+        request = Subscribe(0, self.name, name, _settings(from_, options))
+        return await _subscribe(self._connection, request)
 
     def shared_subscription(self, name: str) -> SharedSubscription:
         """Return a handle for inspection: `await topic.shared_subscription("billing").pending()`.
@@ -142,7 +142,7 @@ class HasSubscriptions:
         AlreadyExists if the name is ambiguous.
         """
         shared = await self._kind_of(name, kind) == "shared"
-        await self._connection.request(lambda: Unsubscribe(0, self.name, name, shared), Nothing)
+        await self._connection.request(lambda: Unsubscribe(0, self.name, name, shared), Empty)
 
     async def seek_subscription(
         self,
@@ -158,16 +158,16 @@ class HasSubscriptions:
         See `delete_subscription` for `kind`. Raises NotFound.
         """
         shared = await self._kind_of(name, kind) == "shared"
-        at, at_ms = _place(to)
-        asked = Seek(0, self.name, name, shared, -1 if partition is None else partition, at, at_ms)
-        answer = await self._connection.request(lambda: asked, Positions, again=False)
-        return dict(answer.positions)
+        at, at_ms = _encode_position(to)
+        request = Seek(0, self.name, name, shared, -1 if partition is None else partition, at, at_ms)
+        response = await self._connection.request(lambda: request, Positions, idempotent=False)
+        return dict(response.positions)
 
     async def _kind_of(self, name: str, kind: SubscriptionKind | None) -> str:
         if kind not in (None, "stream", "shared"):
             raise BadRequest(f"kind must be stream or shared, got {kind!r}.")
-        there = [str(each["kind"]) for each in await self.subscriptions() if each["subscription"] == name]
-        found = [each for each in there if kind in (None, each)]
+        kinds = [str(each["kind"]) for each in await self.subscriptions() if each["subscription"] == name]
+        found = [each for each in kinds if kind in (None, each)]
         if not found:
             which = f"{kind} subscription" if kind else "subscription"
             raise NotFound(f"Topic {self.name!r} has no {which} {name!r}; nothing was done.")
@@ -188,14 +188,14 @@ async def _subscribe(connection: Connection, request: Subscribe) -> dict[str, An
 def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
     check_dead_letter(options)
     settings: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
-    wanted = settings.get("filter")
-    if wanted is not None:
-        settings["filter"] = Filter.plain(wanted)
-    at, at_ms = _place(from_)
+    record_filter = settings.get("filter")
+    if record_filter is not None:
+        settings["filter"] = Filter.plain(record_filter)
+    at, at_ms = _encode_position(from_)
     return {**settings, "start": at, **({"start_ms": at_ms} if at_ms >= 0 else {})}
 
 
-def _place(position: Position) -> tuple[str | int, int]:
+def _encode_position(position: Position) -> tuple[str | int, int]:
     """Encode a position as (keyword or offset, Unix milliseconds or -1). Raises BadRequest."""
     if isinstance(position, datetime):
         if position.tzinfo is None:

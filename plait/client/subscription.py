@@ -14,13 +14,13 @@ import anyio
 
 from plait.client.connection import Connection, Reply
 from plait.client.fetcher import Chunk
-from plait.client.future import Answer
+from plait.client.future import Future
 from plait.client.messages import Received
 from plait.client.reader import Position, Reader, locate
-from plait.client.seek_watcher import Seeking
+from plait.client.seek_watcher import SeekWatcher
 from plait.wire.errors import BadRequest, NotFound, PlaitError, StaleGeneration
 from plait.wire.filters import Filter
-from plait.wire.messages import POSITIONS_MAX, Commit, Located, MemberCommit, Nothing
+from plait.wire.messages import POSITIONS_MAX, Commit, Empty, Located, MemberCommit
 from plait.wire.transactions import CommitInTransaction
 
 C = TypeVar("C", bound=Commit | MemberCommit | CommitInTransaction)
@@ -50,21 +50,23 @@ class Subscription(Reader):
         from_: Position | dict[int, Position],
         auto_commit_s: float | None,
         nearest: bool,
-        wanted: Filter | None = None,
+        record_filter: Filter | None = None,
     ) -> None:
-        super().__init__(connection, topic, partitions, from_, to_end=False, nearest=nearest, wanted=wanted)
+        super().__init__(
+            connection, topic, partitions, from_, to_end=False, nearest=nearest, record_filter=record_filter
+        )
         self.name = name
         self._manual_partitions = bool(partitions)
         self._auto_commit_s = auto_commit_s
         self._next: dict[int, int] = {}
         """The offset after the last message known to be processed, by partition."""
-        self._given: Received | None = None
+        self._last_message: Received | None = None
         """The message most recently returned to the application."""
         self._chunk: Chunk | None = None
         self._committed: dict[int, int] = {}
-        self._timed: Answer[None] | None = None
+        self._auto_commit: Future[None] | None = None
         """The in-flight auto-commit. Explicit commits wait for it, since the broker could reorder the two."""
-        self._seeking = Seeking(connection, self._topic, self)
+        self._seek_watcher = SeekWatcher(connection, self._topic, self)
         self._ready_partition = -1
         """The partition of the last `take_ready` result, or -1 if a seek invalidated those messages."""
 
@@ -73,17 +75,17 @@ class Subscription(Reader):
 
         A concurrent `Topic.seek_subscription` takes precedence over the commit. Raises PlaitError.
         """
-        self._leave_chunk()  # so that an auto-commit cannot commit a lower offset meanwhile
+        self._mark_processed()  # so that an auto-commit cannot commit a lower offset meanwhile
         await self._commit(self._positions_now(with_current=True))
 
     @property
-    def commits_by_itself(self) -> bool:
+    def auto_commits(self) -> bool:
         """Whether auto-commit is enabled."""
         return self._auto_commit_s is not None
 
     def uncommitted(self) -> list[Commit | MemberCommit]:
         """Build the requests that `commit` would send, for use in a transaction."""
-        self._leave_chunk()
+        self._mark_processed()
         changed = self._changed(self._positions_now(with_current=True))
         return [
             self._commit_request(changed[at : at + POSITIONS_MAX]) for at in range(0, len(changed), POSITIONS_MAX)
@@ -91,8 +93,8 @@ class Subscription(Reader):
 
     def committed(self, request: Commit | MemberCommit) -> None:
         """Record that a transaction committed `request`, unless a seek has superseded it."""
-        if request.sought == self._seeking.sought:
-            self._noted(list(request.positions))
+        if request.sought == self._seek_watcher.seek_epoch:
+            self._record_committed(list(request.positions))
 
     async def lag(self) -> dict[int, int]:
         """Return the number of records that this reader has not yet yielded, by partition."""
@@ -116,17 +118,17 @@ class Subscription(Reader):
         for each in self._partitions if partition is None else [partition]:
             if each not in self._fetching.fetchers:
                 raise BadRequest(f"This subscription does not read partition {each} of {self._name!r}.")
-            self._go_on(each, self._offset_at(await locate(self._connection, self._topic, each, to)))
+            self._resume_at(each, self._offset_at(await locate(self._connection, self._topic, each, to)))
 
-    def _go_on(self, partition: int, offset: int) -> None:
+    def _resume_at(self, partition: int, offset: int) -> None:
         assert self._fetching is not None, "started"
         self._next[partition] = offset
-        if self._given is not None and self._given.partition == partition:
-            self._given = None
+        if self._last_message is not None and self._last_message.partition == partition:
+            self._last_message = None
         if self._ready_partition == partition:
             self._ready_partition = -1
         if self._chunk is not None and self._chunk.partition == partition:
-            self._current, self._portions = iter(()), iter(())
+            self._current, self._slices = iter(()), iter(())
             self._chunk = None
         self._fetching.fetchers[partition].seek(offset)
 
@@ -149,33 +151,33 @@ class Subscription(Reader):
         self._ready_partition = self._chunk.partition if self._chunk is not None else -1
         return super().take_ready(limit)
 
-    def gave(self, message: Received) -> bool:
+    def mark_delivered(self, message: Received) -> bool:
         """Make a message from `take_ready` the current one. Return False if a seek invalidated it."""
         if self._ready_partition != message.partition:
             return False
-        self._given = message
+        self._last_message = message
         return True
 
-    def was_sought(self, positions: dict[int, int]) -> None:
+    def on_seek(self, positions: dict[int, int]) -> None:
         """Resume at the offsets set by `Topic.seek_subscription`."""
         for partition, offset in positions.items():
             if self._fetching is not None and partition in self._fetching.fetchers:
                 self._committed[partition] = offset
-                self._go_on(partition, offset)
+                self._resume_at(partition, offset)
             else:
-                self._seeking.moved(partition, offset)
+                self._seek_watcher.moved(partition, offset)
 
     def __aiter__(self) -> Subscription:
         return self
 
     async def __anext__(self) -> Received:
         for message in self._current:
-            self._given = message
+            self._last_message = message
             return message
         while True:
-            await self._next_portion()
+            await self._next_slice()
             for message in self._current:
-                self._given = message
+                self._last_message = message
                 return message
 
     async def __aenter__(self) -> Subscription:
@@ -189,7 +191,7 @@ class Subscription(Reader):
             # On a normal exit, the current message counts as processed too.
             try:
                 if self._auto_commit_s is not None:
-                    self._leave_chunk()
+                    self._mark_processed()
                     await self._commit_on_close(with_current=True)
             finally:
                 await self._end()
@@ -207,19 +209,19 @@ class Subscription(Reader):
                 raise
 
     async def _end(self) -> None:
-        self._seeking.close()
+        self._seek_watcher.close()
         await super().aclose()
 
     def _begin_auto_commit(self) -> None:
         if self._auto_commit_s is not None:
-            _commit_again(weakref.ref(self), self._connection, self._auto_commit_s)
+            _schedule_auto_commit(weakref.ref(self), self._connection, self._auto_commit_s)
 
-    async def _next_portion(self) -> None:
-        self._leave_chunk()  # requesting the next message marks earlier ones as processed
-        await super()._next_portion()
+    async def _next_slice(self) -> None:
+        self._mark_processed()  # requesting the next message marks earlier ones as processed
+        await super()._next_slice()
 
     def _chunk_taken(self, chunk: Chunk) -> None:
-        self._leave_chunk()
+        self._mark_processed()
         self._chunk = chunk
         if not chunk.batches:  # all records were aborted or filtered out
             self._next[chunk.partition] = chunk.next_offset
@@ -227,27 +229,29 @@ class Subscription(Reader):
     def _chunk_done(self) -> None:
         """Advance past any filtered or removed records at the end of the current chunk."""
         chunk = self._chunk
-        if chunk is not None and chunk.given_out and chunk.partition in self._next:
+        if chunk is not None and chunk.exhausted and chunk.partition in self._next:
             self._next[chunk.partition] = max(self._next[chunk.partition], chunk.next_offset)
             self._chunk = None
 
-    def _leave_chunk(self) -> None:
+    def _mark_processed(self) -> None:
         """Mark the most recently returned message as processed."""
         if self._chunk is not None:
             partition = self._chunk.partition
-            if self._given is not None:
-                self._next[partition] = self._given.offset + 1
-            self._given = None
+            if self._last_message is not None:
+                self._next[partition] = self._last_message.offset + 1
+            self._last_message = None
 
     async def _positions(self) -> dict[int, int]:
-        known = await self._seeking.stored()
+        known = await self._seek_watcher.fetch_committed()
         self._committed = {partition: known[partition] for partition in self._partitions if partition in known}
-        found = dict(self._committed)
+        offsets = dict(self._committed)
         for partition in self._partitions:
             if partition not in known:
-                wanted = self._initial_position(partition, known)
-                found[partition] = self._offset_at(await locate(self._connection, self._topic, partition, wanted))
-        self._next = self._seeking.corrected(found)
+                position = self._initial_position(partition, known)
+                offsets[partition] = self._offset_at(
+                    await locate(self._connection, self._topic, partition, position)
+                )
+        self._next = self._seek_watcher.corrected(offsets)
         return dict(self._next)
 
     def _initial_position(self, partition: int, committed: dict[int, int]) -> Position:
@@ -260,7 +264,7 @@ class Subscription(Reader):
         return "beginning" if added else self._from
 
     def _start_partition(self, partition: int, offset: int) -> None:
-        self._next |= self._seeking.corrected({partition: offset})
+        self._next |= self._seek_watcher.corrected({partition: offset})
         super()._start_partition(partition, self._next[partition])
 
     def _offset_at(self, located: Located) -> int:
@@ -269,25 +273,25 @@ class Subscription(Reader):
 
     def _positions_now(self, *, with_current: bool) -> dict[int, int]:
         positions = dict(self._next)
-        if self._given is not None:
-            positions[self._given.partition] = self._given.offset + (1 if with_current else 0)
+        if self._last_message is not None:
+            positions[self._last_message.partition] = self._last_message.offset + (1 if with_current else 0)
         return positions
 
     async def _commit(self, positions: dict[int, int]) -> None:
         with anyio.move_on_after(self._connection.deadline_s):
-            while self._timed is not None:
-                await self._timed.settled()
+            while self._auto_commit is not None:
+                await self._auto_commit.wait_done()
         changed = self._changed(positions)
         for at in range(0, len(changed), POSITIONS_MAX):
             part = changed[at : at + POSITIONS_MAX]
             request = self._commit_request(part)
             try:
-                await self._connection.request(partial(self._pinned, request), Nothing)
+                await self._connection.request(partial(self._pinned, request), Empty)
             except StaleGeneration as error:
                 if not error.details.get("sought"):
                     raise
                 return  # a seek takes precedence
-            self._noted(part)
+            self._record_committed(part)
 
     def _changed(self, positions: dict[int, int]) -> list[tuple[int, int]]:
         return [(each, offset) for each, offset in positions.items() if self._committed.get(each) != offset]
@@ -296,36 +300,36 @@ class Subscription(Reader):
         """Send an auto-commit without waiting. The next one makes up for any failure."""
         positions = self._positions_now(with_current=False)
         changed = self._changed(positions)[:POSITIONS_MAX]
-        if changed and self._connection.up and self._timed is None:
-            timed = self._timed = Answer()
+        if changed and self._connection.up and self._auto_commit is None:
+            future = self._auto_commit = Future()
 
-            def answered(reply: Reply) -> None:
-                self._timed = None
+            def on_response(reply: Reply) -> None:
+                self._auto_commit = None
                 if not isinstance(reply, PlaitError):
-                    self._noted(changed)
-                timed.resolve(None)
+                    self._record_committed(changed)
+                future.resolve(None)
 
-            self._connection.post(self._pinned(self._commit_request(changed)), answered)
+            self._connection.post(self._pinned(self._commit_request(changed)), on_response)
 
     def _commit_request(self, positions: list[tuple[int, int]]) -> Commit | MemberCommit:
-        return Commit(0, self.name, self._name, positions, self._seeking.sought)
+        return Commit(0, self.name, self._name, positions, self._seek_watcher.seek_epoch)
 
     def _pinned(self, request: C) -> C:
         """Address a commit to the topic that its offsets came from."""
         return replace(request, name=self._topic.wire_name)
 
-    def _noted(self, positions: list[tuple[int, int]]) -> None:
+    def _record_committed(self, positions: list[tuple[int, int]]) -> None:
         """Record offsets as committed."""
         self._committed.update(positions)
 
 
-def _commit_again(to: weakref.ref[Subscription], connection: Connection, every_s: float) -> None:
+def _schedule_auto_commit(reference: weakref.ref[Subscription], connection: Connection, every_s: float) -> None:
     """Auto-commit periodically until the subscription is closed or garbage-collected."""
 
-    def ring() -> None:
-        subscription = to()
+    def tick() -> None:
+        subscription = reference()
         if subscription is not None and not subscription._closed:
             subscription._commit_processed()
-            connection.timers.call_later(every_s, ring)
+            connection.timers.call_later(every_s, tick)
 
-    connection.timers.call_at(anyio.current_time() + every_s, ring)
+    connection.timers.call_at(anyio.current_time() + every_s, tick)

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 import anyio
 
-from plait.client.accumulator import Lane, Outbox, OutboxOptions
+from plait.client.accumulator import Accumulator, AccumulatorOptions, PartitionBuffer
 from plait.client.connection import Connection, Reply
 from plait.client.delivery import DeliveryOptions
-from plait.client.leaders import Leaders
-from plait.client.leases import Settling, lease_lost
+from plait.client.leaders import LeaderPool
+from plait.client.leases import Settlement, lease_lost
 from plait.client.messages import Headers, Leased, header_pairs
 from plait.client.subscription import Subscription
 from plait.wire import Buffer
@@ -32,7 +32,7 @@ from plait.wire.errors import (
     TransactionAborted,
 )
 from plait.wire.kinds import TAKE_RANGES_MAX
-from plait.wire.messages import Commit, Described, MemberCommit, Nothing, ProducerMade, Settled
+from plait.wire.messages import Commit, Described, Empty, MemberCommit, ProducerCreated, Settled
 from plait.wire.partitioning import partition_for_key
 from plait.wire.transactions import (
     BeginTransaction,
@@ -50,26 +50,26 @@ TRANSACTION_S = 20.0
 ABORT_S = 2.0
 """Maximum wait for the broker to confirm an abort."""
 
-Place = tuple[str, int]
+TopicPartition = tuple[str, int]
 """(topic or queue name, partition)."""
 Source = tuple[str, int, str]
 """(topic or queue name, partition, shared subscription name or "")."""
 
 
-class TransactionOutbox(Outbox):
+class TransactionAccumulator(Accumulator):
     """An accumulator that holds back batches until their partition has been added to the transaction."""
 
     def __init__(
-        self, connection: Connection, leaders: Leaders, name: str, partitions: int, options: OutboxOptions
+        self, connection: Connection, leaders: LeaderPool, name: str, partitions: int, options: AccumulatorOptions
     ) -> None:
         super().__init__(connection, leaders, name, partitions, options)
         self.joined: set[int] = set()
         """The partitions added to the transaction."""
-        self.chosen = connection.outside.random.randrange(partitions)
+        self.keyless_partition = connection.environment.random.randrange(partitions)
         """The partition for all keyless messages, since fewer partitions make the commit faster."""
 
-    def _change_over(self, lane: Lane) -> bool:
-        return lane.partition in self.joined and super()._change_over(lane)
+    def _select_connection(self, buffer: PartitionBuffer) -> bool:
+        return buffer.partition in self.joined and super()._select_connection(buffer)
 
 
 class Transaction:
@@ -79,19 +79,19 @@ class Transaction:
     Acknowledged messages stay leased to their consumer, which must remain open until then.
     """
 
-    def __init__(self, connection: Connection, leaders: Leaders, name: str, timeout_s: float) -> None:
+    def __init__(self, connection: Connection, leaders: LeaderPool, name: str, timeout_s: float) -> None:
         self.name = name
         """The transactional id. Only the newest transaction with this id can commit."""
         self._connection = connection
         self._leaders = leaders
         self._timeout_s = timeout_s
         self._key: tuple[str, int, int] | None = None
-        self._over = False
-        self._ending = False
+        self._ended = False
+        self._committing = False
         """Whether the commit has started, after which no operation may be added."""
         self._failure: PlaitError | None = None
-        self._outboxes: dict[str, TransactionOutbox] = {}
-        self._wanted: dict[Place, None] = {}
+        self._accumulators: dict[str, TransactionAccumulator] = {}
+        self._to_join: dict[TopicPartition, None] = {}
         self._acks: list[Leased] = []
         """Acks not yet sent to the broker."""
         self._acked: list[Leased] = []
@@ -115,18 +115,22 @@ class Transaction:
         earlier publish in this transaction.
         """
         self._check_open()
-        outbox = self._outbox(to)
+        accumulator = self._accumulator(to)
         pairs = header_pairs(headers, delivery)
         if partition is None:
-            home = outbox.home_of(pairs) if key is None else bytes(key)
-            partition = outbox.chosen if home is None else partition_for_key(home, outbox.partitions)
-        outbox.add(value, key, pairs, timestamp_ms, partition)
-        if partition not in outbox.joined:
-            self._wanted[to.name, partition] = None
-            if outbox.buffered_bytes:  # a full batch can be sent before the commit
+            routing_key = accumulator.partition_key(pairs) if key is None else bytes(key)
+            partition = (
+                accumulator.keyless_partition
+                if routing_key is None
+                else partition_for_key(routing_key, accumulator.partitions)
+            )
+        accumulator.add(value, key, pairs, timestamp_ms, partition)
+        if partition not in accumulator.joined:
+            self._to_join[to.name, partition] = None
+            if accumulator.buffered_bytes:  # a full batch can be sent before the commit
                 await self._join()
-        if outbox.is_full:
-            await outbox.space()
+        if accumulator.is_full:
+            await accumulator.wait_for_space()
 
     async def ack(self, message: Leased) -> None:
         """Acknowledge a message on commit. If the transaction aborts, the message is redelivered.
@@ -136,12 +140,12 @@ class Transaction:
         """
         self._check_open()
         if message.settle_elsewhere():
-            if message.lease.life != message.lease.book.life:
+            if message.lease.incarnation != message.lease.tracker.incarnation:
                 self._failure = lease_lost(message.partition, message.offset, "ack")
                 raise self._failure
             self._acks.append(message)
             self._acked.append(message)
-            self._wanted[message.lease.book.source, message.partition] = None
+            self._to_join[message.lease.tracker.source, message.partition] = None
         elif not any(each is message for each in self._acks):  # committing could process it twice
             self._failure = LeaseLost(
                 f"The message at offset {message.offset} of partition {message.partition} was already "
@@ -160,7 +164,7 @@ class Transaction:
         reassigned.
         """
         self._check_open()
-        if subscription.commits_by_itself:
+        if subscription.auto_commits:
             raise BadRequest(
                 "A subscription with auto-commit cannot be used in a transaction. Subscribe with "
                 "auto_commit_s=None."
@@ -173,107 +177,109 @@ class Transaction:
         Raises LeaseLost, StaleGeneration, TransactionAborted, ProducerFenced or a publish error if the transaction
         was aborted. Raises OutcomeUnknown if no broker reported the outcome before the deadline.
         """
-        if self._over or self._failure is None:
+        if self._ended or self._failure is None:
             self._check_open()
         try:
             self._check_open()  # an earlier failure aborts the transaction
-            self._ending = True
-            await self._bring()
+            self._committing = True
+            await self._prepare()
         except PlaitError as error:
-            explained = _explained(error, await self._give_up())
+            explained = _commit_error(error, await self._abort())
             if explained is error:
                 raise
             raise explained from error
         except BaseException:  # cancelled
-            self._drop()
+            self._abort_soon()
             raise
         self._close()
-        await self._decide()
+        await self._send_commit()
         for subscription, request in self._positions:
             subscription.committed(request)
 
     async def abort(self) -> None:
         """Discard the publishes and requeue the acknowledged messages. Does nothing if already ended."""
-        if not self._over and self._key is not None:
-            await self._give_up()
+        if not self._ended and self._key is not None:
+            await self._abort()
 
     async def __aenter__(self) -> Transaction:
         if self._key is not None:
             raise Closed("This transaction was already started. Create a new one with `client.transaction`.")
         timeout_ms = max(0, round(self._timeout_s * 1_000))
         begin = BeginTransaction(0, self.name, timeout_ms)
-        made = await self._connection.request(lambda: begin, ProducerMade)
-        self._key = (self.name, made.producer_id, made.epoch)
+        producer = await self._connection.request(lambda: begin, ProducerCreated)
+        self._key = (self.name, producer.producer_id, producer.epoch)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if self._over:
+        if self._ended:
             return
         if error is None:
             await self.commit()
         elif isinstance(error, Exception):
             await self.abort()
         else:
-            self._drop()
+            self._abort_soon()
 
-    async def _give_up(self) -> dict[str, Any]:
+    async def _abort(self) -> dict[str, Any]:
         """Abort, and return the broker's description of the transaction, or {} if the request fails."""
         assert self._key is not None, "begun"
         key = self._key
         self._close()
-        self._return()
+        self._mark_requeued()
         with anyio.move_on_after(ABORT_S), suppress(PlaitError):  # otherwise the broker aborts on timeout
-            found = await self._connection.request(lambda: EndTransaction(0, *key, False), Described)
-            return found.description
+            response = await self._connection.request(lambda: EndTransaction(0, *key, False), Described)
+            return response.description
         return {}
 
-    def _drop(self) -> None:
+    def _abort_soon(self) -> None:
         """Abort without waiting for the response, for use on cancellation."""
         self._close()
-        self._return()
+        self._mark_requeued()
         if self._key is not None and self._connection.up:
             self._connection.post(EndTransaction(0, *self._key, False), _ignore)
 
-    async def _bring(self) -> None:
+    async def _prepare(self) -> None:
         """Send all publishes, acks and offsets, and wait until they are stored. Raises PlaitError."""
         await self._join()
-        for outbox in self._outboxes.values():
-            outbox.flush()
-        await self._take()
-        await self._stage()
-        for outbox in self._outboxes.values():
-            for batch in outbox.unanswered():
-                await batch.answer.settled()
-        self._check_whole()
+        for accumulator in self._accumulators.values():
+            accumulator.flush()
+        await self._lock_acks()
+        await self._stage_offsets()
+        for accumulator in self._accumulators.values():
+            for batch in accumulator.unacknowledged():
+                await batch.future.wait_done()
+        self._check_active()
 
     def _check_open(self) -> None:
-        self._check_whole()
-        if self._ending:
+        self._check_active()
+        if self._committing:
             raise Closed(
                 "This transaction is being committed; nothing was done. Await all its operations before "
                 "committing."
             )
 
-    def _check_whole(self) -> None:
+    def _check_active(self) -> None:
         if self._failure is not None:
             raise self._failure
-        if self._over or self._key is None:
+        if self._ended or self._key is None:
             raise Closed("This transaction has ended or has not started. Use it inside its `with` block.")
 
-    def _outbox(self, to: Queue | Topic) -> TransactionOutbox:
-        outbox = self._outboxes.get(to.name)
-        if outbox is None:
+    def _accumulator(self, to: Queue | Topic) -> TransactionAccumulator:
+        accumulator = self._accumulators.get(to.name)
+        if accumulator is None:
             assert self._key is not None, "checked"
             _, producer_id, epoch = self._key
             # A message may be buffered for the whole transaction before its batch is sent.
             deadline_s = self._timeout_s + self._connection.deadline_s
-            options = OutboxOptions(deadline_s=deadline_s, transaction=(producer_id, epoch), arranged=to.arranged)
-            outbox = TransactionOutbox(self._connection, self._leaders, to.name, to.partitions, options)
-            outbox.on_unwatched = self._failed
-            self._outboxes[to.name] = outbox
-        return outbox
+            options = AccumulatorOptions(
+                deadline_s=deadline_s, transaction=(producer_id, epoch), group_by_priority=to.arranged
+            )
+            accumulator = TransactionAccumulator(self._connection, self._leaders, to.name, to.partitions, options)
+            accumulator.on_unawaited_error = self._failed
+            self._accumulators[to.name] = accumulator
+        return accumulator
 
     def _failed(self, error: PlaitError) -> None:
         """Record a failed batch, which prevents the commit."""
@@ -282,47 +288,49 @@ class Transaction:
 
     async def _join(self) -> None:
         """Add the newly used partitions to the transaction."""
-        wanted, self._wanted = self._wanted, {}
+        to_join, self._to_join = self._to_join, {}
         partitions: dict[str, list[int]] = {}
-        for name, partition in wanted:
+        for name, partition in to_join:
             partitions.setdefault(name, []).append(partition)
         if not partitions:
             return
         assert self._key is not None, "checked"
         join = JoinTransaction(0, *self._key, partitions)
-        await self._connection.request(lambda: join, Nothing)
+        await self._connection.request(lambda: join, Empty)
         for name, numbers in partitions.items():
-            if (outbox := self._outboxes.get(name)) is not None:
-                outbox.joined.update(numbers)
-                outbox.pump()
+            if (accumulator := self._accumulators.get(name)) is not None:
+                accumulator.joined.update(numbers)
+                accumulator.pump()
 
-    async def _take(self) -> None:
+    async def _lock_acks(self) -> None:
         """Lock the acknowledged messages for the transaction on the broker. Raises LeaseLost."""
         sources: dict[Source, list[Leased]] = {}
         for message in self._acks:
-            book = message.lease.book
-            if message.lease.life != book.life:  # a recreated queue may have issued the same lease id again
+            tracker = message.lease.tracker
+            if (
+                message.lease.incarnation != tracker.incarnation
+            ):  # a recreated queue may have issued the same lease id again
                 raise lease_lost(message.partition, message.offset, "ack")
-            sources.setdefault((book.source, message.partition, book.subscription), []).append(message)
+            sources.setdefault((tracker.source, message.partition, tracker.subscription), []).append(message)
         for source, messages in sources.items():
-            settling = Settling(source[1], "ack")
+            settlement = Settlement(source[1], "ack")
             for message in messages:
-                settling.add(message.lease.lease_id, message.offset, message.offset)
-            for ranges in settling.frames(TAKE_RANGES_MAX):
-                await self._take_ranges(source, [(each[0], each[1], each[2]) for each in ranges])
+                settlement.add(message.lease.lease_id, message.offset, message.offset)
+            for ranges in settlement.frames(TAKE_RANGES_MAX):
+                await self._lock_ranges(source, [(each[0], each[1], each[2]) for each in ranges])
             for message in messages:
-                message.lease.book.taken(message.lease, message.offset)
+                message.lease.tracker.untrack(message.lease, message.offset)
             taken = set(map(id, messages))
             self._acks = [message for message in self._acks if id(message) not in taken]
 
-    async def _take_ranges(self, source: Source, ranges: Sequence[tuple[int, int, int]]) -> None:
+    async def _lock_ranges(self, source: Source, ranges: Sequence[tuple[int, int, int]]) -> None:
         assert self._key is not None, "checked"
         take = TakeInTransaction(0, *self._key, *source, ranges)
         settled = await self._connection.request(lambda: take, Settled)
         if settled.lost:
             raise lease_lost(source[1], settled.lost[0][0], "ack")
 
-    async def _stage(self) -> None:
+    async def _stage_offsets(self) -> None:
         """Stage the offset commits on the broker."""
         assert self._key is not None, "checked"
         for subscription, request in self._positions:
@@ -339,16 +347,16 @@ class Transaction:
                 request.positions,
                 request.sought,
             )
-            await self._connection.request(partial(subscription._pinned, commit), Nothing)
+            await self._connection.request(partial(subscription._pinned, commit), Empty)
 
-    async def _decide(self) -> None:
+    async def _send_commit(self) -> None:
         """Request the commit, retrying until the outcome is known or the deadline passes."""
         assert self._key is not None, "checked"
         end = EndTransaction(0, *self._key, True)
         try:
             await self._connection.request(lambda: end, Described)
         except (TransactionAborted, ProducerFenced):
-            self._return()
+            self._mark_requeued()
             raise
         except PlaitError as error:  # includes Closed, since the request may already have been sent
             raise OutcomeUnknown(
@@ -358,30 +366,30 @@ class Transaction:
             ) from error
 
     def _close(self) -> None:
-        self._over = True
+        self._ended = True
         for message in self._acks:
-            message.lease.book.settle(message.lease, message.offset, "return")
-        for outbox in self._outboxes.values():
-            outbox.close()
+            message.lease.tracker.settle(message.lease, message.offset, "return")
+        for accumulator in self._accumulators.values():
+            accumulator.close()
 
-    def _return(self) -> None:
+    def _mark_requeued(self) -> None:
         """Mark the acknowledged messages as requeued after an abort."""
         for message in self._acked:
-            message.came_back()
+            message.mark_requeued()
 
 
-def _explained(error: PlaitError, found: dict[str, Any]) -> PlaitError:
+def _commit_error(error: PlaitError, response: dict[str, Any]) -> PlaitError:
     """Build the error for a failed commit from the coordinator's abort reason, which partitions do not know."""
     if error.unknown:  # the commit was never requested
         return TransactionAborted(
             f"The transaction was aborted because a write was not confirmed ({error.message}); it had no effect.",
             why=error.message,
         )
-    why = found.get("why")
-    if not isinstance(error, TransactionAborted | ProducerFenced) or not why:
+    reason = response.get("why")
+    if not isinstance(error, TransactionAborted | ProducerFenced) or not reason:
         return error
-    kind = ProducerFenced if found.get("fenced") else TransactionAborted
-    return kind(f"The transaction was aborted before its commit ({why}); it had no effect.", why=why)
+    kind = ProducerFenced if response.get("fenced") else TransactionAborted
+    return kind(f"The transaction was aborted before its commit ({reason}); it had no effect.", why=reason)
 
 
 def _ignore(reply: Reply) -> None:

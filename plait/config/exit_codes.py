@@ -22,23 +22,23 @@ UNREACHABLE = 3
 TIMED_OUT = 4
 INTERRUPTED = 130
 
-CODES_OF_ERRORS = {"unavailable": UNREACHABLE, "timed_out": TIMED_OUT}
+EXIT_CODES_BY_ERROR = {"unavailable": UNREACHABLE, "timed_out": TIMED_OUT}
 """Client error codes that have a dedicated exit code."""
 
 
-def complain(message: str, *, multiline: bool = False) -> None:
+def print_error(message: str, *, multiline: bool = False) -> None:
     """Print an escaped message to stderr as one line. `multiline` keeps line breaks, for quoting a log."""
     lines = message.split("\n") if multiline else [message]
     print("plait:", "\n".join(map(escape, lines)), file=sys.stderr)
 
 
-def of_error(code: str) -> int:
+def for_error(code: str) -> int:
     """Return the exit code for a client error code."""
-    return CODES_OF_ERRORS.get(code, FAILED)
+    return EXIT_CODES_BY_ERROR.get(code, FAILED)
 
 
 def drop_output() -> None:
     """Redirect stdout to the null device, so that the flush at exit cannot fail on a closed pipe."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, sys.stdout.fileno())
-    os.close(nowhere)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, sys.stdout.fileno())
+    os.close(devnull)

@@ -18,51 +18,55 @@ Resolve = Callable[[str], Iterable[str]]
 
 
 @dataclass(frozen=True, slots=True)
-class Door:
+class Listener:
     """A listen address, and the phrases that describe the risk of exposing it."""
 
     setting: str
     address: Address
-    guarded: bool
+    authenticated: bool
     open_to: str
     """Who can connect if the listener is unauthenticated."""
-    guard: str = ""
+    auth_hint: str = ""
     """How to enable authentication. Empty if the listener supports none."""
-    act: str = "do anything"
+    allowed_action: str = "do anything"
     """What an unauthenticated connection can do."""
 
 
-def native_door(address: Address) -> Door:
+def native_listener(address: Address) -> Listener:
     """Describe the native client listener, which has no authentication."""
-    return Door("native", address, False, "unauthenticated clients")
+    return Listener("native", address, False, "unauthenticated clients")
 
 
-def http_door(address: Address) -> Door:
+def http_listener(address: Address) -> Listener:
     """Describe the read-only health and metrics listener."""
-    return Door("http", address, False, "unauthenticated HTTP clients", act="read health and metrics")
+    return Listener(
+        "http", address, False, "unauthenticated HTTP clients", allowed_action="read health and metrics"
+    )
 
 
-def peer_door(address: Address, has_secret: bool) -> Door:
+def peer_listener(address: Address, has_secret: bool) -> Listener:
     """Describe the peer listener, which is authenticated if a cluster secret is set."""
-    what_to_do = "give all nodes the same --cluster-secret-file"
-    return Door("peer", address, has_secret, "unauthenticated peers", what_to_do)
+    auth_hint = "give all nodes the same --cluster-secret-file"
+    return Listener("peer", address, has_secret, "unauthenticated peers", auth_hint)
 
 
-def judge(doors: Iterable[Door], insecure: bool, resolve: Resolve) -> list[str]:
+def check_exposure(listeners: Iterable[Listener], insecure: bool, resolve: Resolve) -> list[str]:
     """Raise SettingsError for the first exposed listener, or with `insecure` return a warning for each."""
     warnings = []
-    for door in doors:
-        if door.guarded or is_loopback(door.address[0], resolve):
+    for listener in listeners:
+        if listener.authenticated or is_loopback(listener.address[0], resolve):
             continue
-        host, port = door.address
-        where = f"{f'[{host}]' if ':' in host else host}:{port}"
+        host, port = listener.address
+        endpoint = f"{f'[{host}]' if ':' in host else host}:{port}"
         if insecure:
-            warnings.append(f"{where} is open to {door.open_to}: anyone who can connect may {door.act}")
+            warnings.append(
+                f"{endpoint} is open to {listener.open_to}: anyone who can connect may {listener.allowed_action}"
+            )
             continue
-        ways_out = [door.guard, "listen on loopback (127.0.0.1)", "or pass --insecure on a trusted network"]
+        fixes = [listener.auth_hint, "listen on loopback (127.0.0.1)", "or pass --insecure on a trusted network"]
         raise SettingsError(
-            f"setting {door.setting}: {where} can be reached from other machines, and would be open to "
-            f"{door.open_to}; nothing was started: {', '.join(filter(None, ways_out))}"
+            f"setting {listener.setting}: {endpoint} can be reached from other machines, and would be open to "
+            f"{listener.open_to}; nothing was started: {', '.join(filter(None, fixes))}"
         )
     return warnings
 
@@ -71,16 +75,16 @@ def is_loopback(host: str, resolve: Resolve) -> bool:
     """Return whether a host is localhost or resolves only to loopback addresses (127.0.0.0/8, ::1)."""
     if host == "localhost":
         return True
-    if (numeric := _numeric(host)) is not None:
-        return _only_this_machine(numeric)
+    if (numeric := _parse_ip(host)) is not None:
+        return _is_loopback_ip(numeric)
     try:
-        found = [_numeric(address) for address in resolve(host)]
+        found = [_parse_ip(address) for address in resolve(host)]
     except OSError:  # the name could resolve to a public address by the time it is bound
         return False
-    return bool(found) and all(address is not None and _only_this_machine(address) for address in found)
+    return bool(found) and all(address is not None and _is_loopback_ip(address) for address in found)
 
 
-def addresses_of(name: str) -> Iterator[str]:
+def resolve_host(name: str) -> Iterator[str]:
     """Yield the IP addresses of a host name. Raises OSError."""
     import socket  # imported lazily to keep startup fast
 
@@ -88,13 +92,13 @@ def addresses_of(name: str) -> Iterator[str]:
         yield str(address[0])
 
 
-def _numeric(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(host)
     except ValueError:
         return None
 
 
-def _only_this_machine(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
+def _is_loopback_ip(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     mapped = getattr(address, "ipv4_mapped", None)
     return bool((mapped or address).is_loopback)

@@ -14,9 +14,9 @@ import structlog
 from plait.config.escaping import escape, escape_json
 
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
-SAME_LINES_MAX = 100
+REPEATS_MAX = 100
 """Maximum lines per event in each window. The next line written reports the suppressed count as `left_out`."""
-SAME_WINDOW_S = 10
+REPEAT_WINDOW_S = 10
 """Length of the rate-limit window."""
 EVENTS_MAX = 1_000
 """Maximum distinct events tracked. Bounds memory in case an event text is not constant."""
@@ -24,7 +24,7 @@ EVENTS_MAX = 1_000
 Event = MutableMapping[str, Any]
 
 
-class Floods:
+class RateLimiter:
     """Suppresses log events that repeat too often."""
 
     def __init__(self) -> None:
@@ -35,17 +35,17 @@ class Floods:
         if event not in self._counts and len(self._counts) >= EVENTS_MAX:
             self._counts.clear()
         count = self._counts.setdefault(event, [now_s, 0, 0])
-        if now_s - count[0] >= SAME_WINDOW_S:
+        if now_s - count[0] >= REPEAT_WINDOW_S:
             count[0], count[1] = now_s, 0
-        if count[1] >= SAME_LINES_MAX:
+        if count[1] >= REPEATS_MAX:
             count[2] += 1
             return False, 0
-        left_out, count[2] = int(count[2]), 0
+        suppressed, count[2] = int(count[2]), 0
         count[1] += 1
-        return True, left_out
+        return True, suppressed
 
 
-class _Named:
+class _StreamLogger:
     """A named structlog sink that writes rendered lines to a stream."""
 
     def __init__(self, stream: TextIO, name: str) -> None:
@@ -67,22 +67,22 @@ def set_node(node_id: int) -> None:
     _node["node_id"] = node_id
 
 
-def set_up(form: str, level: str) -> None:
+def configure(log_format: str, level: str) -> None:
     """Configure structlog with a format ("console" or "json") and a minimum level."""
-    floods = Floods()
+    limiter = RateLimiter()
 
-    def leave_out_floods(_: Any, method: str, event: Event) -> Event:
+    def rate_limit(_: Any, method: str, event: Event) -> Event:
         if method == "debug":
             return event
-        written, left_out = floods.admits(str(event.get("event")), time.monotonic())
+        written, suppressed = limiter.admits(str(event.get("event")), time.monotonic())
         if not written:
             raise structlog.DropEvent
-        if left_out:
-            event["left_out"] = left_out
+        if suppressed:
+            event["left_out"] = suppressed
         return event
 
-    processors: list[Any] = [leave_out_floods, structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")]
-    if form == "json":
+    processors: list[Any] = [rate_limit, structlog.processors.TimeStamper(fmt="iso", utc=True, key="time")]
+    if log_format == "json":
         processors += [_json_fields, structlog.processors.format_exc_info, _json_line]
     else:
         plain = structlog.dev.plain_traceback
@@ -99,7 +99,7 @@ def set_up(form: str, level: str) -> None:
     structlog.configure(
         processors=processors,
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
-        logger_factory=lambda *names: _Named(sys.stderr, str(names[0]) if names else "plait"),
+        logger_factory=lambda *names: _StreamLogger(sys.stderr, str(names[0]) if names else "plait"),
         cache_logger_on_first_use=True,
     )
 
@@ -117,8 +117,14 @@ def _escape_fields(_: Any, method: str, event: Event) -> Event:
 def _json_fields(logger: Any, method: str, event: Event) -> Event:
     """Put the common fields first, in a fixed order, followed by the event's own fields."""
     rest = dict(event)
-    own = {"time": rest.pop("time"), "level": method, "logger": logger.name, "event": rest.pop("event"), **_node}
-    return {**own, **rest}
+    common = {
+        "time": rest.pop("time"),
+        "level": method,
+        "logger": logger.name,
+        "event": rest.pop("event"),
+        **_node,
+    }
+    return {**common, **rest}
 
 
 def _json_line(_: Any, method: str, event: Event) -> str:

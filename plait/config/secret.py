@@ -8,7 +8,7 @@ SECRET_CHARACTERS_MIN = 16
 """A shorter secret could be brute-forced."""
 SECRET_CHARACTERS_MAX = 1_024
 """A longer secret suggests that the wrong file was given."""
-_MAKE_ONE = "generate one with: openssl rand -base64 32"
+_GENERATE_HINT = "generate one with: openssl rand -base64 32"
 
 
 def cluster_secret(settings: Settings) -> bytes:
@@ -16,9 +16,9 @@ def cluster_secret(settings: Settings) -> bytes:
     if settings.cluster_secret and settings.cluster_secret_file:
         raise SettingsError("cluster_secret and cluster_secret_file are both set; remove one")
     if settings.cluster_secret_file:
-        return _checked(_read(settings.cluster_secret_file), f"the file {settings.cluster_secret_file}")
+        return _validate(_read(settings.cluster_secret_file), f"the file {settings.cluster_secret_file}")
     if settings.cluster_secret:
-        return _checked(settings.cluster_secret, "setting cluster_secret")
+        return _validate(settings.cluster_secret, "setting cluster_secret")
     return b""
 
 
@@ -29,15 +29,15 @@ def _read(path: str) -> str:
     except OSError as error:
         raise SettingsError(f"cannot read the cluster secret from {path}: {error.strerror}") from None
     except UnicodeDecodeError:  # the exception's message would leak part of the secret
-        raise SettingsError(f"the cluster secret in {path} is not text; {_MAKE_ONE}") from None
+        raise SettingsError(f"the cluster secret in {path} is not text; {_GENERATE_HINT}") from None
 
 
-def _checked(text: str, source: str) -> bytes:
+def _validate(text: str, source: str) -> bytes:
     secret = text.strip()
     if len(secret) < SECRET_CHARACTERS_MIN:
         raise SettingsError(
             f"{source}: the cluster secret must have at least {SECRET_CHARACTERS_MIN} characters, got "
-            f"{len(secret)}; {_MAKE_ONE}"
+            f"{len(secret)}; {_GENERATE_HINT}"
         )
     if len(secret) > SECRET_CHARACTERS_MAX:
         raise SettingsError(f"{source}: the cluster secret must have at most {SECRET_CHARACTERS_MAX} characters")

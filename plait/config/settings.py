@@ -249,9 +249,9 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
     hints = get_type_hints(struct, include_extras=True)
     for info in msgspec.structs.fields(struct):
         hint = hints[info.name]
-        here = (*path, info.name)
+        field_path = (*path, info.name)
         if isinstance(hint, type) and issubclass(hint, Struct):
-            yield from fields(hint, here)
+            yield from fields(hint, field_path)
             continue
         meta = next((item for item in get_args(hint)[1:] if isinstance(item, Meta)), Meta())
         extra = meta.extra or {}
@@ -259,7 +259,7 @@ def fields(struct: type[Struct] = Settings, path: tuple[str, ...] = ()) -> Itera
         shape = extra.get("shape", choices or "N")
         unit, secret = extra.get("unit", ""), extra.get("secret", False)
         otherwise = extra.get("default", "")
-        yield Field(here, hint, info.default, meta.description or "", unit, shape, secret, otherwise)
+        yield Field(field_path, hint, info.default, meta.description or "", unit, shape, secret, otherwise)
 
 
 def _choices(hint: Any) -> tuple[str, ...]:
@@ -282,7 +282,7 @@ def load(arguments: Sequence[str], variables: Mapping[str, str]) -> Settings:
         table = tree
         for name in field.path[:-1]:
             table = table.setdefault(name, {})
-        table[field.path[-1]] = _converted(field, value, source)
+        table[field.path[-1]] = _convert(field, value, source)
     return msgspec.convert(tree, Settings)
 
 
@@ -300,7 +300,7 @@ def _from_flags(arguments: Sequence[str], known: Sequence[Field]) -> tuple[Found
         if not flag.startswith("--"):
             raise SettingsError(f"plait serve takes flags only, not {argument!r}; see plait serve --help")
         if flag != "--config" and flag not in by_flag:
-            raise SettingsError(f"unknown flag {flag}{_nearest(flag, [*by_flag, '--config'])}")
+            raise SettingsError(f"unknown flag {flag}{_suggestion(flag, [*by_flag, '--config'])}")
         if not equals and flag in by_flag and by_flag[flag].is_switch:
             value = "true"
         elif not equals:
@@ -325,7 +325,7 @@ def _from_variables(variables: Mapping[str, str], known: Sequence[Field]) -> Fou
         if field is not None and value:  # Compose files and shells use an empty value for "not set"
             found[field] = (value, f"variable {name}")
         elif field is None and not SERVICE_LINK.fullmatch(name):
-            raise SettingsError(f"unknown variable {name}{_nearest(name, list(by_variable))}")
+            raise SettingsError(f"unknown variable {name}{_suggestion(name, list(by_variable))}")
     return found
 
 
@@ -349,20 +349,22 @@ def _from_table(
 ) -> Found:
     found: Found = {}
     for name, value in table.items():
-        here = (*path, name)
-        key = ".".join(here)
-        if here in by_path:
-            found[by_path[here]] = (value, f"{file}:{key}")
-        elif any(known[: len(here)] == here for known in by_path):
+        field_path = (*path, name)
+        key = ".".join(field_path)
+        if field_path in by_path:
+            found[by_path[field_path]] = (value, f"{file}:{key}")
+        elif any(known[: len(field_path)] == field_path for known in by_path):
             if not isinstance(value, dict):
                 raise SettingsError(f"{file}:{key} must be a table, as in [{key}]")
-            found |= _from_table(file, value, here, by_path)
+            found |= _from_table(file, value, field_path, by_path)
         else:
-            raise SettingsError(f"unknown key {file}:{key}{_nearest(key, ['.'.join(known) for known in by_path])}")
+            raise SettingsError(
+                f"unknown key {file}:{key}{_suggestion(key, ['.'.join(known) for known in by_path])}"
+            )
     return found
 
 
-def _converted(field: Field, value: Any, source: str) -> Any:
+def _convert(field: Field, value: Any, source: str) -> Any:
     try:
         if field.unit == "bytes" and isinstance(value, str):
             value = parse_size(value)
@@ -455,7 +457,7 @@ def help_text() -> str:
     return "\n".join(lines)
 
 
-def _nearest(name: str, known: Sequence[str]) -> str:
+def _suggestion(name: str, known: Sequence[str]) -> str:
     import difflib  # imported lazily to keep startup fast
 
     close = difflib.get_close_matches(name, known, 1, 0.5)

@@ -28,8 +28,8 @@ class BatchBuilder:
 
     __slots__ = (
         "_parts",
-        "_stamp",
-        "_stamp_ms",
+        "_timestamp_ms",
+        "_timestamp_prefix",
         "base_sequence",
         "base_timestamp_ms",
         "compression",
@@ -64,8 +64,8 @@ class BatchBuilder:
         self.size_bytes = HEADER_BYTES
         """The batch size so far, before compression."""
         self._parts: list[bytes] = []
-        self._stamp_ms: int | None = None
-        self._stamp = b"\0\0"
+        self._timestamp_ms: int | None = None
+        self._timestamp_prefix = b"\0\0"
 
     def append(
         self,
@@ -79,8 +79,8 @@ class BatchBuilder:
         `timestamp_ms` is Unix time, or -1 for none. It defaults to the previous record's timestamp or the base
         timestamp. `headers` may already be encoded by `packed_headers`.
         """
-        if timestamp_ms != self._stamp_ms or timestamp_ms is None:
-            self._set_stamp(timestamp_ms)
+        if timestamp_ms != self._timestamp_ms or timestamp_ms is None:
+            self._set_timestamp(timestamp_ms)
         delta = self.count
         self.count = delta + 1
         packed = headers if isinstance(headers, bytes) else packed_headers(headers) if headers else b"\0"
@@ -88,27 +88,27 @@ class BatchBuilder:
             length = len(value)
             rest = length + len(packed)
             if rest < SHORT_VALUES - 32:
-                stamp = self._stamp
+                timestamp_prefix = self._timestamp_prefix
                 offset = SHORT[delta]
                 prefix = SHORT[length]
-                size = len(stamp) + len(offset) + len(prefix) + rest + 1
+                size = len(timestamp_prefix) + len(offset) + len(prefix) + rest + 1
                 head = SHORT[size]
-                self._parts += (head, stamp, offset, b"\1", prefix, value, packed)
+                self._parts += (head, timestamp_prefix, offset, b"\1", prefix, value, packed)
                 self.size_bytes += len(head) + size
                 return
-        self._append_slowly(delta, value, key, packed)
+        self._append_general(delta, value, key, packed)
 
-    def _append_slowly(self, delta: int, value: Buffer | None, key: Buffer | None, packed: bytes) -> None:
-        parts = [self._stamp, varint(delta), *_sized(key), *_sized(value), packed]
+    def _append_general(self, delta: int, value: Buffer | None, key: Buffer | None, packed: bytes) -> None:
+        parts = [self._timestamp_prefix, varint(delta), *_length_prefixed(key), *_length_prefixed(value), packed]
         size = sum(map(len, parts))
         head = varint(size)
         self._parts.append(head)
         self._parts += parts
         self.size_bytes += len(head) + size
 
-    def _set_stamp(self, timestamp_ms: int | None) -> None:
+    def _set_timestamp(self, timestamp_ms: int | None) -> None:
         if timestamp_ms is None:
-            if self._stamp_ms is not None:
+            if self._timestamp_ms is not None:
                 return
             timestamp_ms = self.base_timestamp_ms
         if timestamp_ms is None:
@@ -116,18 +116,20 @@ class BatchBuilder:
         check_timestamp(timestamp_ms)
         if self.base_timestamp_ms is None:
             self.base_timestamp_ms = timestamp_ms
-        self._stamp_ms = timestamp_ms
-        self._stamp = b"\0" + varint(timestamp_ms - self.base_timestamp_ms)
+        self._timestamp_ms = timestamp_ms
+        self._timestamp_prefix = b"\0" + varint(timestamp_ms - self.base_timestamp_ms)
         self.max_timestamp_ms = max(self.max_timestamp_ms, timestamp_ms)
 
     def build(self, base_offset: int = 0) -> bytes:
         """Encode the batch, leaving the builder usable. Raises ValueError for no records or too many."""
         _check_count(self.count)
         assert self.base_timestamp_ms is not None, "the first record sets the base timestamp"
-        place = (base_offset, self.leader_epoch)
+        offset_and_epoch = (base_offset, self.leader_epoch)
         timestamps_ms = (self.base_timestamp_ms, self.max_timestamp_ms)
         producer = (self.producer_id, self.producer_epoch, self.base_sequence)
-        return _seal(b"".join(self._parts), self.compression, place, timestamps_ms, producer, self.count)
+        return _seal(
+            b"".join(self._parts), self.compression, offset_and_epoch, timestamps_ms, producer, self.count
+        )
 
 
 def check_timestamp(timestamp_ms: int) -> None:
@@ -140,8 +142,8 @@ def packed_headers(headers: Headers) -> bytes:
     """Encode headers in the record format, starting with their count."""
     parts = [varint(len(headers))]
     for name, content in headers:
-        parts += _sized(name.encode())
-        parts += _sized(content)
+        parts += _length_prefixed(name.encode())
+        parts += _length_prefixed(content)
     return b"".join(parts)
 
 
@@ -150,7 +152,7 @@ def _check_count(count: int) -> None:
         raise ValueError(f"a batch holds 1 to {BATCH_RECORDS_MAX} records, not {count}")
 
 
-def _sized(content: Buffer | None) -> tuple[bytes, ...]:
+def _length_prefixed(content: Buffer | None) -> tuple[bytes, ...]:
     if content is None:
         return (_NONE,)
     if type(content) is not bytes:
@@ -174,10 +176,10 @@ def encode_batch(
     Raises ValueError for no values or too many.
     """
     _check_count(len(values))
-    place = (base_offset, leader_epoch)
+    offset_and_epoch = (base_offset, leader_epoch)
     producer = (producer_id, producer_epoch, base_sequence)
     records = b"".join(_value_parts(values))
-    return _seal(records, compression, place, (timestamp_ms, timestamp_ms), producer, len(values))
+    return _seal(records, compression, offset_and_epoch, (timestamp_ms, timestamp_ms), producer, len(values))
 
 
 def _value_parts(values: Sequence[bytes]) -> list[bytes]:
@@ -190,16 +192,16 @@ def _value_parts(values: Sequence[bytes]) -> list[bytes]:
     The leading 0 is the previous record's header count.
     """
     parts: list[bytes] = []
-    for first, last, heads in _STRETCHES:
-        piece = values[first:last]
-        if not piece:
+    for first, last, heads in _DELTA_RANGES:
+        chunk = values[first:last]
+        if not chunk:
             break
-        lengths = list(map(len, piece))
-        columns = [b""] * (4 * len(piece))
+        lengths = list(map(len, chunk))
+        columns = [b""] * (4 * len(chunk))
         columns[0::4] = map(heads.__getitem__, lengths)
-        columns[1::4] = SHORT[first:last][: len(piece)] or map(varint, range(first, first + len(piece)))
+        columns[1::4] = SHORT[first:last][: len(chunk)] or map(varint, range(first, first + len(chunk)))
         columns[2::4] = map(_PREFIXES.__getitem__, lengths)
-        columns[3::4] = piece
+        columns[3::4] = chunk
         parts += columns
     parts[0] = parts[0][1:]
     parts.append(b"\0")
@@ -230,7 +232,7 @@ class _Prefixes(dict[int, bytes]):
         return prefix
 
 
-_STRETCHES = (
+_DELTA_RANGES = (
     (0, 64, _Heads(1)),
     (64, SHORT_VALUES, _Heads(2)),
     (SHORT_VALUES, BATCH_RECORDS_MAX, _Heads(3)),
@@ -242,7 +244,7 @@ _PREFIXES = _Prefixes()
 def _seal(
     records: bytes,
     compression: str,
-    place: tuple[int, int],
+    offset_and_epoch: tuple[int, int],
     timestamps_ms: tuple[int, int],
     producer: tuple[int, int, int],
     count: int,
@@ -251,5 +253,5 @@ def _seal(
     body = compress(compression, records)
     covered = COVERED.pack(CODECS.index(compression), count - 1, *timestamps_ms, *producer, count)
     crc = crc32.iscsi(body, crc32.iscsi(covered))
-    start = START.pack(place[0], HEADER_BYTES - LENGTH_END + len(body), place[1], MAGIC, crc)
+    start = START.pack(offset_and_epoch[0], HEADER_BYTES - LENGTH_END + len(body), offset_and_epoch[1], MAGIC, crc)
     return b"".join((start, covered, body))

@@ -78,9 +78,9 @@ def _check_counts(header: BatchHeader) -> None:
         raise BatchInvalid(
             f"the batch says {header.count} records but a last delta of {header.last_offset_delta}; {_NOT_STORED}"
         )
-    room = header.size_bytes - HEADER_BYTES
-    if header.compression == "none" and room < header.count * RECORD_BYTES_MIN:
-        raise BatchInvalid(f"{header.count} records do not fit into {room} bytes; {_NOT_STORED}")
+    body_bytes = header.size_bytes - HEADER_BYTES
+    if header.compression == "none" and body_bytes < header.count * RECORD_BYTES_MIN:
+        raise BatchInvalid(f"{header.count} records do not fit into {body_bytes} bytes; {_NOT_STORED}")
     idempotent = header.producer_id >= 0 and not header.is_control
     if idempotent and (header.producer_epoch < 0 or header.base_sequence < 0):
         raise BatchInvalid(f"the batch has a producer id but no epoch or sequence; {_NOT_STORED}")

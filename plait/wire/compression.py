@@ -39,7 +39,7 @@ def decompress(codec: str, data: Buffer, max_bytes: int) -> bytes:
     return _DECOMPRESS[codec](bytes(data), max_bytes)
 
 
-def _too_much(max_bytes: int) -> BatchInvalid:
+def _too_large(max_bytes: int) -> BatchInvalid:
     return BatchInvalid(
         f"decompressed, the batch has over {max_bytes} bytes, which is the limit; send smaller ones"
     )
@@ -49,13 +49,13 @@ def _damaged(codec: str, error: Exception | str) -> BatchInvalid:
     return BatchInvalid(f"the batch's {codec} data is damaged: {error}")
 
 
-def _copy(data: bytes) -> bytes:
+def _identity(data: bytes) -> bytes:
     return data
 
 
-def _take(data: bytes, max_bytes: int) -> bytes:
+def _check_size(data: bytes, max_bytes: int) -> bytes:
     if len(data) > max_bytes:
-        raise _too_much(max_bytes)
+        raise _too_large(max_bytes)
     return data
 
 
@@ -69,16 +69,16 @@ def _gunzip(data: bytes, max_bytes: int) -> bytes:
     from isal import isal_zlib
 
     out = []
-    room = max_bytes + 1
+    remaining = max_bytes + 1
     for _ in range(FRAMES_MAX):
         stream = isal_zlib.decompressobj(31)  # 31: gzip framing
         try:
-            out.append(stream.decompress(data, room))
+            out.append(stream.decompress(data, remaining))
         except isal_zlib.error as error:  # type: ignore[misc]  # not an exception in isal's stubs
             raise _damaged("gzip", error) from None
-        room -= len(out[-1])
-        if room <= 0:
-            raise _too_much(max_bytes)
+        remaining -= len(out[-1])
+        if remaining <= 0:
+            raise _too_large(max_bytes)
         if not stream.eof:
             raise _damaged("gzip", "it ends too early")
         data = stream.unused_data
@@ -101,7 +101,7 @@ def _unsnap(data: bytes, max_bytes: int) -> bytes:
     if not data.startswith(_XERIAL):
         return _unsnap_block(data, max_bytes, max_bytes)
     out: list[bytes] = []
-    room = max_bytes
+    remaining = max_bytes
     at = len(_XERIAL_HEAD)
     blocks_max = max_bytes // SNAPPY_BLOCK_BYTES_MIN + FRAMES_MAX
     while at != len(data):
@@ -113,19 +113,19 @@ def _unsnap(data: bytes, max_bytes: int) -> bytes:
         at += _SIZE.size
         if not 0 < size <= len(data) - at:
             raise _damaged("snappy", f"a block of {size} bytes")
-        block = _unsnap_block(data[at : at + size], room, max_bytes)
-        room -= len(block)
+        block = _unsnap_block(data[at : at + size], remaining, max_bytes)
+        remaining -= len(block)
         out.append(block)
         at += size
     return b"".join(out)
 
 
-def _unsnap_block(data: bytes, room: int, max_bytes: int) -> bytes:
+def _unsnap_block(data: bytes, remaining: int, max_bytes: int) -> bytes:
     import cramjam
 
     try:
-        if cramjam.snappy.decompress_raw_len(data) > room:
-            raise _too_much(max_bytes)
+        if cramjam.snappy.decompress_raw_len(data) > remaining:
+            raise _too_large(max_bytes)
         return bytes(cramjam.snappy.decompress_raw(data))
     except cramjam.DecompressionError as error:
         raise _damaged("snappy", str(error)) from None
@@ -141,16 +141,16 @@ def _unlz4(data: bytes, max_bytes: int) -> bytes:
     import lz4.frame
 
     out = []
-    room = max_bytes + 1
+    remaining = max_bytes + 1
     for _ in range(FRAMES_MAX):
         stream = lz4.frame.LZ4FrameDecompressor()
         try:
-            out.append(stream.decompress(data, room))
+            out.append(stream.decompress(data, remaining))
         except RuntimeError as error:
             raise _damaged("lz4", error) from None
-        room -= len(out[-1])
-        if room <= 0:
-            raise _too_much(max_bytes)
+        remaining -= len(out[-1])
+        if remaining <= 0:
+            raise _too_large(max_bytes)
         if not stream.eof:
             raise _damaged("lz4", "it ends too early")
         data = stream.unused_data or b""
@@ -168,36 +168,36 @@ def _zstd(data: bytes) -> bytes:
 def _unzstd(data: bytes, max_bytes: int) -> bytes:
     import zstandard
 
-    opener = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_BYTES_MAX)
+    decompressor = zstandard.ZstdDecompressor(max_window_size=ZSTD_WINDOW_BYTES_MAX)
     out = []
-    room = max_bytes + 1
+    remaining = max_bytes + 1
     try:
         size = zstandard.frame_content_size(data)
         if size > max_bytes:
-            raise _too_much(max_bytes)
+            raise _too_large(max_bytes)
         if size >= 0:
-            return opener.decompress(data, allow_extra_data=False)
+            return decompressor.decompress(data, allow_extra_data=False)
         # A truncated stream ends silently here. Decoding the records detects the truncation.
-        with opener.stream_reader(data) as stream:
-            while piece := stream.read(min(room, ZSTD_READ_BYTES)):
-                out.append(piece)
-                room -= len(piece)
-                if room <= 0:
-                    raise _too_much(max_bytes)
+        with decompressor.stream_reader(data) as stream:
+            while chunk := stream.read(min(remaining, ZSTD_READ_BYTES)):
+                out.append(chunk)
+                remaining -= len(chunk)
+                if remaining <= 0:
+                    raise _too_large(max_bytes)
     except zstandard.ZstdError as error:
         raise _damaged("zstd", error) from None
     return b"".join(out)
 
 
 _COMPRESS: dict[str, Callable[[bytes], bytes]] = {
-    "none": _copy,
+    "none": _identity,
     "gzip": _gzip,
     "snappy": _snap,
     "lz4": _lz4,
     "zstd": _zstd,
 }
 _DECOMPRESS: dict[str, Callable[[bytes, int], bytes]] = {
-    "none": _take,
+    "none": _check_size,
     "gzip": _gunzip,
     "snappy": _unsnap,
     "lz4": _unlz4,

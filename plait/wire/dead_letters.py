@@ -89,17 +89,17 @@ def unseen_deaths(headers: Headers) -> list[Death]:
 
 def _lines(headers: Headers) -> list[list[bytes]]:
     """Return the six raw fields of each dead-letter event, newest first."""
-    said = {name: value or b"" for name, value in headers if name.startswith(PREFIX)}
-    if REASON not in said:
+    values = {name: value or b"" for name, value in headers if name.startswith(PREFIX)}
+    if REASON not in values:
         return []
-    words = [b"".join(said.get(name, b"").split())[:WORD_BYTES_MAX] or b"0" for name in _NAMES]
-    lines = (line.split(b" ") for line in said.get(EARLIER, b"").split(b"\n")[:EARLIER_DEATHS_MAX])
-    return [words, *([word[:WORD_BYTES_MAX] for word in line] for line in lines if len(line) == len(_NAMES))]
+    fields = [b"".join(values.get(name, b"").split())[:WORD_BYTES_MAX] or b"0" for name in _NAMES]
+    lines = (line.split(b" ") for line in values.get(EARLIER, b"").split(b"\n")[:EARLIER_DEATHS_MAX])
+    return [fields, *([field[:WORD_BYTES_MAX] for field in line] for line in lines if len(line) == len(_NAMES))]
 
 
-def _text(word: bytes) -> str:
-    return word.decode(errors="replace")
+def _text(field: bytes) -> str:
+    return field.decode(errors="replace")
 
 
-def _number(word: bytes) -> int:
-    return int(word) if word.isdigit() else 0
+def _number(field: bytes) -> int:
+    return int(field) if field.isdigit() else 0

@@ -57,10 +57,10 @@ class Delivery(NamedTuple):
 
     def headers(self) -> list[tuple[str, bytes]]:
         """Encode the options as message headers. Raises BadRequest for an invalid value."""
-        pairs = zip(self, _NOTHING, strict=True)
-        found = [(name, str(value).encode()) for value, (name, nothing) in pairs if value != nothing]
-        read_delivery(found)
-        return found
+        pairs = zip(self, _DEFAULTS, strict=True)
+        headers = [(name, str(value).encode()) for value, (name, default) in pairs if value != default]
+        read_delivery(headers)
+        return headers
 
 
 def read_delivery(headers: Iterable[tuple[str, Buffer | None]]) -> Delivery | None:
@@ -68,19 +68,19 @@ def read_delivery(headers: Iterable[tuple[str, Buffer | None]]) -> Delivery | No
 
     The first occurrence of a repeated header wins. Raises BadRequest for an invalid value.
     """
-    said: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for name, value in headers:
-        read = _READ.get(name)
-        if read is not None and name not in said:
-            said[name] = read(name, bytes(value or b""))
-    return Delivery(*(said.get(name, nothing) for name, nothing in _NOTHING)) if said else None
+        read = _PARSERS.get(name)
+        if read is not None and name not in values:
+            values[name] = read(name, bytes(value or b""))
+    return Delivery(*(values.get(name, default) for name, default in _DEFAULTS)) if values else None
 
 
-def _number(most: int) -> Callable[[str, bytes], int]:
+def _number(maximum: int) -> Callable[[str, bytes], int]:
     def read(name: str, value: bytes) -> int:
-        if not value.isdigit() or len(value) > len(str(most)) or int(value) > most:
+        if not value.isdigit() or len(value) > len(str(maximum)) or int(value) > maximum:
             shown = value[:NAME_BYTES_MAX]
-            raise BadRequest(f"header {name} is {shown!r}, not a number from 0 to {most:,}; nothing was stored")
+            raise BadRequest(f"header {name} is {shown!r}, not a number from 0 to {maximum:,}; nothing was stored")
         return int(value)
 
     return read
@@ -97,7 +97,7 @@ def _name(name: str, value: bytes) -> str:
 
 
 _time = _number(TIME_MS_MAX)
-_READ: dict[str, Callable[[str, bytes], Any]] = {
+_PARSERS: dict[str, Callable[[str, bytes], Any]] = {
     DELIVER_AT: _time,
     DELAY: _time,
     EXPIRES_AT: _time,
@@ -107,5 +107,5 @@ _READ: dict[str, Callable[[str, bytes], Any]] = {
     DEDUP: _name,
 }
 """The parser for each header, in the order of Delivery's fields."""
-_NOTHING: list[tuple[str, Any]] = list(zip(_READ, Delivery(), strict=True))
+_DEFAULTS: list[tuple[str, Any]] = list(zip(_PARSERS, Delivery(), strict=True))
 """Each header's name and the default value of its field."""

@@ -51,18 +51,18 @@ def boolean(value: Any) -> Any:
     return value
 
 
-def choice(*words: str) -> Check:
+def choice(*choices: str) -> Check:
     """Build a validator that accepts only the given strings."""
 
     def check(value: Any) -> Any:
-        if type(value) is not str or value not in words:
-            raise ValueError(f"must be one of {', '.join(repr(word) for word in words)}")
+        if type(value) is not str or value not in choices:
+            raise ValueError(f"must be one of {', '.join(repr(word) for word in choices)}")
         return value
 
     return check
 
 
-def place(value: Any) -> Any:
+def locate_target(value: Any) -> Any:
     """Validate the target of LOCATE: "start", "end" or a Unix time in milliseconds."""
     if value in ("start", "end") or (type(value) is int and 0 <= value <= I63_MAX):
         return value
@@ -100,7 +100,7 @@ def texts(max_items: int) -> Check:
     return check
 
 
-def shares(value: Any) -> Any:
+def partitions_by_topic(value: Any) -> Any:
     """Validate a map from topic names to lists of distinct partition numbers."""
     if type(value) is not dict or not all(type(name) is str for name in value):
         raise ValueError("must be a map with text keys")

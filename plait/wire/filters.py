@@ -104,17 +104,17 @@ def _checked_headers(headers: Mapping[str, str | bytes]) -> tuple[tuple[str, byt
 class Matcher:
     """A compiled Filter."""
 
-    __slots__ = ("_header", "_headers", "_pattern", "_traces")
+    __slots__ = ("_header", "_headers", "_needles", "_pattern")
 
     def __init__(self, wanted: Filter) -> None:
         self._headers = wanted.headers
         self._header = wanted.header
         self._pattern = Pattern(wanted.pattern) if wanted.pattern else None
-        self._traces = [_encoded(name) + _encoded(value) for name, value in wanted.headers]
+        self._needles = [_encoded(name) + _encoded(value) for name, value in wanted.headers]
 
     def may_match(self, body: bytes) -> bool:
         """Return False if a fast byte search shows that no record in a decompressed batch can match."""
-        return all(_has(body, trace) for trace in self._traces)
+        return all(_contains(body, needle) for needle in self._needles)
 
     def matches(self, record: Record) -> bool:
         """Return whether a record passes the filter. Corrupt headers never match."""
@@ -150,13 +150,13 @@ class Pattern:
         self._exact = None if _ONE in parts or _MANY in parts else b".".join(parts)
         self._words: dict[bytes, int] = {}
         self._one = self._many = 0
-        for place, part in enumerate(parts):
+        for index, part in enumerate(parts):
             if part == _ONE:
-                self._one |= 1 << place
+                self._one |= 1 << index
             elif part == _MANY:
-                self._many |= 1 << place
+                self._many |= 1 << index
             else:
-                self._words[part] = self._words.get(part, 0) | 1 << place
+                self._words[part] = self._words.get(part, 0) | 1 << index
         self._end = 1 << len(parts)
 
     def matches(self, text: bytes) -> bool:
@@ -175,10 +175,10 @@ class Pattern:
         return bool(states & self._end)
 
 
-def _has(body: bytes, trace: bytes) -> bool:
+def _contains(body: bytes, needle: bytes) -> bool:
     """Search a batch in chunks, so that other threads can run in between."""
     return any(
-        body.find(trace, at, at + SEARCH_BYTES + len(trace)) >= 0 for at in range(0, len(body), SEARCH_BYTES)
+        body.find(needle, at, at + SEARCH_BYTES + len(needle)) >= 0 for at in range(0, len(body), SEARCH_BYTES)
     )
 
 

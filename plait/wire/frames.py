@@ -104,8 +104,8 @@ def _refuse(*_: Any) -> Any:
 _NO_TAGS: Mapping[int, Callable[..., Any]] = _NoTags()
 
 
-def _malformed(what: str) -> BadRequest:
-    return BadRequest(f"the frame cannot be read: {what}; nothing was done, the connection ends")
+def _malformed(cause: str) -> BadRequest:
+    return BadRequest(f"the frame cannot be read: {cause}; nothing was done, the connection ends")
 
 
 class FrameReader:
@@ -114,44 +114,44 @@ class FrameReader:
     A payload is a view that keeps its whole receive buffer alive. Copy payloads that are kept for long.
     """
 
-    __slots__ = ("_at", "_chunks", "_data", "_have", "_max_bytes", "_need")
+    __slots__ = ("_at", "_buffered", "_chunks", "_data", "_max_bytes", "_needed")
 
     def __init__(self, max_frame_bytes: int = FRAME_BYTES_MAX) -> None:
         self._max_bytes = max_frame_bytes
         self._data = b""
         self._at = 0
         self._chunks: deque[bytes] = deque()
-        self._have = 0  # unconsumed bytes in _data and _chunks
-        self._need = _LENGTH.size  # bytes required to make progress
+        self._buffered = 0  # unconsumed bytes in _data and _chunks
+        self._needed = _LENGTH.size  # bytes required to make progress
 
     @property
     def pending_bytes(self) -> int:
         """Number of received bytes not yet returned in a frame."""
-        return self._have
+        return self._buffered
 
     def feed(self, data: Buffer) -> None:
         """Buffer received bytes."""
         if data:
             self._chunks.append(data if type(data) is bytes else bytes(data))
-            self._have += len(data)
+            self._buffered += len(data)
 
     def frames(self) -> Iterator[tuple[list[Any], memoryview]]:
         """Yield (head, payload) for each complete frame. After a malformed frame, every call raises BadRequest."""
-        while self._have >= self._need:
-            if len(self._data) - self._at < self._need:
+        while self._buffered >= self._needed:
+            if len(self._data) - self._at < self._needed:
                 self._refill()
-            if self._need == _LENGTH.size:
-                self._need += self._length()
+            if self._needed == _LENGTH.size:
+                self._needed += self._length()
                 continue
             yield self._take()
-        if not self._have:
+        if not self._buffered:
             self._data = b""  # release the buffer; payload views keep their own reference
             self._at = 0
 
     def _take(self) -> tuple[list[Any], memoryview]:
         data = self._data
         start = self._at + _LENGTHS.size
-        end = self._at + self._need
+        end = self._at + self._needed
         middle = start + int.from_bytes(data[start - 2 : start], "big")
         if middle > end:
             raise _malformed("its head is longer than the frame")
@@ -159,14 +159,14 @@ class FrameReader:
         if type(head) is not list:
             raise _malformed("its head is not a list")
         self._at = end
-        self._have -= self._need
-        self._need = _LENGTH.size
+        self._buffered -= self._needed
+        self._needed = _LENGTH.size
         return head, memoryview(data)[middle:end]
 
     def _refill(self) -> None:
         rest = self._data[self._at :]
         self._at = 0
-        if not rest and len(self._chunks[0]) >= self._need:
+        if not rest and len(self._chunks[0]) >= self._needed:
             self._data = self._chunks.popleft()
         else:
             self._data = b"".join((rest, *self._chunks))

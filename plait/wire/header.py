@@ -33,9 +33,9 @@ START = Struct(">qiibI")
 """The fields that the CRC does not cover."""
 COVERED = Struct(">hiqqqhii")
 """The header fields that the CRC covers."""
-_PLACE = Struct(">q")
+_BASE_OFFSET = Struct(">q")
 _EPOCH = Struct(">i")
-_MOVED = Struct(">qii")
+_PREFIX = Struct(">qii")
 
 TIMESTAMP_APPEND = 0x08
 """Attribute flag: the broker set `max_timestamp_ms`, which applies to every record (LogAppendTime)."""
@@ -134,7 +134,7 @@ def split(buffer: Buffer) -> list[memoryview]:
 
 def assign(buffer: bytearray | memoryview, base_offset: int, leader_epoch: int) -> None:
     """Set a batch's base offset and leader epoch in place. The CRC stays valid."""
-    _PLACE.pack_into(buffer, 0, base_offset)
+    _BASE_OFFSET.pack_into(buffer, 0, base_offset)
     _EPOCH.pack_into(buffer, LENGTH_END, leader_epoch)
 
 
@@ -142,7 +142,7 @@ def assigned(buffer: Buffer, base_offset: int, leader_epoch: int) -> list[Buffer
     """Return a batch with a new base offset and leader epoch as a list of buffers, without copying the body."""
     view = memoryview(buffer)
     (length,) = _EPOCH.unpack_from(view, 8)
-    return [_MOVED.pack(base_offset, length, leader_epoch), view[_MOVED.size :]]
+    return [_PREFIX.pack(base_offset, length, leader_epoch), view[_PREFIX.size :]]
 
 
 def transactional(batch: Buffer) -> bytearray:

@@ -17,7 +17,7 @@ REQUESTS: dict[int, Layout[Any]] = {
 }
 """The schema of each request, by request number."""
 
-READING: frozenset[type[Request]] = frozenset(
+READ_ONLY: frozenset[type[Request]] = frozenset(
     (
         *(requests.Ping, requests.Describe, requests.ListNames, requests.ClusterStatus, requests.ClusterSettings),
         *(requests.NewProducer, requests.Fetch, requests.Locate, requests.Committed, requests.Subscriptions),

@@ -15,7 +15,7 @@ from plait.wire.delivery import DEDUP, GROUP, PRIORITY, PRIORITY_MAX
 _RANKS = {str(priority).encode(): priority for priority in range(PRIORITY_MAX + 1)}
 
 
-class Asked(tuple[tuple[str, bytes], ...]):
+class PreparedHeaders(tuple[tuple[str, bytes], ...]):
     """Headers shared by many messages, with their encoding and priority precomputed."""
 
     packed: bytes
@@ -25,15 +25,15 @@ class Asked(tuple[tuple[str, bytes], ...]):
     size_bytes: int
     """Total length of the header names and values."""
 
-    def __new__(cls, headers: Iterable[tuple[str, bytes]]) -> Asked:
-        asked = super().__new__(cls, headers)
-        asked.packed = packed_headers(asked)
-        asked.rank = rank_of(asked)
-        asked.size_bytes = sum(len(name) + len(content or b"") for name, content in asked)
-        return asked
+    def __new__(cls, headers: Iterable[tuple[str, bytes]]) -> PreparedHeaders:
+        prepared = super().__new__(cls, headers)
+        prepared.packed = packed_headers(prepared)
+        prepared.rank = sort_priority(prepared)
+        prepared.size_bytes = sum(len(name) + len(content or b"") for name, content in prepared)
+        return prepared
 
 
-def rank_of(headers: Iterable[tuple[str, Buffer | None]]) -> int | None:
+def sort_priority(headers: Iterable[tuple[str, Buffer | None]]) -> int | None:
     """Return a message's priority, or None if a message group or deduplication id forbids reordering it."""
     rank = -1
     for name, content in headers:
@@ -44,7 +44,7 @@ def rank_of(headers: Iterable[tuple[str, Buffer | None]]) -> int | None:
     return max(0, rank)
 
 
-def home_of(headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
+def partitioning_key(headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
     """Return the partitioning key of a keyless queue message: its group, else its deduplication id, else None.
 
     Message groups and deduplication both work only within a partition.
@@ -58,16 +58,16 @@ def home_of(headers: Iterable[tuple[str, Buffer | None]]) -> bytes | None:
     return dedup
 
 
-class ArrangedBuilder:
+class PriorityBatchBuilder:
     """Buffers records and passes them to a BatchBuilder in priority order."""
 
-    __slots__ = ("_builder", "_ranks", "_records", "places")
+    __slots__ = ("_builder", "_ranks", "_records", "indexes")
 
     def __init__(self, builder: BatchBuilder) -> None:
         self._builder = builder
         self._ranks: list[int | None] = []
         self._records: list[tuple[Buffer | None, Buffer | None, bytes, int]] = []
-        self.places: list[int] | None = None
+        self.indexes: list[int] | None = None
         """After `build`, each record's index in the batch, in append order. None if the records were not sorted.
         """
 
@@ -84,11 +84,11 @@ class ArrangedBuilder:
     ) -> None:
         """Add a record. Raises ValueError for an invalid timestamp."""
         check_timestamp(timestamp_ms)
-        if type(headers) is Asked:
+        if type(headers) is PreparedHeaders:
             packed, rank = headers.packed, headers.rank
         else:
             pairs = tuple(headers)
-            packed, rank = packed_headers(pairs), rank_of(pairs)
+            packed, rank = packed_headers(pairs), sort_priority(pairs)
         self._ranks.append(rank)
         self._records.append((value, key, packed, timestamp_ms))
 
@@ -96,8 +96,8 @@ class ArrangedBuilder:
         """Encode the batch. May be called only once."""
         order = self._order()
         append, records = self._builder.append, self._records
-        for place in order:
-            append(*records[place])
+        for index in order:
+            append(*records[index])
         return self._builder.build()
 
     def _order(self) -> Iterable[int]:
@@ -105,6 +105,6 @@ class ArrangedBuilder:
         order = range(len(self._ranks))
         if len(ranks) < len(order) or len(set(ranks)) < 2:
             return order
-        arranged = sorted(order, key=ranks.__getitem__)
-        self.places = sorted(order, key=arranged.__getitem__)
-        return arranged
+        by_priority = sorted(order, key=ranks.__getitem__)
+        self.indexes = sorted(order, key=by_priority.__getitem__)
+        return by_priority

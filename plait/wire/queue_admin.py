@@ -36,7 +36,7 @@ class Purge(Request):
     """Remove messages from a queue. The response is a map with the number of removed `records`."""
 
     KIND = PURGE
-    UNSAID = 0
+    OMIT_LAST_IF = 0
     name: str
     before: Sequence[tuple[int, int]]
     """(partition, first offset to keep) pairs, so that a retry does not remove newer messages."""

@@ -20,7 +20,7 @@ from plait.wire.errors import BatchInvalid
 from plait.wire.header import HEADER_BYTES, BatchHeader, checksum, read_header, split
 from plait.wire.varint import read_unsigned, read_varint
 
-OPEN_BYTES_MAX = 65 << 20
+DECOMPRESSED_BYTES_MAX = 65 << 20
 """Decompressed size limit for reading stored batches. Exceeds what a broker accepts with any settings."""
 
 
@@ -85,7 +85,7 @@ class RecordRun:
         return self.base_offset + self.first_delta + self.count - 1
 
 
-def iterate(buffer: Buffer, max_bytes: int = OPEN_BYTES_MAX, *, verify: bool = True) -> Iterator[Record]:
+def iterate(buffer: Buffer, max_bytes: int = DECOMPRESSED_BYTES_MAX, *, verify: bool = True) -> Iterator[Record]:
     """Yield the records of concatenated batches, skipping control batches.
 
     `max_bytes` limits each batch's decompressed size, and `verify` checks the CRCs. Raises BatchInvalid.
@@ -95,27 +95,27 @@ def iterate(buffer: Buffer, max_bytes: int = OPEN_BYTES_MAX, *, verify: bool = T
         if verify and checksum(batch) != header.crc:
             raise BatchInvalid(f"the batch at offset {header.base_offset} is damaged: its CRC-32C is wrong")
         if not header.is_control:
-            yield from records_of(open_body(batch, header, max_bytes), header)
+            yield from records_of(decompress_body(batch, header, max_bytes), header)
 
 
 def records_of(body: Buffer, header: BatchHeader) -> Iterator[Record]:
     """Iterate over the records of a decompressed batch. Raises BatchInvalid."""
     append_time = header.timestamp_type == "append"
     base_ms = header.max_timestamp_ms if append_time else header.base_timestamp_ms
-    return _walk(whole(body), header.base_offset, base_ms, append_time, repeat(None, header.count))
+    return _walk(as_bytes(body), header.base_offset, base_ms, append_time, repeat(None, header.count))
 
 
-def placed_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
+def checked_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
     """Yield the records of a decompressed batch, checking their offsets.
 
     Older brokers stored compressed batches unchecked. Raises BatchInvalid for an offset that is out of order or
     outside the batch.
     """
-    before = header.base_offset - 1
+    previous = header.base_offset - 1
     for record in records_of(body, header):
-        if not before < record.offset <= header.last_offset:
+        if not previous < record.offset <= header.last_offset:
             raise BatchInvalid(f"a record of the batch at offset {header.base_offset} says offset {record.offset}")
-        before = record.offset
+        previous = record.offset
         yield record
 
 
@@ -124,12 +124,12 @@ def iterate_run(run: RecordRun) -> Iterator[Record]:
 
     Offsets are derived from position, because older brokers stored offset deltas unchecked.
     """
-    places = range(run.first_delta, run.first_delta + run.count)
-    return _walk(bytes(run.body), run.base_offset, run.base_timestamp_ms, run.append_time, places)
+    deltas = range(run.first_delta, run.first_delta + run.count)
+    return _walk(bytes(run.body), run.base_offset, run.base_timestamp_ms, run.append_time, deltas)
 
 
 def _walk(
-    data: bytes, base_offset: int, base_ms: int, append_time: bool, places: Iterable[int | None]
+    data: bytes, base_offset: int, base_ms: int, append_time: bool, deltas: Iterable[int | None]
 ) -> Iterator[Record]:
     """Decode one record per item of `deltas`, which overrides the record's offset delta unless it is None.
 
@@ -138,7 +138,7 @@ def _walk(
     at = 0
     size = len(data)
     try:
-        for place in places:
+        for index in deltas:
             low = data[at]
             if low < 0x80:
                 at += 1
@@ -152,9 +152,9 @@ def _walk(
             low = data[at + 1]  # skip the unused attributes byte
             if low < 0x80:
                 at += 2
-                stamp_ms = (low >> 1) ^ -(low & 1)
+                timestamp_delta_ms = (low >> 1) ^ -(low & 1)
             else:
-                stamp_ms, at = read_varint(data, at + 1)
+                timestamp_delta_ms, at = read_varint(data, at + 1)
             low = data[at]
             if low < 0x80:
                 at += 1
@@ -179,17 +179,21 @@ def _walk(
             else:
                 value, at = _read_bytes(data, at)
             if not at < end <= size or delta < 0:
-                raise _broken(at, "a record's parts do not fit its length, or its offset the batch")
-            if place is not None:
-                delta = place
+                raise _damaged(at, "a record's parts do not fit its length, or its offset the batch")
+            if index is not None:
+                delta = index
             yield Record(
-                base_offset + delta, base_ms if append_time else base_ms + stamp_ms, key, value, data[at:end]
+                base_offset + delta,
+                base_ms if append_time else base_ms + timestamp_delta_ms,
+                key,
+                value,
+                data[at:end],
             )
             at = end
     except IndexError:
-        raise _broken(size, "it ends inside a record") from None
+        raise _damaged(size, "it ends inside a record") from None
     if at != size:
-        raise _broken(at, "bytes follow the last record")
+        raise _damaged(at, "bytes follow the last record")
 
 
 def header_runs(body: Buffer, count: int) -> list[tuple[int, bytes]]:
@@ -198,13 +202,13 @@ def header_runs(body: Buffer, count: int) -> list[tuple[int, bytes]]:
     `body` is decompressed, and `count` is the batch's declared record count. Twice as fast as `records_of`,
     because no Record is created. Raises BatchInvalid.
     """
-    data = whole(body)
+    data = as_bytes(body)
     size = len(data)
     at = 0
-    found: list[tuple[int, bytes]] = []
-    before = b""
+    runs: list[tuple[int, bytes]] = []
+    previous = b""
     try:
-        for place in range(count):
+        for index in range(count):
             low = data[at]
             if low < 0x80:
                 at += 1
@@ -220,7 +224,7 @@ def header_runs(body: Buffer, count: int) -> list[tuple[int, bytes]]:
                 at += 1
             at += 1
             if data[at] & 1:
-                raise _broken(at, "a record's offset is before its batch")
+                raise _damaged(at, "a record's offset is before its batch")
             while data[at] > 0x7F:  # offset delta
                 at += 1
             at += 1
@@ -236,41 +240,41 @@ def header_runs(body: Buffer, count: int) -> list[tuple[int, bytes]]:
             else:
                 _, at = _read_bytes(data, at)
             if not at < end <= size:
-                raise _broken(at, "a record's parts do not fit its length")
+                raise _damaged(at, "a record's parts do not fit its length")
             headers = data[at:end]
-            if headers != before:
-                found.append((place, headers))
-                before = headers
+            if headers != previous:
+                runs.append((index, headers))
+                previous = headers
             at = end
     except IndexError:
-        raise _broken(size, "it ends inside a record") from None
+        raise _damaged(size, "it ends inside a record") from None
     if at != size:
-        raise _broken(at, "bytes follow the last record")
-    return found
+        raise _damaged(at, "bytes follow the last record")
+    return runs
 
 
-def _broken(at: int, why: str) -> BatchInvalid:
-    return BatchInvalid(f"the batch is damaged at byte {at} of its records: {why}")
+def _damaged(at: int, reason: str) -> BatchInvalid:
+    return BatchInvalid(f"the batch is damaged at byte {at} of its records: {reason}")
 
 
 def read_headers(data: bytes) -> tuple[tuple[str, bytes | None], ...]:
     """Decode a record's headers. Raises BatchInvalid."""
     count, at = read_varint(data, 0)
     if not 0 <= count <= len(data):
-        raise _broken(0, f"{count} headers")
-    found: list[tuple[str, bytes | None]] = []
+        raise _damaged(0, f"{count} headers")
+    headers: list[tuple[str, bytes | None]] = []
     for _ in range(count):
         name, at = _read_bytes(data, at)
         value, at = _read_bytes(data, at)
         if name is None:
-            raise _broken(at, "a header without a name")
+            raise _damaged(at, "a header without a name")
         try:
-            found.append((name.decode(), value))
+            headers.append((name.decode(), value))
         except UnicodeDecodeError:
-            raise _broken(at, "a header's name is not UTF-8") from None
+            raise _damaged(at, "a header's name is not UTF-8") from None
     if at != len(data):
-        raise _broken(at, "bytes follow the last header")
-    return tuple(found)
+        raise _damaged(at, "bytes follow the last header")
+    return tuple(headers)
 
 
 def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
@@ -278,11 +282,11 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
     if length == -1:
         return None, at
     if length < 0 or at + length > len(data):
-        raise _broken(at, "a field length is out of bounds")
+        raise _damaged(at, "a field length is out of bounds")
     return data[at : at + length], at + length
 
 
-def open_body(buffer: Buffer, header: BatchHeader, max_bytes: int = OPEN_BYTES_MAX) -> memoryview:
+def decompress_body(buffer: Buffer, header: BatchHeader, max_bytes: int = DECOMPRESSED_BYTES_MAX) -> memoryview:
     """Return a batch's encoded records, decompressing up to `max_bytes` if needed. Raises BatchInvalid."""
     body = memoryview(buffer)[HEADER_BYTES : header.size_bytes]
     if header.compression == "none":
@@ -290,7 +294,7 @@ def open_body(buffer: Buffer, header: BatchHeader, max_bytes: int = OPEN_BYTES_M
     return memoryview(decompress(header.compression, body, max_bytes))
 
 
-def whole(body: Buffer) -> bytes:
+def as_bytes(body: Buffer) -> bytes:
     """Convert a buffer to bytes, without copying if it is a view of an entire bytes object."""
     if isinstance(body, memoryview) and isinstance(body.obj, bytes) and len(body.obj) == body.nbytes:
         return body.obj
@@ -302,11 +306,11 @@ def positions(body: Buffer) -> list[int]:
 
     Reads only the length fields. Raises BatchInvalid.
     """
-    data = whole(body)
+    data = as_bytes(body)
     size = len(data)
     at = 0
-    found: list[int] = []
-    append = found.append
+    starts: list[int] = []
+    append = starts.append
     try:
         while at < size:
             append(at)
@@ -321,19 +325,19 @@ def positions(body: Buffer) -> list[int]:
                 else:
                     first, at = read_unsigned(data, at)
             if first & 1:
-                raise _broken(at, "a record has a negative length")
+                raise _damaged(at, "a record has a negative length")
             at += first >> 1
     except IndexError:
-        raise _broken(size, "it ends inside a record") from None
+        raise _damaged(size, "it ends inside a record") from None
     if at != size:
-        raise _broken(size, "it ends inside a record")
+        raise _damaged(size, "it ends inside a record")
     append(at)
-    return found
+    return starts
 
 
-def run_of(header: BatchHeader, body: Buffer, found: Sequence[int], first: int, last: int) -> RecordRun:
+def run_of(header: BatchHeader, body: Buffer, starts: Sequence[int], first: int, last: int) -> RecordRun:
     """Slice the records at indexes `first` to `last`, inclusive. `starts` is the result of `positions(body)`."""
     append_time = header.timestamp_type == "append"
     base_ms = header.max_timestamp_ms if append_time else header.base_timestamp_ms
-    piece = memoryview(body)[found[first] : found[last + 1]]
-    return RecordRun(header.base_offset, base_ms, append_time, first, last - first + 1, piece)
+    chunk = memoryview(body)[starts[first] : starts[last + 1]]
+    return RecordRun(header.base_offset, base_ms, append_time, first, last - first + 1, chunk)

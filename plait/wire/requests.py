@@ -23,8 +23,8 @@ from plait.wire.fields import (
     choice,
     integer,
     layout,
+    locate_target,
     mapping,
-    place,
     ranges,
     texts,
     tuples,
@@ -66,7 +66,7 @@ from plait.wire.kinds import (
     VERSION_MIN,
 )
 
-_ALL_IS_SAID = object()
+_NO_OPTIONAL_FIELD = object()
 
 
 @dataclass(slots=True)
@@ -74,7 +74,7 @@ class Request:
     """Base class of requests. The response echoes `correlation`, which ranges from 1 to 2**32-1."""
 
     KIND: ClassVar[int] = 0
-    UNSAID: ClassVar[Any] = _ALL_IS_SAID
+    OMIT_LAST_IF: ClassVar[Any] = _NO_OPTIONAL_FIELD
     """The last field is omitted when it has this value, so that older brokers can parse the request."""
     correlation: int
 
@@ -82,7 +82,7 @@ class Request:
         """Return the request as a frame head."""
         values = _values(type(self))(self)  # type: ignore[arg-type]  # a class can be hashed
         head = [self.KIND, *values] if type(values) is tuple else [self.KIND, values]
-        return head if head[-1] != self.UNSAID else head[:-1]
+        return head if head[-1] != self.OMIT_LAST_IF else head[:-1]
 
 
 @dataclass(slots=True)
@@ -123,7 +123,7 @@ class Describe(Request):
     """Get the description of a topic or queue."""
 
     KIND = DESCRIBE
-    UNSAID = False
+    OMIT_LAST_IF = False
     name: str
     known: bool = False
     """Use only locally known statistics, as LIST does, without waiting for other nodes. Requires FEATURE_ID."""
@@ -134,7 +134,7 @@ class Delete(Request):
     """Delete a topic or queue."""
 
     KIND = DELETE
-    UNSAID = 0
+    OMIT_LAST_IF = 0
     name: str
     topic_id: int = 0
     """The expected id from DESCRIBE, which protects a topic recreated under the same name. Use 0 to skip the
@@ -216,7 +216,7 @@ class Publish(Request):
     """Store the record batch in the frame's payload."""
 
     KIND = PUBLISH
-    UNSAID = -1
+    OMIT_LAST_IF = -1
     name: str
     partition: int
     """The partition, or -1 to let the broker choose."""
@@ -229,7 +229,7 @@ class Fetch(Request):
     """Read batches starting at an offset, waiting up to `wait_ms` for the first record."""
 
     KIND = FETCH
-    UNSAID = False
+    OMIT_LAST_IF = False
     name: str
     partition: int
     offset: int
@@ -254,7 +254,7 @@ class Commit(Request):
     """Commit a stream subscription's offsets, as (partition, next offset to read) pairs."""
 
     KIND = COMMIT
-    UNSAID = -1
+    OMIT_LAST_IF = -1
     subscription: str
     name: str
     positions: Sequence[tuple[int, int]]
@@ -278,7 +278,7 @@ class Consume(Request):
     """Start a consumer. The client chooses a tag that is unique on its connection."""
 
     KIND = CONSUME
-    UNSAID: ClassVar[Any] = {}
+    OMIT_LAST_IF: ClassVar[Any] = {}
     tag: int
     name: str
     subscription: str
@@ -319,7 +319,7 @@ class Cancel(Request):
     """Stop a consumer and requeue its leased messages."""
 
     KIND = CANCEL
-    UNSAID = None
+    OMIT_LAST_IF = None
     tag: int
     seen: Sequence[tuple[int, int, int]] | None = None
     """(partition, lease id, offset) of the last record the application saw in each partition, or None if unknown.
@@ -378,7 +378,7 @@ class MemberCommit(Request):
     """Commit offsets, provided that the member has owned the partitions since `generation`."""
 
     KIND = MEMBER_COMMIT
-    UNSAID = -1
+    OMIT_LAST_IF = -1
     subscription: str
     member: str
     generation: int
@@ -409,9 +409,9 @@ def _values(kind: type[Request]) -> Callable[[Request], Any]:
     return attrgetter(*(each.name for each in fields(kind)))
 
 
-def request(word: str, kind: type[Request], *checks: Check) -> Layout[Any]:
+def request(name: str, kind: type[Request], *checks: Check) -> Layout[Any]:
     """Build a request's schema. `checks` validate the fields after the correlation id."""
-    return layout(word, kind, CORRELATION, *checks, optional=int(kind.UNSAID is not _ALL_IS_SAID))
+    return layout(name, kind, CORRELATION, *checks, optional=int(kind.OMIT_LAST_IF is not _NO_OPTIONAL_FIELD))
 
 
 TAG = integer(0, U32_MAX)
@@ -434,7 +434,7 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("PRODUCER", NewProducer),
     request("PUBLISH", Publish, NAME, integer(-1, I31_MAX), U31),
     request("FETCH", Fetch, NAME, U31, U63, U31, U31, boolean),
-    request("LOCATE", Locate, NAME, U31, place),
+    request("LOCATE", Locate, NAME, U31, locate_target),
     request("COMMIT", Commit, NAME, NAME, POSITIONS, U63),
     request("COMMITTED", Committed, NAME, NAME),
     request("CONSUME", Consume, TAG, NAME, NAME, U31, U31, mapping()),

@@ -27,8 +27,8 @@ from plait.wire.fields import (
     layout,
     mapping,
     maps,
+    partitions_by_topic,
     ranges,
-    shares,
     text,
     tuples,
 )
@@ -123,7 +123,7 @@ class ConsumerGone:
         return from_wire(self.code, self.message, {})
 
 
-Answer = Welcome | Ok | Failed | Deliver | ConsumerGone
+Response = Welcome | Ok | Failed | Deliver | ConsumerGone
 
 
 class Leased(Protocol):
@@ -209,7 +209,7 @@ _ERROR = layout("ERROR", Failed, _ID, NAME, text(MESSAGE_CHARACTERS_MAX), mappin
 _GONE = layout("CONSUMER_GONE", ConsumerGone, integer(0, U32_MAX), NAME, text(MESSAGE_CHARACTERS_MAX))
 
 
-def parse_answer(head: Sequence[Any], payload: memoryview) -> Answer:
+def parse_response(head: Sequence[Any], payload: memoryview) -> Response:
     """Parse a frame from the broker. Raises BadRequest."""
     kind = head[0] if head else None
     if kind == DELIVER:
@@ -262,7 +262,7 @@ def _read_deliver(head: Sequence[Any], payload: memoryview) -> Deliver:
 
 
 @dataclass(slots=True)
-class Nothing:
+class Empty:
     """Response to PING, DELETE, COMMIT, CONSUME, CANCEL, LEAVE and MEMBER_COMMIT."""
 
 
@@ -281,7 +281,7 @@ class Listed:
 
 
 @dataclass(slots=True)
-class ProducerMade:
+class ProducerCreated:
     """Response to PRODUCER."""
 
     producer_id: int
@@ -363,10 +363,10 @@ class Assigned:
 _RESULTS: dict[type[Any], Layout[Any]] = {
     each.kind: each
     for each in (
-        layout("the response", Nothing),
+        layout("the response", Empty),
         layout("the description", Described, mapping(I31_MAX)),
         layout("the list", Listed, maps),
-        layout("the response to PRODUCER", ProducerMade, U63, U31),
+        layout("the response to PRODUCER", ProducerCreated, U63, U31),
         layout(
             "the response to PUBLISH",
             Published,
@@ -383,17 +383,17 @@ _RESULTS: dict[type[Any], Layout[Any]] = {
         layout("the response to LOCATE", Located, U63, U63, U63),
         layout("the response to COMMITTED", Positions, tuples("partition offset", I31_MAX)),
         layout("the response to POSITION", Positioned, U63, tuples("partition offset", I31_MAX)),
-        layout("the response to JOIN or HEARTBEAT", Assigned, U63, shares),
+        layout("the response to JOIN or HEARTBEAT", Assigned, U63, partitions_by_topic),
         layout("the response to SETTLE", Settled, U63, ranges("first last", I31_MAX)),
     )
 }
 
 R = TypeVar(
     "R",
-    Nothing,
+    Empty,
     Described,
     Listed,
-    ProducerMade,
+    ProducerCreated,
     Published,
     Fetched,
     Located,
@@ -404,7 +404,7 @@ R = TypeVar(
 )
 
 
-def read_result(kind: type[R], answer: Ok) -> R:
+def read_result(kind: type[R], response: Ok) -> R:
     """Convert the fields of an OK response to the result class `kind`. Raises BadRequest."""
-    result: R = _RESULTS[kind].read(answer.fields)
+    result: R = _RESULTS[kind].read(response.fields)
     return result

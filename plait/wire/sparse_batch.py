@@ -15,7 +15,7 @@ from plait.wire import Buffer
 from plait.wire.compression import compress
 from plait.wire.errors import BatchInvalid
 from plait.wire.header import COVERED, HEADER_BYTES, LENGTH_END, START, BatchHeader, read_header
-from plait.wire.records import OPEN_BYTES_MAX, open_body, positions
+from plait.wire.records import DECOMPRESSED_BYTES_MAX, decompress_body, positions
 from plait.wire.varint import read_varint
 
 
@@ -34,16 +34,18 @@ def offset_deltas(body: Buffer, header: BatchHeader, starts: Sequence[int]) -> S
     if not has_gaps(header):
         return range(header.count)
     data = bytes(body)
-    found = []
+    deltas = []
     for start in starts[:-1]:
         _, at = read_varint(data, start)
         _, at = read_varint(data, at + 1)  # skip the attributes byte
         delta, _ = read_varint(data, at)
-        found.append(delta)
-    return found
+        deltas.append(delta)
+    return deltas
 
 
-def thinned(buffer: Buffer, kept: Sequence[tuple[int, int]], max_bytes: int = OPEN_BYTES_MAX) -> bytes | None:
+def retain_records(
+    buffer: Buffer, kept: Sequence[tuple[int, int]], max_bytes: int = DECOMPRESSED_BYTES_MAX
+) -> bytes | None:
     """Rewrite a batch with only the records in `kept`, or return None if no record would be removed.
 
     `kept` holds sorted, disjoint, inclusive offset ranges. The result may have no records. `max_bytes` limits
@@ -52,10 +54,10 @@ def thinned(buffer: Buffer, kept: Sequence[tuple[int, int]], max_bytes: int = OP
     header = read_header(buffer)
     if header.is_control:
         return None
-    body = open_body(buffer, header, max_bytes)
+    body = decompress_body(buffer, header, max_bytes)
     starts = positions(body)
     deltas = offset_deltas(body, header, starts)
-    pieces: list[memoryview] = []
+    chunks: list[memoryview] = []
     count = 0
     base = header.base_offset
     for at in range(bisect_left(kept, base, key=_last), len(kept)):
@@ -64,14 +66,14 @@ def thinned(buffer: Buffer, kept: Sequence[tuple[int, int]], max_bytes: int = OP
             break
         low, high = bisect_left(deltas, first - base), bisect_right(deltas, last - base)
         if low < high:
-            pieces.append(body[starts[low] : starts[high]])
+            chunks.append(body[starts[low] : starts[high]])
             count += high - low
     if count == header.count:
         return None
-    return _sealed(header, compress(header.compression, b"".join(pieces)), count)
+    return _with_header(header, compress(header.compression, b"".join(chunks)), count)
 
 
-def _sealed(header: BatchHeader, records: bytes, count: int) -> bytes:
+def _with_header(header: BatchHeader, records: bytes, count: int) -> bytes:
     covered = COVERED.pack(
         header.attributes,
         header.last_offset_delta,

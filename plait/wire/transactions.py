@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from plait.wire.fields import NAME, U31, U63, Layout, boolean, ranges, shares
+from plait.wire.fields import NAME, U31, U63, Layout, boolean, partitions_by_topic, ranges
 from plait.wire.kinds import (
     BEGIN_TRANSACTION,
     COMMIT_IN_TRANSACTION,
@@ -67,7 +67,7 @@ class CommitInTransaction(Request):
     """Commit a stream subscription's offsets as part of a transaction."""
 
     KIND = COMMIT_IN_TRANSACTION
-    UNSAID = -1
+    OMIT_LAST_IF = -1
     transaction: str
     producer_id: int
     epoch: int
@@ -111,7 +111,7 @@ _KEY = (NAME, U63, U31)
 _LEASED = ranges("lease_id first_offset last_offset", TAKE_RANGES_MAX)
 LAYOUTS: tuple[Layout[Any], ...] = (
     request("BEGIN_TRANSACTION", BeginTransaction, NAME, U31),
-    request("JOIN_TRANSACTION", JoinTransaction, *_KEY, shares),
+    request("JOIN_TRANSACTION", JoinTransaction, *_KEY, partitions_by_topic),
     request("TAKE_IN_TRANSACTION", TakeInTransaction, *_KEY, NAME, U31, NAME, _LEASED),
     request("COMMIT_IN_TRANSACTION", CommitInTransaction, *_KEY, NAME, NAME, U63, NAME, POSITIONS, U63),
     request("END_TRANSACTION", EndTransaction, *_KEY, boolean),

@@ -35,15 +35,15 @@ def varint(value: int) -> bytes:
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
     """Decode a signed varint and return (value, next position). Raises BatchInvalid."""
-    rest, behind = read_unsigned(data, at)
-    return (rest >> 1) ^ -(rest & 1), behind
+    rest, end = read_unsigned(data, at)
+    return (rest >> 1) ^ -(rest & 1), end
 
 
 def read_unsigned(data: bytes, at: int) -> tuple[int, int]:
     """Decode a varint without zigzag decoding and return (value, next position). Raises BatchInvalid."""
-    piece = data[at : at + VARINT_BYTES_MAX]
+    chunk = data[at : at + VARINT_BYTES_MAX]
     value = 0
-    for count, byte in enumerate(piece):
+    for count, byte in enumerate(chunk):
         value |= (byte & 0x7F) << (7 * count)
         if byte < 0x80:
             if value >> 64:

@@ -13,36 +13,36 @@ from typing import Any, Protocol
 import structlog
 
 from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, StorageFull, Unavailable
-from replication.group.pending_requests import Waiting
+from replication.group.pending_requests import PendingRequests
 from replication.group.replica_log import ReplicaLog
-from replication.group.transport import Links, Voice
+from replication.group.transport import GroupTransport, Links
 from replication.machine.interface import (
     KIND_MEMBERSHIP,
     KIND_NOOP,
-    Become,
     Checkpoint,
     Entry,
-    Prepare,
+    PrepareRestore,
     Proposal,
+    RestoreCallback,
     Role,
     RoleChange,
     StateMachine,
-    why,
+    failure_reason,
 )
-from replication.machine.time_slice import Turns
+from replication.machine.time_slice import TimeSlice
 from replication.raft.core import RaftCore
-from replication.raft.envelope import unwrap, wrap, wrap_later
-from replication.raft.follower_lag import Follower, followers, lagging
+from replication.raft.envelope import unwrap, wrap, wrap_incrementally
+from replication.raft.follower_lag import FollowerStatus, followers, lagging
 from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import Message, SnapshotOffer, TimeoutNow
-from replication.raft.output import Standing
-from replication.raft.progress import Pace
+from replication.raft.output import RoleState
+from replication.raft.progress import ReplicationMode
 from replication.raft.quorum import has_quorum
 from replication.raft.settings import RaftSettings
-from replication.runtime.actor import Actor, Host, OwnTasks, Promise, rejected
+from replication.runtime.actor import Actor, ActorTasks, Host, Promise, rejected
 from replication.runtime.environment import Tasks
-from replication.snapshots.throttle import Pacing
+from replication.snapshots.throttle import Throttle
 from replication.storage.damage import Damage, StorageFailed
 from replication.storage.entry_batch import payload_bytes_of
 from replication.storage.log import GroupLog, HardState
@@ -57,11 +57,11 @@ REPLAY_BYTES = 256 * 1024
 """Payload bytes per disk read when replaying committed entries."""
 REPLAY_SLICE_ENTRIES = 8
 """Entries replayed between checks of the time slice."""
-FOUNDING_TERM = 1
+BOOTSTRAP_TERM = 1
 """Term of the entry that holds a new group's initial membership."""
 
 
-class Snapshots(Protocol):
+class SnapshotFetcher(Protocol):
     """Fetches snapshots from other nodes."""
 
     async def fetch(
@@ -70,7 +70,7 @@ class Snapshots(Protocol):
         node_id: int,
         offer: SnapshotOffer,
         agreed_index: int,
-        prepare: Prepare,
+        prepare: PrepareRestore,
     ) -> tuple[int, bytes]:
         """Durably install the offered snapshot, or a newer one, and return its (index, state).
 
@@ -82,7 +82,7 @@ class Snapshots(Protocol):
 _NEVER_NS = 1 << 63
 _TICK = object()
 """Mailbox message: the Raft core's deadline may have passed."""
-_LOOK = object()
+_POLL = object()
 """Mailbox message: the Raft core's state has changed."""
 
 
@@ -99,10 +99,10 @@ class Group(Actor):
         tasks: Tasks,
         random: Random,
         links: Links | None = None,
-        snapshots: Snapshots | None = None,
+        snapshots: SnapshotFetcher | None = None,
         settings: RaftSettings | None = None,
         observer: Callable[[Group, RoleChange], None] | None = None,
-        pacing: Pacing | None = None,
+        pacing: Throttle | None = None,
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
@@ -119,7 +119,7 @@ class Group(Actor):
         self._applied_term = 0
         self._log = log
         self._machine = machine
-        self._tasks = OwnTasks(self, tasks)
+        self._tasks = ActorTasks(self, tasks)
         self._random = random
         self._links = links
         self._snapshots = snapshots
@@ -127,14 +127,14 @@ class Group(Actor):
         self._observer = observer
         self._pacing = pacing
         self._retired = False  # the node is shutting down, so the replica must not become leader
-        self._raft_log = ReplicaLog(log, self._synced)
+        self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
-        self._told = Standing(0, Role.FOLLOWER, 0, ready=False)
+        self._reported_role = RoleState(0, Role.FOLLOWER, 0, ready=False)
         self._catching_up = False
         self._checkpointing = False
-        self._blind = False  # damage prevents applying entries until a snapshot arrives
-        self._voice = Voice(group, links, lambda: self.post(_TICK, always=True))
-        self._waiting = Waiting(self.name)
+        self._needs_snapshot = False  # damage prevents applying entries until a snapshot arrives
+        self._transport = GroupTransport(group, links, lambda: self.post(_TICK, always=True))
+        self._pending = PendingRequests(self.name)
 
     async def open(self, initial: Membership | None, *, eager: bool = False) -> None:
         """Recover the replica from its log, fencing it if it cannot serve safely.
@@ -151,7 +151,7 @@ class Group(Actor):
             return
         except Exception as error:  # fence only this replica; the node keeps running
             _logger.error("log cannot be read back", group=self.group, exc_info=error)
-            self.fence(f"its snapshot or members cannot be read: {why(error)}")
+            self.fence(f"its snapshot or members cannot be read: {failure_reason(error)}")
             return
         state = self._log.hard_state
         self.core = RaftCore(
@@ -165,13 +165,13 @@ class Group(Actor):
             damaged=self._log.damage is not None,
             eager=eager,
         )
-        self._voice.learn(self.core.membership)
+        self._transport.update_members(self.core.membership)
         known = self.membership if memberships else initial
         if self._log.damage is not None and known is not None and list(known.members()) == [self.replica]:
             self.lost = True
             self.fence(self._log.damage.error(self.group).message)
             return
-        self._log.on_damage = self._damaged
+        self._log.on_damage = self._on_damage
         self._log.fail_over = self._fail_over
         self._log.attach(self)
         self.post(_TICK)
@@ -190,7 +190,7 @@ class Group(Actor):
         return self.core.role if self.core is not None else Role.FOLLOWER
 
     @property
-    def ending(self) -> bool:
+    def disk_failed(self) -> bool:
         """Whether the node's disk has failed. The process will exit and may recover on restart."""
         return self._log.failed
 
@@ -202,12 +202,12 @@ class Group(Actor):
     @property
     def leader_node(self) -> int:
         """Node id of the last known leader, or 0 if unknown."""
-        return self._voice.node(self.core.leader) if self.core is not None else 0
+        return self._transport.node(self.core.leader) if self.core is not None else 0
 
-    async def led(self) -> None:
+    async def wait_for_leader(self) -> None:
         """Wait until a leader is known, or this replica is fenced or stopped."""
         while not (self.leader_node or self.failure or self.stopped):
-            await self._waiting.leader().wait()
+            await self._pending.leader().wait()
 
     @property
     def membership(self) -> Membership:
@@ -226,7 +226,7 @@ class Group(Actor):
         return self.core is not None and self.core.membership_index <= self.core.commit
 
     @property
-    def asleep(self) -> bool:
+    def quiesced(self) -> bool:
         """Whether the replica is idle, with heartbeats and timers stopped."""
         return self.core is not None and self.core.asleep
 
@@ -241,7 +241,7 @@ class Group(Actor):
         if self.core is None:
             raise NotLeader(f"this node is not the leader of {self.name}; nothing was done; try again")
         first = self.core.propose(self.host.clock.monotonic_ns(), proposals, expected_term)
-        self._act()
+        self._process_output()
         return first
 
     def read_index(self) -> Promise[int]:
@@ -256,8 +256,8 @@ class Group(Actor):
             ticket = self.core.read_index(self.host.clock.monotonic_ns())
         except PlaitError as error:
             return rejected(error)
-        promise = self._waiting.read(ticket)
-        self._act()
+        promise = self._pending.add_read(ticket)
+        self._process_output()
         return promise
 
     def change_membership(self, voters: Mapping[int, int], learners: Mapping[int, int]) -> Promise[None]:
@@ -272,8 +272,8 @@ class Group(Actor):
             self.core.change_membership(self.host.clock.monotonic_ns(), voters, learners, self.core.term)
         except PlaitError as error:
             return rejected(error)
-        promise = self._waiting.change()
-        self._act()
+        promise = self._pending.add_change()
+        self._process_output()
         return promise
 
     def transfer(self, replica: int) -> Promise[None]:
@@ -289,18 +289,18 @@ class Group(Actor):
             self.core.transfer(self.host.clock.monotonic_ns(), replica)
         except PlaitError as error:
             return rejected(error)
-        promise = self._waiting.hand_over()
-        self._act()
+        promise = self._pending.add_transfer()
+        self._process_output()
         return promise
 
     def pace(self, replicas: Collection[int]) -> None:
         """Set the replicas that are being added, whose catch-up traffic is throttled."""
         if self.core is not None:
-            self.core.paced = replicas
+            self.core.throttled = replicas
 
     def is_paced(self, replica: int) -> bool:
         """Return whether catch-up traffic to `replica` is throttled."""
-        return self.core is not None and replica in self.core.paced
+        return self.core is not None and replica in self.core.throttled
 
     def retire(self) -> None:
         """Stop campaigning and accepting leadership transfers. A current leader keeps leading."""
@@ -311,7 +311,7 @@ class Group(Actor):
     def checkpoint(self) -> Checkpoint | None:
         """Return a checkpoint for log compaction, or None if unavailable. Storage calls this on each flush."""
         core = self.core
-        if core is None or self._blind or self.failure:
+        if core is None or self._needs_snapshot or self.failure:
             return None
         if self.applied_index == 0 or self.applied_index < self._log.snapshot_index:
             return None  # nothing applied yet, or the log has just installed a newer snapshot
@@ -322,7 +322,7 @@ class Group(Actor):
         return Checkpoint(
             self.applied_index,
             self._applied_term,
-            wrap(membership, state) if isinstance(state, bytes) else wrap_later(membership, state),
+            wrap(membership, state) if isinstance(state, bytes) else wrap_incrementally(membership, state),
             self._machine.live_entries(),
         )
 
@@ -344,21 +344,21 @@ class Group(Actor):
         if self.core is not None:
             self.core.fence(self.host.clock.monotonic_ns(), reason)
             self.core.take()
-            self._voice.tell(self.core, failed=True)
-        self.host.call_off(self)
-        self._waiting.end()
+            self._transport.report_state(self.core, failed=True)
+        self.host.cancel_alarm(self)
+        self._pending.on_leadership_lost()
         self._change_role(RoleChange(term, Role.FENCED, ready=False, reason=reason))
 
     def stop(self) -> None:
         """Stop the actor and complete all pending requests."""
         super().stop()
-        self._waiting.end()
+        self._pending.on_leadership_lost()
 
     # ---- network events
 
     def receive(self, node_id: int, message: Message) -> None:
         """Queue a Raft message received from `node_id`."""
-        self._voice.heard(message.source, node_id)
+        self._transport.record_sender(message.source, node_id)
         self.post(message)
 
     def node_down(self, node_id: int) -> None:
@@ -375,10 +375,10 @@ class Group(Actor):
 
     def unreachable(self, node_id: int) -> None:
         """Notify the Raft core that messages to a node may have been lost."""
-        for replica in self._voice.replicas_on(node_id):
+        for replica in self._transport.replicas_on(node_id):
             self.post((RaftCore.unreachable, replica))
 
-    def followers(self) -> list[Follower]:
+    def followers(self) -> list[FollowerStatus]:
         """Return each follower's replication status, or [] if this replica is not the leader."""
         return followers(self.core, self.host.clock.monotonic_ns()) if self.core is not None else []
 
@@ -407,14 +407,14 @@ class Group(Actor):
                 self._tick(core, now_ns)
             elif isinstance(message, tuple):
                 message[0](core, now_ns, *message[1:])
-            elif message is not _LOOK and not (self._retired and isinstance(message, TimeoutNow)):
+            elif message is not _POLL and not (self._retired and isinstance(message, TimeoutNow)):
                 core.step(now_ns, message)
-        self._act()
-        self._tell_standing()
+        self._process_output()
+        self._report_role()
         if self._apply_committed():
-            self._act()
-            self._tell_standing()
-        self._waiting.look(core, self.applied_index)
+            self._process_output()
+            self._report_role()
+        self._pending.poll(core, self.applied_index)
         self._set_alarm()
 
     def _tick(self, core: RaftCore, now_ns: int) -> None:
@@ -422,26 +422,28 @@ class Group(Actor):
         due_ns = self._deadline_ns(core)
         if due_ns is None or now_ns < due_ns:
             return
-        if self._is_alone() or self._voice.may_campaign(core):
+        if self._is_alone() or self._transport.may_campaign(core):
             core.tick(now_ns)
 
     def _deadline_ns(self, core: RaftCore) -> int | None:
         retired = self._retired and core.role is not Role.LEADER  # a follower's timer only starts elections
         return None if retired else core.next_deadline_ns()
 
-    def _synced(self, io: int, error: Exception | None) -> None:
+    def _on_synced(self, io: int, error: Exception | None) -> None:
         """Handle a completed log write. Errors may arrive re-entrantly, while the Raft core is appending."""
         if error is not None and self._raft_log.writing:
-            self.post((RaftCore.fence, _not_written(error)), always=True)  # the core is not re-entrant
+            self.post((RaftCore.fence, _write_failure(error)), always=True)  # the core is not re-entrant
         elif error is not None:
-            self.fence(_not_written(error))
+            self.fence(_write_failure(error))
         elif self.core is not None and not self.stopped:
             self.core.persisted(self.host.clock.monotonic_ns(), io)
-            if self.core.damaged and self._log.damage is None and not self._blind:  # the damage was truncated
+            if (
+                self.core.damaged and self._log.damage is None and not self._needs_snapshot
+            ):  # the damage was truncated
                 self.core.repaired(self.host.clock.monotonic_ns())
-            self._act()
+            self._process_output()
 
-    def _act(self) -> None:
+    def _process_output(self) -> None:
         """Process the Raft core's output. Work that could re-enter the caller is deferred to the mailbox."""
         core = self.core
         assert core is not None, "the group is not open"
@@ -451,35 +453,37 @@ class Group(Actor):
             self.fence(core.failure)
             return
         if output.membership is not None:
-            self._voice.learn(output.membership)
+            self._transport.update_members(output.membership)
         for message in output.messages:
-            self._voice.send(message)
-        for replica, first_index in output.wanted:
-            self._tasks.spawn(f"{self.name}/load", self._load, replica, first_index)
+            self._transport.send(message)
+        for replica, first_index in output.to_load:
+            self._tasks.spawn(f"{self.name}/load", self._load_entries, replica, first_index)
         if output.install is not None:
             self._tasks.spawn(f"{self.name}/install", self._install, output.install)
         if output.checkpoint and not self._checkpointing:
             self._checkpointing = True
             self._tasks.spawn(f"{self.name}/checkpoint", self._checkpoint_now)
-        self._waiting.reads_settled(output, self.applied_index)
-        self._voice.tell(core, bool(self.failure))
-        timeless = self.alarm_ns is None and not self._voice.in_line and self._deadline_ns(core) is not None
-        applicable = core.commit > self.applied_index and not self._catching_up and not self._blind
-        if (output.standing is not None or applicable or timeless) and not self._scheduled:
-            self.post(_LOOK, always=True)
+        self._pending.on_read_results(output, self.applied_index)
+        self._transport.report_state(core, bool(self.failure))
+        needs_alarm = (
+            self.alarm_ns is None and not self._transport.awaiting_slot and self._deadline_ns(core) is not None
+        )
+        applicable = core.commit > self.applied_index and not self._catching_up and not self._needs_snapshot
+        if (output.role_state is not None or applicable or needs_alarm) and not self._scheduled:
+            self.post(_POLL, always=True)
 
-    def _tell_standing(self) -> None:
+    def _report_role(self) -> None:
         """Report any role change to the state machine. Must run before applying another leader's entries."""
         core = self.core
         assert core is not None, "the group is not open"
-        told = self._told
-        same = core.role is told.role and core.term == told.term and core.ready == told.ready
+        reported = self._reported_role
+        same = core.role is reported.role and core.term == reported.term and core.ready == reported.ready
         if same or self.failure:
             return
-        now = Standing(core.term, core.role, 0, core.ready)
-        if told.role is Role.LEADER and (now.role is not Role.LEADER or now.term != told.term):
-            self._waiting.end()
-        self._told = now
+        now = RoleState(core.term, core.role, 0, core.ready)
+        if reported.role is Role.LEADER and (now.role is not Role.LEADER or now.term != reported.term):
+            self._pending.on_leadership_lost()
+        self._reported_role = now
         self._change_role(RoleChange(now.term, now.role, now.ready))
 
     def _change_role(self, change: RoleChange) -> None:
@@ -491,16 +495,16 @@ class Group(Actor):
         """Apply a batch of committed entries and return whether any were applied."""
         core = self.core
         assert core is not None, "the group is not open"
-        if self._blind:
-            self._raft_log.forget_unapplied()
-        if self._catching_up or self._blind or self.applied_index >= core.commit or self.failure:
+        if self._needs_snapshot:
+            self._raft_log.clear_unapplied()
+        if self._catching_up or self._needs_snapshot or self.applied_index >= core.commit or self.failure:
             return False
         entries = self._raft_log.take_unapplied(self.applied_index + 1, core.commit, APPLY_ENTRIES)
         if entries:
-            left = self._apply(entries, self.host.clock.monotonic_ns() + APPLY_NS)
-            self._raft_log.put_back(left)
+            remaining = self._apply(entries, self.host.clock.monotonic_ns() + APPLY_NS)
+            self._raft_log.put_back(remaining)
             if self.applied_index < core.commit and not self._scheduled:
-                self.post(_LOOK, always=True)
+                self.post(_POLL, always=True)
         else:
             self._catching_up = True
             self._tasks.spawn(f"{self.name}/catch up", self._catch_up)
@@ -512,19 +516,19 @@ class Group(Actor):
         assert entries[0].index == self.applied_index + 1, "entries are applied in order, each once"
         reached = entries[0]
 
-        def in_time() -> Iterator[Entry]:
+        def until_deadline() -> Iterator[Entry]:
             nonlocal reached
             for reached in entries:
-                if reached.kind not in _OWN_KINDS:
+                if reached.kind not in _RAFT_KINDS:
                     yield reached
                     if self.host.clock.monotonic_ns() >= until_ns:
                         return
 
         try:
-            self._machine.apply(in_time())
+            self._machine.apply(until_deadline())
         except Exception as error:  # never skip an entry: fence the replica instead
             _logger.error("entry cannot be applied", group=self.group, exc_info=error)
-            self.fence(f"entry {reached.index} cannot be applied: {why(error)}")
+            self.fence(f"entry {reached.index} cannot be applied: {failure_reason(error)}")
             return ()
         self.applied_index, self._applied_term = reached.index, reached.term
         self.core.applied(self.host.clock.monotonic_ns(), self.applied_index)
@@ -533,8 +537,8 @@ class Group(Actor):
     def _set_alarm(self) -> None:
         assert self.core is not None, "the group is not open"
         deadline_ns = self._deadline_ns(self.core)
-        if deadline_ns is None or self.failure or self._voice.in_line:
-            self.host.call_off(self)
+        if deadline_ns is None or self.failure or self._transport.awaiting_slot:
+            self.host.cancel_alarm(self)
         elif self.alarm_ns is None or deadline_ns < self.alarm_ns:
             self.host.alarm(deadline_ns, self, _TICK)  # an alarm that fires early is set again
 
@@ -557,103 +561,103 @@ class Group(Actor):
         except StorageDamaged:
             if self._links is None:
                 raise
-            snapshot, self._blind = None, True  # the leader will send its snapshot
+            snapshot, self._needs_snapshot = None, True  # the leader will send its snapshot
         if snapshot is not None:
             index, self._applied_term, state = snapshot
-            membership, become = await self._read(state)
-            become()
+            membership, restore = await self._decode_snapshot(state)
+            restore()
             self.applied_index = index
             memberships.append((index, membership))
         if log.last_index == 0 and initial is not None:
-            self._found(initial)
+            self._bootstrap(initial)
         memberships += [(entry.index, decode_membership(entry.payload)) for entry in await log.memberships()]
         return memberships
 
-    def _found(self, initial: Membership) -> None:
+    def _bootstrap(self, initial: Membership) -> None:
         """Write the initial membership entry, which is identical on every replica of a new group."""
-        entry = Entry(1, FOUNDING_TERM, KIND_MEMBERSHIP, 0, 0, initial.encode())
-        self._log.append([entry], HardState(FOUNDING_TERM, 0), self._founded)
+        entry = Entry(1, BOOTSTRAP_TERM, KIND_MEMBERSHIP, 0, 0, initial.encode())
+        self._log.append([entry], HardState(BOOTSTRAP_TERM, 0), self._on_bootstrapped)
 
-    def _founded(self, error: Exception | None) -> None:
+    def _on_bootstrapped(self, error: Exception | None) -> None:
         if error is not None:
-            self.fence(_not_written(error))
+            self.fence(_write_failure(error))
 
-    async def _load(self, replica: int, first_index: int) -> None:
+    async def _load_entries(self, replica: int, first_index: int) -> None:
         """Read entries from disk for a follower, throttled if the follower is being added."""
         pacing = self._pacing if self.is_paced(replica) else None
-        piece_bytes = self._settings.append_bytes
+        chunk_bytes = self._settings.append_bytes
         if pacing is not None:
-            piece_bytes = pacing.rate.piece_bytes(piece_bytes)
+            chunk_bytes = pacing.rate.chunk_bytes(chunk_bytes)
         try:
-            entries = await self._log.read(first_index, piece_bytes)
+            entries = await self._log.read(first_index, chunk_bytes)
         except StorageDamaged:
             entries = []  # the log has already reported the damage
-        if pacing is not None and not await pacing.turn((self.group, replica), payload_bytes_of(entries)):
+        if pacing is not None and not await pacing.acquire((self.group, replica), payload_bytes_of(entries)):
             return  # a duplicate request is already waiting
-        self._tell_core(RaftCore.loaded, replica, first_index, entries)
+        self._call_core(RaftCore.loaded, replica, first_index, entries)
 
     async def _catch_up(self) -> None:
         """Apply committed entries that are not in memory."""
         core = self.core
         assert core is not None, "the group is not open"
-        turns = Turns(self.host.clock)
+        time_slice = TimeSlice(self.host.clock)
         try:
-            while self.applied_index < core.commit and not self._ended():
+            while self.applied_index < core.commit and not self._is_inactive():
                 entries = await self._log.read(self.applied_index + 1, REPLAY_BYTES)
                 # Filter before yielding: an uncommitted entry may be replaced before its index commits.
                 entries = [entry for entry in entries if entry.index <= core.commit]
                 for at in range(0, len(entries), REPLAY_SLICE_ENTRIES):
                     slice_ = entries[at : at + REPLAY_SLICE_ENTRIES]
-                    if slice_[0].index != self.applied_index + 1 or self._ended():
+                    if slice_[0].index != self.applied_index + 1 or self._is_inactive():
                         break
                     self._apply(slice_)
-                    await turns.pause()
+                    await time_slice.maybe_yield()
         except StorageDamaged as error:
-            self._blind = True
+            self._needs_snapshot = True
             if self._is_alone():
                 self.fence(error.message)
         finally:
             self._catching_up = False
-        if not self._ended():
-            self.post(_LOOK, always=True)
+        if not self._is_inactive():
+            self.post(_POLL, always=True)
 
     async def _install(self, offer: SnapshotOffer) -> None:
         """Fetch and install the leader's snapshot."""
-        node_id = self._voice.node(offer.source)
+        node_id = self._transport.node(offer.source)
         try:
             if self._snapshots is None or not node_id:
                 raise Unavailable(f"cannot fetch a snapshot: no route to replica {offer.source}")
             await self._snapshots.fetch(self._log, node_id, offer, self._agreed_index(), self._prepare)
         except PlaitError as error:
             _logger.warning("snapshot not installed", group=self.group, error=error.message)
-            self._tell_core(RaftCore.install_failed)
+            self._call_core(RaftCore.install_failed)
 
-    async def _read(self, state: bytes) -> tuple[Membership, Become]:
+    async def _decode_snapshot(self, state: bytes) -> tuple[Membership, RestoreCallback]:
         """Decode a snapshot in time slices and return its membership and restore callback."""
         membership, machine_state = unwrap(state)
-        return membership, await Turns(self.host.clock).finish(self._machine.restore(bytes(machine_state)))
+        return membership, await TimeSlice(self.host.clock).finish(self._machine.restore(bytes(machine_state)))
 
-    async def _prepare(self, index: int, state: bytes) -> Become:
+    async def _prepare(self, index: int, state: bytes) -> RestoreCallback:
         """Decode a fetched snapshot and return the callback to run when the log installs it."""
         try:
-            return partial(self._installed, index, *await self._read(state))
+            return partial(self._on_installed, index, *await self._decode_snapshot(state))
         except Exception as error:  # fence only this replica; the node keeps running
             _logger.error("snapshot cannot be taken in", group=self.group, exc_info=error)
-            self.fence(f"the snapshot at {index} cannot be read: {why(error)}")
+            self.fence(f"the snapshot at {index} cannot be read: {failure_reason(error)}")
             raise Unavailable(f"the snapshot at {index} cannot be read; nothing was changed")
 
-    def _installed(self, index: int, membership: Membership, become: Become) -> None:
+    def _on_installed(self, index: int, membership: Membership, restore: RestoreCallback) -> None:
         """Switch the state machine and Raft core to a snapshot, atomically with the log's install."""
-        if self._ended():
+        if self._is_inactive():
             return
-        if index > self.applied_index or self._blind:
-            become()
+        if index > self.applied_index or self._needs_snapshot:
+            restore()
             self.applied_index, self._applied_term = index, self._log.snapshot_term
-            self._blind = False
-            self._raft_log.forget_unapplied()
-        self._tell_core(RaftCore.installed, index, membership)
+            self._needs_snapshot = False
+            self._raft_log.clear_unapplied()
+        self._call_core(RaftCore.installed, index, membership)
         if self._log.damage is None:
-            self._tell_core(RaftCore.repaired)
+            self._call_core(RaftCore.repaired)
 
     async def _checkpoint_now(self) -> None:
         """Take a new snapshot to repair a follower with damaged storage."""
@@ -668,25 +672,25 @@ class Group(Actor):
         """Return the index up to which the local log is known to match the leader's."""
         return self.core.commit if self.core is not None else 0
 
-    def _tell_core(self, door: Any, *args: Any) -> None:
+    def _call_core(self, method: Any, *args: Any) -> None:
         """Pass a background task's result to the Raft core. Bypasses the mailbox so the result cannot go stale."""
-        if self.core is not None and not self._ended():
-            door(self.core, self.host.clock.monotonic_ns(), *args)
-            self._act()
-            self.post(_LOOK, always=True)
+        if self.core is not None and not self._is_inactive():
+            method(self.core, self.host.clock.monotonic_ns(), *args)
+            self._process_output()
+            self.post(_POLL, always=True)
 
-    def _ended(self) -> bool:
+    def _is_inactive(self) -> bool:
         return self.stopped or bool(self.failure)
 
     def _is_alone(self) -> bool:
         return self._links is None or list(self.membership.members()) == [self.replica]
 
-    def _damaged(self, damage: Damage) -> None:
+    def _on_damage(self, damage: Damage) -> None:
         """Handle storage damage found at run time."""
         if self._is_alone():
             self.fence(f"storage is damaged: {damage}")
         else:
-            self.post((self._found_damage,), always=True)
+            self.post((self._report_damage,), always=True)
 
     async def _fail_over(self) -> None:
         """Hold a read that hit damage until leadership has moved, then raise NotLeader to have it retried.
@@ -698,13 +702,13 @@ class Group(Actor):
         if core is None or self._is_alone():
             return
         deadline_ns = clock.monotonic_ns() + 2 * self._settings.election_ms * 1_000_000
-        while core.role is Role.LEADER and not self._ended() and clock.monotonic_ns() < deadline_ns:
+        while core.role is Role.LEADER and not self._is_inactive() and clock.monotonic_ns() < deadline_ns:
             if not _has_healthy_follower(core):
                 return
             await clock.sleep_until(clock.monotonic_ns() + self._settings.beat_ms * 1_000_000)
         raise NotLeader(f"{self.name} is being repaired on this node; nothing was read; try again", leader=0)
 
-    def _found_damage(self, core: RaftCore, now_ns: int) -> None:
+    def _report_damage(self, core: RaftCore, now_ns: int) -> None:
         if self._log.damage is not None:  # not truncated since
             core.found_damage(now_ns)
 
@@ -713,15 +717,15 @@ def _has_healthy_follower(core: RaftCore) -> bool:
     """Whether a voter can take over. One that needs a snapshot cannot get it from a damaged leader."""
     return any(
         progress.replica in core.membership.voters
-        and progress.pace in (Pace.PROBE, Pace.REPLICATE)
+        and progress.mode in (ReplicationMode.PROBE, ReplicationMode.REPLICATE)
         and not progress.damaged
         and progress.node not in core.down
         for progress in core.progress.values()
     )
 
 
-def _not_written(error: Exception) -> str:
+def _write_failure(error: Exception) -> str:
     return f"the log could not be written: {error}"
 
 
-_OWN_KINDS = (KIND_NOOP, KIND_MEMBERSHIP)
+_RAFT_KINDS = (KIND_NOOP, KIND_MEMBERSHIP)

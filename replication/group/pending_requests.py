@@ -10,66 +10,66 @@ from replication.raft.output import Output
 from replication.runtime.actor import Promise
 
 
-class Waiting:
+class PendingRequests:
     """The unresolved promises of one replica."""
 
-    __slots__ = ("_changes", "_handing_over", "_led", "_name", "_reads", "_safe")
+    __slots__ = ("_changes", "_confirmed_reads", "_leader_known", "_name", "_reads", "_transfers")
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._reads: dict[int, Promise[int]] = {}  # by ReadIndex ticket
         # confirmed reads waiting for their index to be applied
-        self._safe: deque[tuple[int, Promise[int]]] = deque()
+        self._confirmed_reads: deque[tuple[int, Promise[int]]] = deque()
         self._changes: list[Promise[None]] = []
-        self._handing_over: list[Promise[None]] = []
-        self._led: Promise[None] | None = None
+        self._transfers: list[Promise[None]] = []
+        self._leader_known: Promise[None] | None = None
 
     def leader(self) -> Promise[None]:
         """Return a promise that resolves when a leader is known."""
-        if self._led is None:
-            self._led = Promise()
-        return self._led
+        if self._leader_known is None:
+            self._leader_known = Promise()
+        return self._leader_known
 
-    def read(self, ticket: int) -> Promise[int]:
+    def add_read(self, ticket: int) -> Promise[int]:
         """Register a linearizable read under its ReadIndex ticket."""
         promise = self._reads[ticket] = Promise()
         return promise
 
-    def change(self) -> Promise[None]:
+    def add_change(self) -> Promise[None]:
         """Register a membership change in progress."""
         promise: Promise[None] = Promise()
         self._changes.append(promise)
         return promise
 
-    def hand_over(self) -> Promise[None]:
+    def add_transfer(self) -> Promise[None]:
         """Register a leadership transfer in progress."""
         promise: Promise[None] = Promise()
-        self._handing_over.append(promise)
+        self._transfers.append(promise)
         return promise
 
-    def reads_settled(self, output: Output, applied_index: int) -> None:
+    def on_read_results(self, output: Output, applied_index: int) -> None:
         """Process the reads that the Raft core confirmed or dropped."""
         for ticket, index in output.reads:
             promise = self._reads.pop(ticket)
             if index <= applied_index:
                 promise.resolve(applied_index)
             else:
-                self._safe.append((index, promise))
+                self._confirmed_reads.append((index, promise))
         for ticket in output.lost_reads:
-            self._reads.pop(ticket).reject(self._led_elsewhere())
+            self._reads.pop(ticket).reject(self._not_leader())
 
-    def look(self, core: RaftCore, applied_index: int) -> None:
+    def poll(self, core: RaftCore, applied_index: int) -> None:
         """Complete the requests whose outcome is now known."""
-        while self._safe and self._safe[0][0] <= applied_index:
-            self._safe.popleft()[1].resolve(applied_index)
+        while self._confirmed_reads and self._confirmed_reads[0][0] <= applied_index:
+            self._confirmed_reads.popleft()[1].resolve(applied_index)
         if self._changes and not core.membership.joint and core.membership_index <= core.commit:
             done, self._changes = self._changes, []
             for promise in done:
                 promise.resolve(None)
-        if self._led is not None and core.leader:
+        if self._leader_known is not None and core.leader:
             self._end_wait_for_leader()
-        if self._handing_over and core.leader == core.replica and not core.transferring_to:
-            failed, self._handing_over = self._handing_over, []
+        if self._transfers and core.leader == core.replica and not core.transferring_to:
+            failed, self._transfers = self._transfers, []
             for promise in failed:
                 promise.reject(
                     Unavailable(
@@ -77,7 +77,7 @@ class Waiting:
                     )
                 )
 
-    def end(self) -> None:
+    def on_leadership_lost(self) -> None:
         """Complete all requests after losing leadership: transfers succeed, reads and membership changes fail."""
         self._end_wait_for_leader()
         lost = OutcomeUnknown(
@@ -85,21 +85,21 @@ class Waiting:
             "took effect"
         )
         changes, self._changes = self._changes, []
-        handing_over, self._handing_over = self._handing_over, []
-        reads = [*self._reads.values(), *(promise for _, promise in self._safe)]
+        transfers, self._transfers = self._transfers, []
+        reads = [*self._reads.values(), *(promise for _, promise in self._confirmed_reads)]
         self._reads.clear()
-        self._safe.clear()
-        for changing in changes:
-            changing.reject(lost)
-        for handing in handing_over:
-            handing.resolve(None)
-        for reading in reads:
-            reading.reject(self._led_elsewhere())
+        self._confirmed_reads.clear()
+        for change in changes:
+            change.reject(lost)
+        for transfer in transfers:
+            transfer.resolve(None)
+        for read in reads:
+            read.reject(self._not_leader())
 
     def _end_wait_for_leader(self) -> None:
-        if self._led is not None:
-            led, self._led = self._led, None
-            led.resolve(None)
+        if self._leader_known is not None:
+            promise, self._leader_known = self._leader_known, None
+            promise.resolve(None)
 
-    def _led_elsewhere(self) -> NotLeader:
+    def _not_leader(self) -> NotLeader:
         return NotLeader(f"this node is no longer the leader of {self._name}; nothing was read; try again")

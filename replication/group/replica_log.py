@@ -37,8 +37,8 @@ class ReplicaLog:
         return self._log.last_term
 
     @property
-    def last_mark(self) -> int:
-        return self._log.last_mark
+    def last_offset(self) -> int:
+        return self._log.last_offset
 
     def term_at(self, index: int) -> int | None:
         return self._log.term_at(index)
@@ -79,6 +79,6 @@ class ReplicaLog:
         """Return entries to the buffer that were taken but not applied."""
         self._unapplied.extendleft(reversed(entries))
 
-    def forget_unapplied(self) -> None:
+    def clear_unapplied(self) -> None:
         """Drop the buffered entries because a snapshot supersedes them."""
         self._unapplied.clear()

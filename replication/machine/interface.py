@@ -19,10 +19,10 @@ T = TypeVar("T")
 Steps = Generator[None, None, T]
 """Incremental work: a generator that yields at least once per millisecond and returns the result."""
 
-Become = Callable[[], None]
+RestoreCallback = Callable[[], None]
 """Atomically replaces a state machine's state with a decoded snapshot."""
 
-Prepare = Callable[[int, bytes], Awaitable[Become]]
+PrepareRestore = Callable[[int, bytes], Awaitable[RestoreCallback]]
 """Decodes a snapshot (index, state) and returns the callback to run when the log has installed it."""
 
 KIND_NOOP = 0
@@ -50,9 +50,9 @@ class Entry(Struct, gc=False):
     term: int
     kind: int
     """Command number from 1 to 254, defined by the state machine, or KIND_NOOP or KIND_MEMBERSHIP."""
-    mark: int
+    base_offset: int
     """First offset that the payload covers. Never decreases along the log."""
-    span: int
+    record_count: int
     """Number of offsets covered. An entry with none can be deleted as soon as a snapshot includes it."""
     payload: Buffer
 
@@ -61,8 +61,8 @@ class Proposal(Struct, gc=False):
     """An entry that has not been assigned an index and term yet."""
 
     kind: int
-    mark: int
-    span: int
+    base_offset: int
+    record_count: int
     payload: Buffer
 
 
@@ -110,7 +110,7 @@ class StateMachine(Protocol):
         An incremental snapshot must not include entries applied between its steps.
         """
 
-    def restore(self, state: bytes) -> Become | Steps[Become]:
+    def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:
         """Decode a snapshot and return a callback that activates it. The state is unchanged until then."""
 
     def live_entries(self) -> Sequence[Range]:
@@ -124,24 +124,24 @@ STEP_ITEMS = 256
 """Items to process per step of incremental work, assuming microseconds per item."""
 
 
-def settled(values: Iterable[Any]) -> Steps[list[Any]]:
+def gather_steps(values: Iterable[Any]) -> Steps[list[Any]]:
     """Return the values as a list, replacing each `Steps` generator with its result."""
-    found: list[Any] = []
+    result: list[Any] = []
     for value in values:
-        found.append((yield from value) if isinstance(value, Generator) else value)
-    return found
+        result.append((yield from value) if isinstance(value, Generator) else value)
+    return result
 
 
-def finished(steps: Steps[T]) -> T:
+def run_steps(steps: Steps[T]) -> T:
     """Run incremental work to completion without yielding and return its result."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            found: T = end.value
-            return found
+            result: T = end.value
+            return result
 
 
-def why(error: Exception) -> str:
+def failure_reason(error: Exception) -> str:
     """Format an exception as the reason for fencing a replica."""
     return str(error) if isinstance(error, NewerVersion) else repr(error)

@@ -16,7 +16,7 @@ SLICE_NS = 3_000_000
 """How long a computation may run before it yields."""
 
 
-class Turns:
+class TimeSlice:
     """Tracks how long a computation has run since it last yielded."""
 
     __slots__ = ("_clock", "_since_ns")
@@ -25,7 +25,7 @@ class Turns:
         self._clock = clock
         self._since_ns = clock.monotonic_ns()
 
-    async def pause(self) -> None:
+    async def maybe_yield(self) -> None:
         """Yield to the event loop if the time slice is used up."""
         if self._clock.monotonic_ns() - self._since_ns > SLICE_NS:
             await trio.lowlevel.checkpoint()
@@ -37,7 +37,7 @@ class Turns:
             try:
                 next(work)
             except StopIteration as end:
-                found: T = end.value
-                return found
-            await self.pause()
+                result: T = end.value
+                return result
+            await self.maybe_yield()
         return work

@@ -31,17 +31,17 @@ PROOF = "proof"
 """Extras key of the HMAC over the handshake transcript."""
 SECRET = "secret"
 """Refusal code for a wrong, missing or unexpected cluster secret."""
-DIALLER = "dialler"
+DIALER = "dialler"
 ACCEPTOR = "acceptor"
 
 NONCE_BYTES = 32
 """Size of a handshake nonce."""
-STRETCH_BYTES_MAX = 64 << 20
+SCRYPT_BYTES_MAX = 64 << 20
 """Memory limit for key derivation, which runs once and takes 16 MiB for about 60 ms."""
-STRETCH_ROUNDS = 1 << 14
+SCRYPT_COST = 1 << 14
 """scrypt cost (RFC 7914), which slows down guessing the secret from captured handshakes."""
 _SALT = b"plait: cluster secret, version 1"
-_WAY_OUT = (
+_FIX_HINT = (
     "give all nodes of the cluster the same --cluster-secret-file (or --cluster-secret); the connection ends"
 )
 
@@ -51,13 +51,13 @@ class ClusterKey:
 
     def __init__(self, secret: bytes) -> None:
         assert secret, "the cluster secret must not be empty"
-        self._key = _stretched(secret)
+        self._key = _derive_key(secret)
 
     def proof(self, role: str, transcript: bytes) -> bytes:
         """Return the HMAC of a handshake transcript for the given role."""
         return hmac.digest(self._key, b"%b\0%b" % (role.encode(), transcript), "sha256")
 
-    def is_proof(self, role: str, transcript: bytes, proof: object) -> bool:
+    def verify(self, role: str, transcript: bytes, proof: object) -> bool:
         """Verify a proof in constant time."""
         return type(proof) is bytes and hmac.compare_digest(proof, self.proof(role, transcript))
 
@@ -66,7 +66,7 @@ class ClusterKey:
         return self.proof(NONCE, random.randbytes(NONCE_BYTES))
 
 
-class Proofs:
+class Authenticator:
     """Signs outgoing and verifies incoming messages for one side of a handshake.
 
     Without a key, it leaves outgoing messages unchanged and rejects incoming ones that carry a proof.
@@ -76,48 +76,48 @@ class Proofs:
         self._key = key
         self._role = role
         self._nonce = key.nonce(random) if key is not None else b""
-        self._told = False
-        self._proven = False
+        self._nonce_sent = False
+        self._peer_verified = False
         self._transcript = b""
 
-    def say(self, word: list[Any]) -> list[Any]:
+    def sign(self, message: list[Any]) -> list[Any]:
         """Return the message with a proof added. An acceptor signs only after verifying the dialer."""
-        if self._key is None or (self._role == ACCEPTOR and not self._proven):
-            return word
-        extras = dict(word[-1])
-        if not self._told:
-            self._told, extras[NONCE] = True, self._nonce
-        extras[PROOF] = self._key.proof(self._role, self._transcript + encode_plain([*word[:-1], extras]))
-        whole = [*word[:-1], extras]
-        self._transcript += encode_plain(whole)
-        return whole
+        if self._key is None or (self._role == ACCEPTOR and not self._peer_verified):
+            return message
+        extras = dict(message[-1])
+        if not self._nonce_sent:
+            self._nonce_sent, extras[NONCE] = True, self._nonce
+        extras[PROOF] = self._key.proof(self._role, self._transcript + encode_plain([*message[:-1], extras]))
+        signed = [*message[:-1], extras]
+        self._transcript += encode_plain(signed)
+        return signed
 
-    def hear(self, word: list[Any]) -> None:
+    def verify(self, message: list[Any]) -> None:
         """Verify a received message. Raises Refusal if authentication fails."""
-        fault = self._fault(word)
-        if fault:
-            raise Refusal(SECRET, fault)
+        error = self._verification_error(message)
+        if error:
+            raise Refusal(SECRET, error)
 
-    def believes(self, word: list[Any]) -> bool:
+    def is_authentic(self, message: list[Any]) -> bool:
         """Verify a received message and return the result instead of raising."""
-        return not self._fault(word)
+        return not self._verification_error(message)
 
-    def _fault(self, word: list[Any]) -> str:
-        extras = word[-1] if word and type(word[-1]) is dict else {}
+    def _verification_error(self, message: list[Any]) -> str:
+        extras = message[-1] if message and type(message[-1]) is dict else {}
         proof = extras.get(PROOF)
         if self._key is None:
-            return f"you have a cluster secret, and I have none: {_WAY_OUT}" if PROOF in extras else ""
+            return f"you have a cluster secret, and I have none: {_FIX_HINT}" if PROOF in extras else ""
         if PROOF not in extras:
-            return f"I have a cluster secret, and you showed none: {_WAY_OUT}"
-        bare = {name: value for name, value in extras.items() if name != PROOF}
-        other = DIALLER if self._role == ACCEPTOR else ACCEPTOR
-        if not self._key.is_proof(other, self._transcript + encode_plain([*word[:-1], bare]), proof):
-            return f"your cluster secret differs from mine: {_WAY_OUT}"
-        self._transcript += encode_plain(word)
-        self._proven = True
+            return f"I have a cluster secret, and you showed none: {_FIX_HINT}"
+        unsigned = {name: value for name, value in extras.items() if name != PROOF}
+        other = DIALER if self._role == ACCEPTOR else ACCEPTOR
+        if not self._key.verify(other, self._transcript + encode_plain([*message[:-1], unsigned]), proof):
+            return f"your cluster secret differs from mine: {_FIX_HINT}"
+        self._transcript += encode_plain(message)
+        self._peer_verified = True
         return ""
 
 
 @lru_cache(maxsize=8)
-def _stretched(secret: bytes) -> bytes:
-    return hashlib.scrypt(secret, salt=_SALT, n=STRETCH_ROUNDS, r=8, p=1, maxmem=STRETCH_BYTES_MAX, dklen=32)
+def _derive_key(secret: bytes) -> bytes:
+    return hashlib.scrypt(secret, salt=_SALT, n=SCRYPT_COST, r=8, p=1, maxmem=SCRYPT_BYTES_MAX, dklen=32)

@@ -6,14 +6,14 @@ Groups wait for a slot in FIFO order. Slots expire if they are not released, so 
 from __future__ import annotations
 
 
-class Campaigns:
+class CampaignLimiter:
     """Election slots and the queue of groups waiting for one."""
 
-    def __init__(self, places: int, hold_ns: int) -> None:
-        self._places = places
+    def __init__(self, slots: int, hold_ns: int) -> None:
+        self._slots = slots
         self._hold_ns = hold_ns
         self._running: dict[int, int] = {}  # group -> slot expiry, in expiry order
-        self._line: dict[int, None] = {}
+        self._queue: dict[int, None] = {}
 
     @property
     def running(self) -> int:
@@ -23,38 +23,38 @@ class Campaigns:
     @property
     def waiting(self) -> int:
         """Number of groups waiting for a slot."""
-        return len(self._line)
+        return len(self._queue)
 
     def may_start(self, group: int, now_ns: int) -> bool:
         """Take a slot and return True, or queue the group and return False. Idempotent."""
         self._expire(now_ns)
         if group in self._running:
             return True
-        if len(self._running) < self._places and (not self._line or next(iter(self._line)) == group):
-            self._line.pop(group, None)
+        if len(self._running) < self._slots and (not self._queue or next(iter(self._queue)) == group):
+            self._queue.pop(group, None)
             self._running[group] = now_ns + self._hold_ns
             return True
-        self._line[group] = None
+        self._queue[group] = None
         return False
 
-    def ended(self, group: int) -> None:
+    def release(self, group: int) -> None:
         """Release the group's slot or remove it from the queue."""
         self._running.pop(group, None)
-        self._line.pop(group, None)
+        self._queue.pop(group, None)
 
     def next(self, now_ns: int) -> int | None:
         """Grant a slot to the first waiting group and return its id, or None if there is no slot or no group."""
         self._expire(now_ns)
-        if not self._line or len(self._running) >= self._places:
+        if not self._queue or len(self._running) >= self._slots:
             return None
-        group = next(iter(self._line))
-        del self._line[group]
+        group = next(iter(self._queue))
+        del self._queue[group]
         self._running[group] = now_ns + self._hold_ns
         return group
 
     def next_deadline_ns(self) -> int | None:
         """Return when the next slot expires, or None if no group is waiting for one to expire."""
-        return next(iter(self._running.values())) if self._line and self._running else None
+        return next(iter(self._running.values())) if self._queue and self._running else None
 
     def _expire(self, now_ns: int) -> None:
         while self._running:

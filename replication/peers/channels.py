@@ -36,7 +36,7 @@ MORE_ANSWER = 4
 FAILED = 5
 FORGET = 6
 
-ASK_HEAD_BYTES_MAX = 64 << 10
+HEADER_BYTES_MAX = 64 << 10
 """Maximum encoded size of a request or response header."""
 FRAME_HEADS_BYTES = 64 << 10
 """Total header size at which a frame is considered full."""
@@ -47,11 +47,11 @@ ITEM_BYTES = 64
 WAITING_MAX = 65_536
 """Maximum queued items. A peer that exceeds it by not reading its responses is disconnected."""
 
-Answer = tuple[list[Any], Sequence[Buffer]]
+Response = tuple[list[Any], Sequence[Buffer]]
 """Header and payload returned by a request handler."""
-Heard = tuple[list[Any], memoryview]
+ReceivedResponse = tuple[list[Any], memoryview]
 """Header and payload of a response, as the caller receives them."""
-Serve = Callable[[str, list[Any], memoryview], Promise[Answer]]
+Serve = Callable[[str, list[Any], memoryview], Promise[Response]]
 
 _SHAPES: dict[int, tuple[type, ...]] = {
     ASK: (int, int, str, bytes, int, int),
@@ -75,63 +75,63 @@ class _Outgoing:
         self.parts = deque(memoryview(part).cast("B") for part in payload if len(part))
         self.total_bytes = self.left_bytes = sum(map(len, self.parts))
 
-    def cut(self, size_bytes: int, parts: list[Buffer]) -> list[Any]:
+    def next_chunk(self, size_bytes: int, parts: list[Buffer]) -> list[Any]:
         """Append the next chunk's bytes to `parts` and return its item fields."""
-        here = min(size_bytes, self.left_bytes)
-        self.left_bytes -= here
-        words = [self.more, self.number, here] if self.first is None else self._opening(here)
-        while here:
+        chunk_bytes = min(size_bytes, self.left_bytes)
+        self.left_bytes -= chunk_bytes
+        fields = [self.more, self.number, chunk_bytes] if self.first is None else self._first_item(chunk_bytes)
+        while chunk_bytes:
             part = self.parts.popleft()
-            if len(part) > here:
-                self.parts.appendleft(part[here:])
-                part = part[:here]
+            if len(part) > chunk_bytes:
+                self.parts.appendleft(part[chunk_bytes:])
+                part = part[:chunk_bytes]
             parts.append(part)
-            here -= len(part)
-        return words
+            chunk_bytes -= len(part)
+        return fields
 
-    def withdraw(self) -> None:
+    def cancel(self) -> None:
         """Discard the unsent chunks and mark the payload to be skipped in the queue."""
         self.parts.clear()
         self.number = self.left_bytes = 0
 
-    def _opening(self, here: int) -> list[Any]:
+    def _first_item(self, chunk_bytes: int) -> list[Any]:
         assert self.first is not None
-        words = [*self.first, self.total_bytes, here] if self.first[0] in (ASK, ANSWER) else self.first
+        fields = [*self.first, self.total_bytes, chunk_bytes] if self.first[0] in (ASK, ANSWER) else self.first
         self.first = None
-        return words
+        return fields
 
 
 class _Incoming:
     """A payload being reassembled from chunks."""
 
-    __slots__ = ("channel", "got_bytes", "head", "pieces", "total_bytes")
+    __slots__ = ("channel", "chunks", "head", "received_bytes", "total_bytes")
 
     def __init__(self, channel: str, head: list[Any], total_bytes: int) -> None:
         self.channel = channel
         self.head = head
         self.total_bytes = total_bytes
-        self.got_bytes = 0
-        self.pieces: list[memoryview] = []
+        self.received_bytes = 0
+        self.chunks: list[memoryview] = []
 
-    def add(self, piece: memoryview) -> bool:
+    def add(self, chunk: memoryview) -> bool:
         """Add a chunk and return whether the payload is complete. Raises BadRequest if it is too long."""
-        self.got_bytes += len(piece)
-        if self.got_bytes > self.total_bytes:
+        self.received_bytes += len(chunk)
+        if self.received_bytes > self.total_bytes:
             raise _malformed("a payload that is longer than declared")
-        self.pieces.append(piece)
-        return self.got_bytes == self.total_bytes
+        self.chunks.append(chunk)
+        return self.received_bytes == self.total_bytes
 
     def payload(self) -> memoryview:
         """Return the complete payload, copying only if it arrived in several chunks."""
-        return self.pieces[0] if len(self.pieces) == 1 else memoryview(b"".join(self.pieces))
+        return self.chunks[0] if len(self.chunks) == 1 else memoryview(b"".join(self.chunks))
 
 
-class _Question:
+class _PendingRequest:
     """An outgoing request that awaits its response."""
 
     __slots__ = ("outgoing", "promise", "size_bytes")
 
-    def __init__(self, promise: Promise[Heard], outgoing: _Outgoing) -> None:
+    def __init__(self, promise: Promise[ReceivedResponse], outgoing: _Outgoing) -> None:
         self.promise = promise
         self.outgoing = outgoing
         self.size_bytes = outgoing.total_bytes
@@ -150,22 +150,22 @@ class Channels:
         self._settings = settings
         self._serve = serve
         self._number = 0  # last request id; never reused
-        self._questions: dict[int, _Question] = {}
-        self._question_bytes = 0
+        self._pending: dict[int, _PendingRequest] = {}
+        self._pending_bytes = 0
         self._deadlines: list[tuple[int, int]] = []  # heap of (deadline_ns, request id), pruned lazily
         self._small: deque[_Outgoing] = deque()
         self._large: deque[_Outgoing] = deque()
-        self._answers_in: dict[int, _Incoming] = {}
-        self._asks_in: dict[int, _Incoming] = {}
+        self._partial_responses: dict[int, _Incoming] = {}
+        self._partial_requests: dict[int, _Incoming] = {}
         self._serving: dict[int, int] = {}  # request id -> bytes charged until its response is sent
-        self._worked_on: dict[int, Promise[Answer]] = {}  # request id -> pending handler result
+        self._handling: dict[int, Promise[Response]] = {}  # request id -> pending handler result
         self._served_bytes = 0
         self._generation = 0  # incremented when the connection is lost
 
     @property
     def outstanding(self) -> int:
         """Number of outgoing requests that await a response."""
-        return len(self._questions)
+        return len(self._pending)
 
     @property
     def serving(self) -> int:
@@ -174,7 +174,9 @@ class Channels:
 
     # outgoing requests
 
-    def ask(self, channel: str, head: list[Any], payload: Sequence[Buffer], deadline_ns: int) -> Promise[Heard]:
+    def call(
+        self, channel: str, head: list[Any], payload: Sequence[Buffer], deadline_ns: int
+    ) -> Promise[ReceivedResponse]:
         """Queue a request and return a promise of the response. Raises BadRequest if it is invalid or too large.
 
         On a timeout or disconnect, the promise fails with OutcomeUnknown if the request was fully sent, otherwise
@@ -184,227 +186,229 @@ class Channels:
         assert 0 < len(channel) <= CHANNEL_LENGTH_MAX, "invalid channel name length"
         outgoing = _Outgoing([ASK, self._number + 1, channel, encoded], MORE, payload)
         self._check_size(outgoing.total_bytes)
-        busy_bytes = self._question_bytes + outgoing.total_bytes
-        full = len(self._questions) >= self._settings.asks_max or len(self._small) >= WAITING_MAX
-        if full or (self._questions and busy_bytes > self._settings.ask_bytes):
+        busy_bytes = self._pending_bytes + outgoing.total_bytes
+        full = len(self._pending) >= self._settings.requests_max or len(self._small) >= WAITING_MAX
+        if full or (self._pending and busy_bytes > self._settings.request_bytes):
             return rejected(_overloaded(f"too many requests are in flight to node {self._node}"))
         self._number += 1
-        promise: Promise[Heard] = Promise()
-        self._questions[self._number] = _Question(promise, outgoing)
-        self._question_bytes = busy_bytes
+        promise: Promise[ReceivedResponse] = Promise()
+        self._pending[self._number] = _PendingRequest(promise, outgoing)
+        self._pending_bytes = busy_bytes
         heapq.heappush(self._deadlines, (deadline_ns, self._number))
         self._queue(outgoing)
-        promise.when_abandoned(partial(self._call_off, self._number))
+        promise.when_abandoned(partial(self._cancel, self._number))
         return promise
 
     def next_deadline_ns(self) -> int | None:
         """Return when to call `expire` next, or None if no request is pending."""
-        while self._deadlines and self._deadlines[0][1] not in self._questions:
+        while self._deadlines and self._deadlines[0][1] not in self._pending:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None
 
     def expire(self, now_ns: int) -> None:
         """Fail and cancel the requests whose deadline has passed."""
         while (deadline_ns := self.next_deadline_ns()) is not None and deadline_ns <= now_ns:
-            number = self._deadlines[0][1]
-            begun = self._questions[number].outgoing.first is None
-            self._fail(number, "no response arrived in time")
-            if begun:
-                self._have_forgotten(number)
+            request_id = self._deadlines[0][1]
+            started = self._pending[request_id].outgoing.first is None
+            self._fail(request_id, "no response arrived in time")
+            if started:
+                self._send_cancel(request_id)
 
     def reset(self) -> None:
         """Fail all outgoing requests and abandon incoming ones after the connection is lost."""
         self._generation += 1
         self._small.clear()
         self._large.clear()
-        self._answers_in.clear()
-        self._asks_in.clear()
+        self._partial_responses.clear()
+        self._partial_requests.clear()
         self._serving.clear()
         self._served_bytes = 0
-        worked_on, self._worked_on = self._worked_on, {}
-        for answer in worked_on.values():
-            answer.abandon()
-        for number in list(self._questions):
-            self._fail(number, "the connection was lost")
+        handling, self._handling = self._handling, {}
+        for response in handling.values():
+            response.abandon()
+        for request_id in list(self._pending):
+            self._fail(request_id, "the connection was lost")
         self._deadlines.clear()
 
-    def _call_off(self, number: int) -> None:
+    def _cancel(self, request_id: int) -> None:
         """Cancel a request that its caller abandoned."""
-        if number not in self._questions:
+        if request_id not in self._pending:
             return
-        begun = self._questions[number].outgoing.first is None
-        self._end(number).reject(Closed(f"the request to node {self._node} was cancelled"))
-        if begun:
-            self._have_forgotten(number)
+        started = self._pending[request_id].outgoing.first is None
+        self._end(request_id).reject(Closed(f"the request to node {self._node} was cancelled"))
+        if started:
+            self._send_cancel(request_id)
 
-    def _have_forgotten(self, number: int) -> None:
-        self._queue(_Outgoing([FORGET, number], FORGET, ()))
+    def _send_cancel(self, request_id: int) -> None:
+        self._queue(_Outgoing([FORGET, request_id], FORGET, ()))
 
-    def _fail(self, number: int, why: str) -> None:
-        if self._questions[number].sent:
+    def _fail(self, request_id: int, reason: str) -> None:
+        if self._pending[request_id].sent:
             what = "the request may or may not have been executed"
-            error: PlaitError = OutcomeUnknown(f"node {self._node}: {why}; {what}")
+            error: PlaitError = OutcomeUnknown(f"node {self._node}: {reason}; {what}")
         else:
-            error = Unavailable(f"node {self._node}: {why} and the request was not sent; nothing was done")
-        self._end(number).reject(error)
+            error = Unavailable(f"node {self._node}: {reason} and the request was not sent; nothing was done")
+        self._end(request_id).reject(error)
 
-    def _end(self, number: int) -> Promise[Heard]:
-        question = self._questions.pop(number)
-        self._question_bytes -= question.size_bytes
-        self._answers_in.pop(number, None)
-        if not question.sent:
-            question.outgoing.withdraw()
-        return question.promise
+    def _end(self, request_id: int) -> Promise[ReceivedResponse]:
+        request = self._pending.pop(request_id)
+        self._pending_bytes -= request.size_bytes
+        self._partial_responses.pop(request_id, None)
+        if not request.sent:
+            request.outgoing.cancel()
+        return request.promise
 
     # sending
 
     def take(self) -> tuple[list[Any], list[Buffer]] | None:
         """Return the items and raw bytes of the next frame, or None if nothing is queued."""
-        words: list[Any] = []
+        fields: list[Any] = []
         parts: list[Buffer] = []
         left_bytes, left_heads = self._settings.bulk_frame_bytes, FRAME_HEADS_BYTES
         while self._small and left_bytes > 0 and left_heads > 0:
-            left_bytes, left_heads = self._cut(self._small.popleft(), words, parts, left_bytes, left_heads)
+            left_bytes, left_heads = self._add_chunk(self._small.popleft(), fields, parts, left_bytes, left_heads)
         left_bytes = max(left_bytes, 1)  # always send at least one chunk of a large payload
         while self._large and left_bytes > 0:
             outgoing = self._large.popleft()
-            left_bytes, left_heads = self._cut(outgoing, words, parts, left_bytes, left_heads)
+            left_bytes, left_heads = self._add_chunk(outgoing, fields, parts, left_bytes, left_heads)
             if outgoing.left_bytes:
                 self._large.append(outgoing)
-        return (words, parts) if words else None
+        return (fields, parts) if fields else None
 
-    def _cut(
-        self, outgoing: _Outgoing, words: list[Any], parts: list[Buffer], left_bytes: int, left_heads: int
+    def _add_chunk(
+        self, outgoing: _Outgoing, fields: list[Any], parts: list[Buffer], left_bytes: int, left_heads: int
     ) -> tuple[int, int]:
         if not outgoing.number:  # withdrawn
             return left_bytes, left_heads
         before = outgoing.left_bytes
-        item = outgoing.cut(self._settings.piece_bytes, parts)
-        words.append(item)
+        item = outgoing.next_chunk(self._settings.chunk_bytes, parts)
+        fields.append(item)
         if not outgoing.left_bytes and outgoing.more == MORE_ANSWER:
             self._served_bytes -= self._serving.pop(outgoing.number, 0)
         head_bytes = sum(len(field) for field in item if type(field) is bytes)
         return left_bytes - (before - outgoing.left_bytes), left_heads - head_bytes - ITEM_BYTES
 
     def _queue(self, outgoing: _Outgoing) -> None:
-        (self._large if outgoing.left_bytes > self._settings.piece_bytes else self._small).append(outgoing)
+        (self._large if outgoing.left_bytes > self._settings.chunk_bytes else self._small).append(outgoing)
 
     def _check_size(self, size_bytes: int) -> None:
-        most = self._settings.payload_bytes_max
-        if size_bytes > most:
-            raise BadRequest(f"a payload of {size_bytes} bytes is over the limit of {most}; it was not sent")
+        limit = self._settings.payload_bytes_max
+        if size_bytes > limit:
+            raise BadRequest(f"a payload of {size_bytes} bytes is over the limit of {limit}; it was not sent")
 
     # receiving
 
-    def hear(self, words: list[Any], raw: memoryview) -> None:
+    def receive(self, fields: list[Any], raw: memoryview) -> None:
         """Process a received frame. Raises BadRequest if the connection must be closed."""
         if len(self._small) > WAITING_MAX:
             raise BadRequest("a peer keeps sending requests without reading responses; the connection ends")
-        at = 0
-        for item in words:
-            at = self._hear_item(item, raw, at)
-        if at != len(raw):
+        offset = 0
+        for item in fields:
+            offset = self._receive_item(item, raw, offset)
+        if offset != len(raw):
             raise _malformed("chunk sizes that do not add up to the frame size")
 
-    def _hear_item(self, item: Any, raw: memoryview, at: int) -> int:
+    def _receive_item(self, item: Any, raw: memoryview, offset: int) -> int:
         shape = _SHAPES.get(item[0]) if type(item) is list and item and type(item[0]) is int else None
         if shape is None or tuple(map(type, item)) != shape:
             raise _malformed("an item that this version does not know")
         if any(type(field) is int and not 0 <= field <= NUMBER_MAX for field in item):
             raise _malformed("an integer out of range")
-        what, number = item[:2]
-        if what == FORGET:
-            self._forget(number)
-            return at
-        if what == FAILED:
-            if number in self._questions:
-                self._end(number).reject(from_wire(*item[2:]))
-            return at
-        end = at + int(item[-1])
+        kind, request_id = item[:2]
+        if kind == FORGET:
+            self._on_cancel(request_id)
+            return offset
+        if kind == FAILED:
+            if request_id in self._pending:
+                self._end(request_id).reject(from_wire(*item[2:]))
+            return offset
+        end = offset + int(item[-1])
         if end > len(raw):
             raise _malformed("a chunk that is larger than its frame")
-        self._hear_piece(what, number, item, raw[at:end])
+        self._receive_chunk(kind, request_id, item, raw[offset:end])
         return end
 
-    def _forget(self, number: int) -> None:
+    def _on_cancel(self, request_id: int) -> None:
         """Cancel an incoming request. A response that is already queued is still sent."""
-        answer = self._worked_on.pop(number, None)
-        if answer is not None or self._asks_in.pop(number, None) is not None:
-            self._served_bytes -= self._serving.pop(number)
-        if answer is not None:
-            answer.abandon()
+        response = self._handling.pop(request_id, None)
+        if response is not None or self._partial_requests.pop(request_id, None) is not None:
+            self._served_bytes -= self._serving.pop(request_id)
+        if response is not None:
+            response.abandon()
 
-    def _hear_piece(self, what: int, number: int, item: list[Any], piece: memoryview) -> None:
-        table = self._asks_in if what in (ASK, MORE) else self._answers_in
-        if what == ASK:
-            self._open_ask(number, item)
-        elif what == ANSWER and number in self._questions:
-            self._answers_in[number] = _Incoming("", _decode_head(item[2]), self._sound_total(item[3]))
-        incoming = table.get(number)
-        if incoming is None or not incoming.add(piece):  # rejected, cancelled or still incomplete
+    def _receive_chunk(self, kind: int, request_id: int, item: list[Any], chunk: memoryview) -> None:
+        table = self._partial_requests if kind in (ASK, MORE) else self._partial_responses
+        if kind == ASK:
+            self._start_request(request_id, item)
+        elif kind == ANSWER and request_id in self._pending:
+            self._partial_responses[request_id] = _Incoming(
+                "", _decode_head(item[2]), self._checked_total(item[3])
+            )
+        incoming = table.get(request_id)
+        if incoming is None or not incoming.add(chunk):  # rejected, cancelled or still incomplete
             return
-        del table[number]
-        if table is self._answers_in:
-            self._end(number).resolve((incoming.head, incoming.payload()))
+        del table[request_id]
+        if table is self._partial_responses:
+            self._end(request_id).resolve((incoming.head, incoming.payload()))
         else:
-            self._answer(number, incoming)
+            self._dispatch(request_id, incoming)
 
-    def _open_ask(self, number: int, item: list[Any]) -> None:
-        channel, head, total_bytes = item[2], _decode_head(item[3]), self._sound_total(item[4])
-        if number in self._serving or not 0 < len(channel) <= CHANNEL_LENGTH_MAX:
+    def _start_request(self, request_id: int, item: list[Any]) -> None:
+        channel, head, total_bytes = item[2], _decode_head(item[3]), self._checked_total(item[4])
+        if request_id in self._serving or not 0 < len(channel) <= CHANNEL_LENGTH_MAX:
             raise _malformed("a duplicate request id or an invalid channel name")
         busy_bytes = self._served_bytes + total_bytes
-        if len(self._serving) >= self._settings.asks_max or (
-            self._serving and busy_bytes > self._settings.ask_bytes
+        if len(self._serving) >= self._settings.requests_max or (
+            self._serving and busy_bytes > self._settings.request_bytes
         ):
-            self._refuse(number, _overloaded("this node has too many peer requests in progress"))
+            self._send_error(request_id, _overloaded("this node has too many peer requests in progress"))
             return
-        self._serving[number] = total_bytes
+        self._serving[request_id] = total_bytes
         self._served_bytes = busy_bytes
-        self._asks_in[number] = _Incoming(channel, head, total_bytes)
+        self._partial_requests[request_id] = _Incoming(channel, head, total_bytes)
 
-    def _sound_total(self, total_bytes: int) -> int:
+    def _checked_total(self, total_bytes: int) -> int:
         if total_bytes > self._settings.payload_bytes_max:
             raise _malformed(f"a payload of {total_bytes} bytes")
         return total_bytes
 
     # responding
 
-    def _answer(self, number: int, incoming: _Incoming) -> None:
+    def _dispatch(self, request_id: int, incoming: _Incoming) -> None:
         promise = self._serve(incoming.channel, incoming.head, incoming.payload())
         if not promise.done:
-            self._worked_on[number] = promise
-        promise.then(partial(self._answered, number, self._generation))
+            self._handling[request_id] = promise
+        promise.then(partial(self._on_handled, request_id, self._generation))
 
-    def _answered(self, number: int, generation: int, promise: Promise[Answer]) -> None:
-        if generation != self._generation or number not in self._serving:
+    def _on_handled(self, request_id: int, generation: int, promise: Promise[Response]) -> None:
+        if generation != self._generation or request_id not in self._serving:
             return
-        self._worked_on.pop(number, None)
+        self._handling.pop(request_id, None)
         if promise.error is not None:
-            self._refuse(number, promise.error)
+            self._send_error(request_id, promise.error)
             return
         try:
             head, payload = promise.result()
-            outgoing = _Outgoing([ANSWER, number, _encode_head(head)], MORE_ANSWER, payload)
+            outgoing = _Outgoing([ANSWER, request_id, _encode_head(head)], MORE_ANSWER, payload)
             self._check_size(outgoing.total_bytes)
         except (PlaitError, TypeError, ValueError) as error:
-            self._refuse(number, InternalError(f"the response cannot be sent: {error}"))
+            self._send_error(request_id, InternalError(f"the response cannot be sent: {error}"))
             return
-        self._served_bytes += outgoing.total_bytes - self._serving[number]
-        self._serving[number] = outgoing.total_bytes
+        self._served_bytes += outgoing.total_bytes - self._serving[request_id]
+        self._serving[request_id] = outgoing.total_bytes
         self._queue(outgoing)
 
-    def _refuse(self, number: int, error: Exception) -> None:
+    def _send_error(self, request_id: int, error: Exception) -> None:
         if not isinstance(error, PlaitError):
             error = InternalError("internal error on the remote node; its log has the details")
-        self._served_bytes -= self._serving.pop(number, 0)
+        self._served_bytes -= self._serving.pop(request_id, 0)
         details = {}
         try:
             encode_plain(error.details)
             details = error.details
         except (TypeError, ValueError):
             pass  # the message carries the same information
-        self._queue(_Outgoing([FAILED, number, error.code, error.message, details], FAILED, ()))
+        self._queue(_Outgoing([FAILED, request_id, error.code, error.message, details], FAILED, ()))
 
 
 def _encode_head(head: list[Any]) -> bytes:
@@ -412,9 +416,9 @@ def _encode_head(head: list[Any]) -> bytes:
         encoded = encode_plain(head)
     except TypeError as error:
         raise BadRequest(f"the header cannot be sent: {error}; nothing was done") from None
-    if len(encoded) > ASK_HEAD_BYTES_MAX:
+    if len(encoded) > HEADER_BYTES_MAX:
         raise BadRequest(
-            f"a header of {len(encoded)} bytes is over the limit of {ASK_HEAD_BYTES_MAX}; nothing was done"
+            f"a header of {len(encoded)} bytes is over the limit of {HEADER_BYTES_MAX}; nothing was done"
         )
     return encoded
 

@@ -22,7 +22,7 @@ from replication.peers.protocol import NUMBER_MAX
 from replication.raft import messages as raft
 from replication.raft.messages import Append, Message
 from replication.runtime.environment import Buffer
-from replication.storage.entry_batch import Encoded, Run, encoded, payload_bytes_of
+from replication.storage.entry_batch import EncodedEntries, EntryBatch, encode_entry_batch, payload_bytes_of
 from replication.storage.wal_format import ENTRY, RECORD_BYTES, decode_rows
 
 COPY_BYTES = 2_048
@@ -76,22 +76,22 @@ def encode_message(group: int, message: Message, parts: list[Buffer]) -> list[An
     return [tag, group, *read(message)]
 
 
-def decode_messages(words: Sequence[Any], raw: memoryview) -> list[Addressed]:
+def decode_messages(rows: Sequence[Any], raw: memoryview) -> list[Addressed]:
     """Decode a frame's messages. Raises BadRequest if any is malformed, which invalidates the whole frame."""
     batch: list[Addressed] = []
-    at = 0
-    for row in words:
+    offset = 0
+    for row in rows:
         tag = row[0] if type(row) is list and row else 0
         if type(tag) is not int or tag not in _SHAPES:
             raise _malformed("a message of a kind that this version does not know")
         if list(map(type, row)) != _SHAPES[tag] or min(row) < 0 or max(row) > NUMBER_MAX:
             raise _malformed(f"invalid {KINDS[tag - 1].__name__} fields")
         if tag == _APPEND:
-            batch.append(_decode_append(row, raw, at))
-            at += row[-1]
+            batch.append(_decode_append(row, raw, offset))
+            offset += row[-1]
         else:
             batch.append((row[1], _MAKE[tag](*row[2:])))
-    if at != len(raw):
+    if offset != len(raw):
         raise _malformed("message sizes that do not add up to the frame size")
     return batch
 
@@ -103,7 +103,7 @@ def _encode_append(group: int, message: Append, parts: list[Buffer]) -> list[Any
         if entries[-1].index != message.previous_index + count:
             raise ValueError("an append's entries must follow one another")
         try:
-            found = encoded(group, entries)
+            found = encode_entry_batch(group, entries)
         except struct.error as error:
             raise ValueError(f"entries after {message.previous_index} cannot be sent: {error}") from None
         parts.append(found.records)
@@ -113,15 +113,15 @@ def _encode_append(group: int, message: Append, parts: list[Buffer]) -> list[Any
     return [*head, message.previous_term, message.commit, message.sequence, count, size_bytes]
 
 
-def _decode_append(row: list[Any], raw: memoryview, at: int) -> Addressed:
+def _decode_append(row: list[Any], raw: memoryview, offset: int) -> Addressed:
     _, group, source, target, term, previous, previous_term, commit, sequence, count, size_bytes = row
-    if at + size_bytes > len(raw) or (not count and size_bytes):
+    if offset + size_bytes > len(raw) or (not count and size_bytes):
         raise _malformed("an append that is larger than its frame")
-    entries = decode_run(group, previous, count, raw[at : at + size_bytes]) if count else []
+    entries = decode_entries(group, previous, count, raw[offset : offset + size_bytes]) if count else []
     return group, Append(source, target, term, previous, previous_term, entries, commit, sequence)
 
 
-def decode_run(group: int, previous_index: int, count: int, raw: memoryview) -> Run:
+def decode_entries(group: int, previous_index: int, count: int, raw: memoryview) -> EntryBatch:
     """Decode `count` log records and their payloads, which must fill `raw` exactly. Raises BadRequest."""
     start = RECORD_BYTES * count
     if count <= 0 or start > len(raw):
@@ -139,8 +139,10 @@ def decode_run(group: int, previous_index: int, count: int, raw: memoryview) -> 
         raise _malformed("entry lengths that do not add up to the payload size")
     payloads = [data[begin:end] for begin, end in pairwise(ends)]
     entries = map(Entry, indexes, terms, kinds, marks, spans, payloads)
-    return Run(entries, Encoded(group, bytes(data[:start]), (memoryview(data)[start:],), len(data) - start))
+    return EntryBatch(
+        entries, EncodedEntries(group, bytes(data[:start]), (memoryview(data)[start:],), len(data) - start)
+    )
 
 
-def _malformed(what: str) -> BadRequest:
-    return BadRequest(f"a peer's frame cannot be read: it has {what}; the connection ends")
+def _malformed(problem: str) -> BadRequest:
+    return BadRequest(f"a peer's frame cannot be read: it has {problem}; the connection ends")

@@ -14,8 +14,8 @@ import trio
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader
-from replication.peers.auth import Proofs
-from replication.peers.protocol import Hearing, Refusal, Told, encode_word
+from replication.peers.auth import Authenticator
+from replication.peers.protocol import HandshakeReader, Refusal, RemoteRefusal, encode_handshake
 from replication.runtime.environment import Buffer, Clock
 
 _logger = structlog.get_logger("plait.peers")
@@ -33,13 +33,13 @@ HOLD_NS = 2_000_000
 """Time spent processing received frames before yielding to the event loop."""
 
 
-class End(Protocol):
+class FrameHandler(Protocol):
     """The link interface that a connection uses to exchange frames."""
 
     def next_frame(self, connection: Connection) -> Buffer | None:
         """Return the next frame to send, or None to make the writer wait for `notify`."""
 
-    def hear(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
+    def on_frame(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
         """Handle a received frame. Raises BadRequest to close the connection."""
 
 
@@ -57,7 +57,7 @@ class Connection:
     ) -> None:
         """`reader` may hold bytes received after the handshake. `first` is sent before any frame."""
         self.kind = kind
-        self.heard_ns = clock.monotonic_ns()
+        self.received_ns = clock.monotonic_ns()
         """When data was last received."""
         self.bytes_received = 0
         self.bytes_sent = 0
@@ -78,13 +78,13 @@ class Connection:
         """Stop reading and writing."""
         self._scope.cancel()
 
-    async def run(self, end: End) -> None:
+    async def run(self, handler: FrameHandler) -> None:
         """Read and write until the connection closes, stalls or sees a protocol error."""
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._write, end)
-                    await self._read(end)
+                    nursery.start_soon(self._write, handler)
+                    await self._read(handler)
                     nursery.cancel_scope.cancel()
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the peer disconnected; the link decides whether it is down
@@ -95,29 +95,29 @@ class Connection:
         finally:
             await trio.aclose_forcefully(self._stream)
 
-    async def _read(self, end: End) -> None:
+    async def _read(self, handler: FrameHandler) -> None:
         size_bytes = READ_BYTES_MIN
-        self._take(end)  # frames that arrived with the handshake
+        self._dispatch_buffered(handler)  # frames that arrived with the handshake
         while data := await self._stream.receive_some(size_bytes):
             size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)
-            self.heard_ns = began_ns = self._clock.monotonic_ns()
+            self.received_ns = began_ns = self._clock.monotonic_ns()
             self.bytes_received += len(data)
             self._reader.feed(data)
             for head, payload in self._reader.frames():
-                end.hear(self, head, payload)
+                handler.on_frame(self, head, payload)
                 if self._clock.monotonic_ns() - began_ns > HOLD_NS:
                     await trio.lowlevel.checkpoint()
                     began_ns = self._clock.monotonic_ns()
 
-    def _take(self, end: End) -> None:
+    def _dispatch_buffered(self, handler: FrameHandler) -> None:
         for head, payload in self._reader.frames():
-            end.hear(self, head, payload)
+            handler.on_frame(self, head, payload)
 
-    async def _write(self, end: End) -> None:
+    async def _write(self, handler: FrameHandler) -> None:
         if self._first:
             await self._send(memoryview(self._first))
         while True:
-            frame = end.next_frame(self)
+            frame = handler.next_frame(self)
             if frame is None:
                 self._wake = trio.Event()
                 await self._wake.wait()
@@ -137,42 +137,42 @@ class Connection:
             await trio.lowlevel.checkpoint()
 
 
-async def next_word(stream: trio.abc.Stream, hearing: Hearing) -> list[Any]:
+async def read_handshake(stream: trio.abc.Stream, reader: HandshakeReader) -> list[Any]:
     """Read the next handshake message. Raises Refusal, or trio.BrokenResourceError on disconnect."""
-    while (head := hearing.word()) is None:
+    while (head := reader.next_message()) is None:
         data = await stream.receive_some(HANDSHAKE_READ_BYTES)
         if not data:
             raise trio.BrokenResourceError("the peer disconnected during the handshake")
-        hearing.feed(data)
+        reader.feed(data)
     return head
 
 
-async def say_word(stream: trio.abc.Stream, proofs: Proofs, word: list[Any]) -> None:
+async def send_handshake(stream: trio.abc.Stream, auth: Authenticator, message: list[Any]) -> None:
     """Sign and send a handshake message. Raises trio.BrokenResourceError."""
-    await stream.send_all(encode_word(proofs.say(word)))
+    await stream.send_all(encode_handshake(auth.sign(message)))
 
 
-async def hear_word(
-    stream: trio.abc.Stream, hearing: Hearing, proofs: Proofs, read: Callable[[list[Any]], T]
+async def receive_handshake(
+    stream: trio.abc.Stream, reader: HandshakeReader, auth: Authenticator, read: Callable[[list[Any]], T]
 ) -> T:
     """Receive a handshake message, parse it with `read` and authenticate it.
 
     Raises Refusal (RemoteRefusal if the peer refused) or trio.BrokenResourceError.
     """
-    word = await next_word(stream, hearing)
+    message = await read_handshake(stream, reader)
     try:
-        found = read(word)
-    except Told as told:
-        told.believed = proofs.believes(word)
+        parsed = read(message)
+    except RemoteRefusal as refusal:
+        refusal.authenticated = auth.is_authentic(message)
         raise
-    proofs.hear(word)
-    return found
+    auth.verify(message)
+    return parsed
 
 
-async def say_no(stream: trio.abc.Stream, refusal: Refusal, proofs: Proofs) -> None:
+async def send_refusal(stream: trio.abc.Stream, refusal: Refusal, auth: Authenticator) -> None:
     """Send a refusal and drain the stream until the peer closes it, so that the refusal is not lost."""
     try:
-        await say_word(stream, proofs, refusal.word())
+        await send_handshake(stream, auth, refusal.to_header())
         if isinstance(stream, trio.abc.HalfCloseableStream):
             await stream.send_eof()
         while await stream.receive_some(HANDSHAKE_READ_BYTES):

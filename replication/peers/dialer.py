@@ -16,18 +16,18 @@ from typing import Protocol
 import structlog
 import trio
 
-from replication.peers.auth import DIALLER, Proofs
-from replication.peers.connection import Connection, hear_word, say_no, say_word, was_refused
-from replication.peers.incarnations import Life
+from replication.peers.auth import DIALER, Authenticator
+from replication.peers.connection import Connection, receive_handshake, send_handshake, send_refusal, was_refused
+from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import (
-    Hearing,
+    HandshakeReader,
     Hello,
     Identity,
     Refusal,
-    Told,
-    confirm_word,
-    encode_word,
-    judge_welcome,
+    RemoteRefusal,
+    check_welcome,
+    confirm_header,
+    encode_handshake,
     read_welcome,
 )
 from replication.peers.settings import PeerSettings
@@ -47,10 +47,10 @@ class Link(Protocol):
 
     node: int
 
-    def has(self, kind: str) -> bool:
+    def has_connection(self, kind: str) -> bool:
         """Return whether a connection of this kind exists."""
 
-    def adopt(self, connection: Connection, who: Identity, process: int) -> None:
+    def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
         """Make this the active connection of its kind. Raises Refusal."""
 
     async def run(self, connection: Connection) -> None:
@@ -60,7 +60,7 @@ class Link(Protocol):
         """Handle "connection refused" from the peer's address."""
 
 
-class House(Protocol):
+class DialerOwner(Protocol):
     """The part of `Peers` that a dialer uses."""
 
     environment: Environment
@@ -68,109 +68,111 @@ class House(Protocol):
     process: int
     settings: PeerSettings
 
-    def proofs(self, role: str) -> Proofs:
+    def authenticator(self, role: str) -> Authenticator:
         """Create an authenticator for one handshake in the given role."""
 
-    def seen(self, node: int) -> Life:
+    def last_incarnation(self, node: int) -> Incarnation:
         """Return the last known incarnation of a node."""
 
-    async def meet(self, who: Identity) -> None:
+    async def persist_incarnation(self, identity: Identity) -> None:
         """Persist a peer's incarnation before its connection is used. Raises Refusal."""
 
-    def is_welcome(self, node: int, kind: str) -> bool:
+    def awaits_confirm(self, node: int, kind: str) -> bool:
         """Return whether an incoming connection of this node and kind awaits its CONFIRM."""
 
-    def refused(self, node: int, refusal: Refusal) -> None:
+    def on_refusal(self, node: int, refusal: Refusal) -> None:
         """Record a handshake that either side refused."""
 
 
-class Dialler:
+class Dialer:
     """Maintains one kind of connection to one node."""
 
-    def __init__(self, link: Link, kind: str, house: House) -> None:
+    def __init__(self, link: Link, kind: str, owner: DialerOwner) -> None:
         self._link = link
         self._kind = kind
-        self._house = house
-        self._settings = house.settings
+        self._owner = owner
+        self._settings = owner.settings
         self._address: tuple[str, int] | None = None
         self._failures = 0  # consecutive
-        self._hello_out = False
+        self._hello_in_flight = False
         self._wanted = trio.Event()
-        self._life = trio.CancelScope()
-        self._pausing = trio.CancelScope()
+        self._scope = trio.CancelScope()
+        self._backoff_scope = trio.CancelScope()
         self._attempt = trio.CancelScope()
 
-    def begin(self, address: tuple[str, int]) -> None:
+    def start(self, address: tuple[str, int]) -> None:
         """Set the address to dial and reset the backoff."""
         first, self._address = self._address is None, address
         self._failures = 0
-        self._pausing.cancel()
+        self._backoff_scope.cancel()
         self.wake()
         if first:
-            self._house.environment.tasks.spawn(f"peer {self._link.node} {self._kind}", self._keep)
+            self._owner.environment.tasks.spawn(f"peer {self._link.node} {self._kind}", self._run)
 
     def stop(self) -> None:
-        self._life.cancel()
+        self._scope.cancel()
 
     def wake(self) -> None:
         """Recheck whether a connection is needed."""
         self._wanted.set()
 
-    def ended(self, lasted: bool) -> None:
+    def on_closed(self, lasted: bool) -> None:
         """Update the backoff after a connection closed. A short-lived connection counts as a failure."""
         self._failures = 0 if lasted else self._failures + 1
 
     # incoming connections
 
-    def may_greet(self) -> None:
+    def resolve_crossed_dial(self) -> None:
         """Resolve a simultaneous dial: raise Refusal if this node's attempt wins, otherwise cancel the attempt."""
-        if not self._hello_out:
+        if not self._hello_in_flight:
             return
-        if self._house.identity.node_id < self._link.node:
+        if self._owner.identity.node_id < self._link.node:
             raise Refusal(CROSSED, "both nodes dialed at once; the connection from the lower node id is kept")
         self._attempt.cancel()
 
     # outgoing connections
 
-    async def _keep(self) -> None:
-        with self._life:
+    async def _run(self) -> None:
+        with self._scope:
             while True:
                 while not self._needed():
                     self._wanted = trio.Event()
                     await self._wanted.wait()
-                await self._pause()
+                await self._back_off()
                 if self._needed():
                     await self._dial()
 
     def _needed(self) -> bool:
-        return not self._link.has(self._kind) and not self._house.is_welcome(self._link.node, self._kind)
+        return not self._link.has_connection(self._kind) and not self._owner.awaits_confirm(
+            self._link.node, self._kind
+        )
 
-    async def _pause(self) -> None:
+    async def _back_off(self) -> None:
         settings = self._settings
-        most_ms = min(settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX), settings.backoff_max_ms)
-        least_ms = most_ms / 2 if self._failures else 0
-        clock, random = self._house.environment.clock, self._house.environment.random
-        with trio.CancelScope() as self._pausing:
-            await clock.sleep_until(clock.monotonic_ns() + round(random.uniform(least_ms, most_ms) * NS_PER_MS))
+        max_ms = min(settings.backoff_min_ms << min(self._failures, DOUBLINGS_MAX), settings.backoff_max_ms)
+        min_ms = max_ms / 2 if self._failures else 0
+        clock, random = self._owner.environment.clock, self._owner.environment.random
+        with trio.CancelScope() as self._backoff_scope:
+            await clock.sleep_until(clock.monotonic_ns() + round(random.uniform(min_ms, max_ms) * NS_PER_MS))
 
     async def _dial(self) -> None:
         connection: Connection | None = None
         with trio.CancelScope() as self._attempt:
             try:
-                connection = await self._try()
+                connection = await self._establish()
             finally:
-                self._hello_out = False
+                self._hello_in_flight = False
         if connection is not None:
             await self._link.run(connection)
 
-    async def _try(self) -> Connection | None:
+    async def _establish(self) -> Connection | None:
         stream = await self._connect()
         if stream is None:
             return None
         connection: Connection | None = None
         try:
             with trio.fail_after(self._settings.handshake_ms / 1_000):
-                connection = await self._introduce(stream)
+                connection = await self._handshake(stream)
         except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             self._failures += 1
         finally:
@@ -182,7 +184,7 @@ class Dialler:
         assert self._address is not None, "the address must be set before dialing"
         try:
             with trio.fail_after(self._settings.connect_ms / 1_000):
-                return await self._house.environment.network.connect(*self._address)
+                return await self._owner.environment.network.connect(*self._address)
         except OSError as error:
             self._failures += 1
             if was_refused(error):
@@ -191,32 +193,32 @@ class Dialler:
             self._failures += 1
         return None
 
-    async def _introduce(self, stream: trio.abc.Stream) -> Connection | None:
+    async def _handshake(self, stream: trio.abc.Stream) -> Connection | None:
         """Run the handshake and return the adopted connection, or None if refused or no longer needed."""
         if not self._needed():  # the peer connected first
             return None
-        house, node = self._house, self._link.node
-        self._hello_out = True
-        hearing, proofs = Hearing(), house.proofs(DIALLER)
+        owner, node = self._owner, self._link.node
+        self._hello_in_flight = True
+        reader, auth = HandshakeReader(), owner.authenticator(DIALER)
         try:
-            hello = Hello(house.identity, house.process, self._kind, node)
-            await say_word(stream, proofs, hello.word())
-            welcome = await hear_word(stream, hearing, proofs, read_welcome)
-            judge_welcome(welcome, house.identity, node, house.seen(node))
-            await house.meet(welcome.identity)
-            if self._attempt.cancel_called or self._link.has(self._kind):  # the peer connected first
+            hello = Hello(owner.identity, owner.process, self._kind, node)
+            await send_handshake(stream, auth, hello.to_header())
+            welcome = await receive_handshake(stream, reader, auth, read_welcome)
+            check_welcome(welcome, owner.identity, node, owner.last_incarnation(node))
+            await owner.persist_incarnation(welcome.identity)
+            if self._attempt.cancel_called or self._link.has_connection(self._kind):  # the peer connected first
                 return None
-            connection = self._connection(stream, hearing, encode_word(proofs.say(confirm_word())))
+            connection = self._connection(stream, reader, encode_handshake(auth.sign(confirm_header())))
             self._link.adopt(connection, welcome.identity, welcome.process)
             return connection
         except Refusal as refusal:
             if refusal.code != CROSSED:
                 self._failures += 1
-                house.refused(node, refusal)
-            if not isinstance(refusal, Told):
-                await say_no(stream, refusal, proofs)
+                owner.on_refusal(node, refusal)
+            if not isinstance(refusal, RemoteRefusal):
+                await send_refusal(stream, refusal, auth)
             return None
 
-    def _connection(self, stream: trio.abc.Stream, hearing: Hearing, confirm: bytes) -> Connection:
-        clock, stall_ms = self._house.environment.clock, self._settings.stall_ms
-        return Connection(self._kind, stream, hearing.reader, clock, stall_ms, confirm)
+    def _connection(self, stream: trio.abc.Stream, reader: HandshakeReader, confirm: bytes) -> Connection:
+        clock, stall_ms = self._owner.environment.clock, self._settings.stall_ms
+        return Connection(self._kind, stream, reader.reader, clock, stall_ms, confirm)

@@ -33,32 +33,32 @@ def _finalise(z: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Beat:
+class NodeHeartbeat:
     """The heartbeat that a node sends to each peer every `beat_ms`."""
 
     sequence: int
     """Consecutive number, starting at 1 on each connection."""
-    whole: bool
+    full: bool
     """If set, buckets missing from `quiesced` are empty. Otherwise they are unchanged."""
-    again: bool
+    needs_full: bool
     """Whether the sender missed a heartbeat and needs a full one."""
     wake: list[int]
     """Mismatched buckets in which the receiver must wake the groups it leads."""
-    slept: list[int]
+    quiesced: list[int]
     """Flattened (bucket, count, digest) triples for the quiesced groups that the sender leads."""
 
-    def words(self) -> list[Any]:
+    def to_fields(self) -> list[Any]:
         """Encode for a control frame."""
-        return [self.sequence, self.whole, self.again, self.wake, self.slept]
+        return [self.sequence, self.full, self.needs_full, self.wake, self.quiesced]
 
 
-def read_beat(words: Any) -> Beat:
+def read_heartbeat(fields: Any) -> NodeHeartbeat:
     """Decode a heartbeat from a control frame. Raises BadRequest."""
-    match words:
-        case [int(sequence), bool(whole), bool(again), [*wake], [*slept]]:
-            sound = _numbers([sequence, *wake, *slept]) and len(slept) % 3 == 0
-            if sound and all(bucket < BUCKETS for bucket in [*wake, *slept[::3]]):
-                return Beat(sequence, whole, again, wake, slept)
+    match fields:
+        case [int(sequence), bool(full), bool(needs_full), [*wake], [*quiesced]]:
+            valid = _numbers([sequence, *wake, *quiesced]) and len(quiesced) % 3 == 0
+            if valid and all(bucket < BUCKETS for bucket in [*wake, *quiesced[::3]]):
+                return NodeHeartbeat(sequence, full, needs_full, wake, quiesced)
     raise BadRequest("a peer's heartbeat cannot be read; the connection ends")
 
 
@@ -66,7 +66,7 @@ def _numbers(found: list[Any]) -> bool:
     return all(type(number) is int and 0 <= number <= _MASK for number in found)
 
 
-class Sleepers:
+class QuiescedGroups:
     """A set of quiesced groups, with a count and digest per bucket."""
 
     __slots__ = ("changes", "counts", "digests", "terms")
@@ -89,84 +89,88 @@ class Sleepers:
         if term is not None:
             self._count(group, -1, -mix(group, term))
 
-    def of(self, buckets: Collection[int]) -> list[int]:
+    def in_buckets(self, buckets: Collection[int]) -> list[int]:
         """Return the sorted ids of the groups in these buckets."""
         return sorted(group for group in self.terms if group % BUCKETS in buckets)
 
-    def _count(self, group: int, one: int, mixed: int) -> None:
+    def _count(self, group: int, delta: int, mixed: int) -> None:
         self.changes += 1
         bucket = group % BUCKETS
-        self.counts[bucket] += one
+        self.counts[bucket] += delta
         self.digests[bucket] = (self.digests[bucket] + mixed) & _MASK
 
 
-class Rounds:
+class HeartbeatState:
     """Heartbeat state for both directions of one connection."""
 
-    def __init__(self, led: Sleepers, followed: Sleepers, mismatch_beats: int) -> None:
+    def __init__(self, led: QuiescedGroups, followed: QuiescedGroups, mismatch_beats: int) -> None:
         self._led = led
         """Quiesced groups that this node leads and the peer follows."""
         self._followed = followed
         """Quiesced groups that the peer leads and this node follows."""
         self._mismatch_beats = mismatch_beats
         self._sequence = 0
-        self._heard = 0  # highest sequence received
-        self._again = False  # a heartbeat was missed; skip comparisons until a full one arrives
-        self._whole_next = True
-        self._said = [(0, 0)] * BUCKETS
+        self._received_sequence = 0  # highest sequence received
+        self._needs_full = False  # a heartbeat was missed; skip comparisons until a full one arrives
+        self._send_full = True
+        self._sent = [(0, 0)] * BUCKETS
         self._theirs = [(0, 0)] * BUCKETS
         self._mine = [(0, 0)] * BUCKETS  # as of the last comparison
         self._differed = [0] * BUCKETS  # consecutive mismatches with neither side changing
         self._led_changes = self._followed_changes = -1  # as of the last full scan
-        self._ask_to_wake: list[int] = []
+        self._wake_buckets: list[int] = []
 
-    def speak(self) -> Beat:
+    def next_heartbeat(self) -> NodeHeartbeat:
         """Build the next heartbeat to send."""
         self._sequence += 1
-        whole, self._whole_next = self._whole_next, False
-        if whole:
-            self._said = [(0, 0)] * BUCKETS
-        slept = self._news() if whole or self._led_changes != self._led.changes else []
-        wake, self._ask_to_wake = self._ask_to_wake, []
-        return Beat(self._sequence, whole, self._again, wake, slept)
+        full, self._send_full = self._send_full, False
+        if full:
+            self._sent = [(0, 0)] * BUCKETS
+        quiesced = self._changed_buckets() if full or self._led_changes != self._led.changes else []
+        wake, self._wake_buckets = self._wake_buckets, []
+        return NodeHeartbeat(self._sequence, full, self._needs_full, wake, quiesced)
 
-    def _news(self) -> list[int]:
+    def _changed_buckets(self) -> list[int]:
         self._led_changes = self._led.changes
-        slept: list[int] = []
+        quiesced: list[int] = []
         for bucket, now in enumerate(zip(self._led.counts, self._led.digests, strict=True)):
-            if now != self._said[bucket]:
-                self._said[bucket] = now
-                slept += (bucket, *now)
-        return slept
+            if now != self._sent[bucket]:
+                self._sent[bucket] = now
+                quiesced += (bucket, *now)
+        return quiesced
 
-    def hear(self, beat: Beat) -> list[int]:
+    def receive(self, heartbeat: NodeHeartbeat) -> list[int]:
         """Process a heartbeat and return the groups to wake. Duplicate and stale heartbeats are ignored."""
-        if beat.sequence <= self._heard:
+        if heartbeat.sequence <= self._received_sequence:
             return []
-        self._again = not beat.whole and (self._again or beat.sequence != self._heard + 1)
-        self._heard = beat.sequence
-        self._whole_next |= beat.again
-        woken = self._led.of(dict.fromkeys(beat.wake)) if beat.wake else []
-        return woken if self._again else woken + self._learn(beat)
+        self._needs_full = not heartbeat.full and (
+            self._needs_full or heartbeat.sequence != self._received_sequence + 1
+        )
+        self._received_sequence = heartbeat.sequence
+        self._send_full |= heartbeat.needs_full
+        woken = self._led.in_buckets(dict.fromkeys(heartbeat.wake)) if heartbeat.wake else []
+        return woken if self._needs_full else woken + self._reconcile(heartbeat)
 
-    def _learn(self, beat: Beat) -> list[int]:
+    def _reconcile(self, heartbeat: NodeHeartbeat) -> list[int]:
         """Update the peer's digests and return the locally followed groups in mismatched buckets."""
-        still = not beat.whole and not beat.slept and self._followed_changes == self._followed.changes
-        if still and self._mine == self._theirs:
+        unchanged = (
+            not heartbeat.full and not heartbeat.quiesced and self._followed_changes == self._followed.changes
+        )
+        if unchanged and self._mine == self._theirs:
             return []
         self._followed_changes = self._followed.changes
-        theirs = [(0, 0)] * BUCKETS if beat.whole else self._theirs.copy()
-        for at in range(0, len(beat.slept), 3):
-            bucket, count, digest = beat.slept[at : at + 3]
+        theirs = [(0, 0)] * BUCKETS if heartbeat.full else self._theirs.copy()
+        for at in range(0, len(heartbeat.quiesced), 3):
+            bucket, count, digest = heartbeat.quiesced[at : at + 3]
             theirs[bucket] = (count, digest)
         before, self._theirs = self._theirs, theirs
-        lost = self._compare(before)
-        self._ask_to_wake += lost
-        return self._followed.of(dict.fromkeys(lost)) if lost else []
+        mismatched = self._compare(before)
+        self._wake_buckets += mismatched
+        return self._followed.in_buckets(dict.fromkeys(mismatched)) if mismatched else []
 
     def _compare(self, before: list[tuple[int, int]]) -> list[int]:
         """Return the buckets that have differed for `mismatch_beats` heartbeats without changing."""
-        lost = []
+        mismatched = []
         for bucket, mine in enumerate(zip(self._followed.counts, self._followed.digests, strict=True)):
             moved = mine != self._mine[bucket] or before[bucket] != self._theirs[bucket]
             self._mine[bucket] = mine
@@ -176,5 +180,5 @@ class Rounds:
                 self._differed[bucket] += 1
             if self._differed[bucket] >= self._mismatch_beats:
                 self._differed[bucket] = 0
-                lost.append(bucket)
-        return lost
+                mismatched.append(bucket)
+        return mismatched

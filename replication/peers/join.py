@@ -17,18 +17,18 @@ from typing import Any
 
 import trio
 
-from replication.peers.auth import Proofs
-from replication.peers.connection import hear_word, say_word
+from replication.peers.auth import Authenticator
+from replication.peers.connection import receive_handshake, send_handshake
 from replication.peers.protocol import (
     CLUSTER_ID_LENGTH_MAX,
     NUMBER_MAX,
     REFUSED,
     VERSION_MAX,
     VERSION_MIN,
-    Hearing,
+    HandshakeReader,
     Refusal,
-    Told,
-    confirm_word,
+    RemoteRefusal,
+    confirm_header,
 )
 
 MAGIC = "plait join"
@@ -63,7 +63,7 @@ class Join:
     max_version: int = VERSION_MAX
     extras: dict[str, Any] = field(default_factory=dict)
 
-    def word(self) -> list[Any]:
+    def to_header(self) -> list[Any]:
         """Encode as a frame header."""
         head: list[Any] = [JOIN, MAGIC, self.min_version, self.max_version, self.disk, self.name, self.peer]
         return [*head, self.native, self.rack, self.features, self.cluster, self.node, self.extras]
@@ -82,13 +82,13 @@ class Joined:
     """Peer address (host:port) by node id."""
     extras: dict[str, Any] = field(default_factory=dict)
 
-    def word(self) -> list[Any]:
+    def to_header(self) -> list[Any]:
         """Encode as a frame header."""
         nodes = [[node, address] for node, address in sorted(self.addresses.items())]
         return [JOINED, self.version, self.cluster, self.node, nodes, self.extras]
 
 
-def challenge_word() -> list[Any]:
+def challenge_header() -> list[Any]:
     """Return the frame header of a CHALLENGE."""
     return [CHALLENGE, {}]
 
@@ -101,12 +101,15 @@ def is_join(head: list[Any]) -> bool:
 def read_join(head: list[Any]) -> Join:
     """Parse a JOIN. Raises Refusal."""
     match head[2:]:
-        case [int(least), int(most), *_] if least > VERSION_MAX or most < VERSION_MIN:
+        case [int(min_version), int(max_version), *_] if min_version > VERSION_MAX or max_version < VERSION_MIN:
             mine = f"{VERSION_MIN} to {VERSION_MAX}"
-            raise Refusal("version", f"you speak versions {least} to {most} of the peer protocol, I speak {mine}")
+            raise Refusal(
+                "version",
+                f"you speak versions {min_version} to {max_version} of the peer protocol, I speak {mine}",
+            )
         case [
-            int(least),
-            int(most),
+            int(min_version),
+            int(max_version),
             int(disk),
             str(name),
             str(peer),
@@ -117,17 +120,19 @@ def read_join(head: list[Any]) -> Join:
             int(node),
             dict(extras),
         ]:
-            texts, numbers = (name, peer, native, rack, cluster), (least, most, disk, features, node)
-            if _sound(numbers) and max(map(len, texts)) <= TEXT_CHARACTERS_MAX:
-                return Join(disk, name, peer, native, rack, features, cluster, node, least, most, extras)
+            texts, numbers = (name, peer, native, rack, cluster), (min_version, max_version, disk, features, node)
+            if _in_range(numbers) and max(map(len, texts)) <= TEXT_CHARACTERS_MAX:
+                return Join(
+                    disk, name, peer, native, rack, features, cluster, node, min_version, max_version, extras
+                )
     raise Refusal("malformed", "malformed JOIN message; the connection ends")
 
 
 def read_challenge(head: list[Any]) -> dict[str, Any]:
     """Parse a CHALLENGE and return its extras. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
-        case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
-            raise Told(code, sentence)
+        case [int(kind), str(code), str(message), *_] if kind == REFUSED:
+            raise RemoteRefusal(code, message)
         case [int(kind), dict(extras)] if kind == CHALLENGE:
             return extras
     raise Refusal(
@@ -139,12 +144,12 @@ def read_challenge(head: list[Any]) -> dict[str, Any]:
 def read_joined(head: list[Any]) -> Joined:
     """Parse a JOINED. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
-        case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
-            raise Told(code, sentence)
+        case [int(kind), str(code), str(message), *_] if kind == REFUSED:
+            raise RemoteRefusal(code, message)
         case [int(kind), int(version), str(cluster), int(node), [*nodes], dict(extras)] if kind == JOINED:
             addresses = _addresses(nodes)
             named = 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
-            if named and addresses is not None and _sound((version, node)) and node:
+            if named and addresses is not None and _in_range((version, node)) and node:
                 return Joined(version, cluster, node, addresses, extras)
     raise Refusal("malformed", "expected a valid JOINED message; the connection ends")
 
@@ -153,21 +158,21 @@ def _addresses(nodes: list[Any]) -> dict[int, str] | None:
     found: dict[int, str] = {}
     for each in nodes[: NODES_MAX + 1]:
         match each:
-            case [int(node), str(address)] if _sound((node,)) and len(address) <= TEXT_CHARACTERS_MAX:
+            case [int(node), str(address)] if _in_range((node,)) and len(address) <= TEXT_CHARACTERS_MAX:
                 found[node] = address
             case _:
                 return None
     return found if len(nodes) <= NODES_MAX else None
 
 
-def _sound(numbers: tuple[int, ...]) -> bool:
+def _in_range(numbers: tuple[int, ...]) -> bool:
     return all(type(number) is int and 0 <= number <= NUMBER_MAX for number in numbers)
 
 
-async def ask(stream: trio.abc.Stream, join: Join, proofs: Proofs) -> Joined:
+async def request_join(stream: trio.abc.Stream, join: Join, auth: Authenticator) -> Joined:
     """Run the join handshake on a new, single-use connection. Raises Refusal or a stream error."""
-    hearing = Hearing()
-    await say_word(stream, proofs, join.word())
-    await hear_word(stream, hearing, proofs, read_challenge)
-    await say_word(stream, proofs, confirm_word())
-    return await hear_word(stream, hearing, proofs, read_joined)
+    reader = HandshakeReader()
+    await send_handshake(stream, auth, join.to_header())
+    await receive_handshake(stream, reader, auth, read_challenge)
+    await send_handshake(stream, auth, confirm_header())
+    return await receive_handshake(stream, reader, auth, read_joined)

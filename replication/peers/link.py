@@ -17,27 +17,27 @@ from typing import Any, Protocol
 import structlog
 
 from plait.wire.errors import BadRequest, Unavailable
-from replication.peers.channels import Answer, Channels, Heard
+from replication.peers.channels import Channels, ReceivedResponse, Response
 from replication.peers.codec import decode_messages, encode_message
 from replication.peers.connection import Connection
 from replication.peers.counters import Counters
-from replication.peers.dialer import Dialler, House
-from replication.peers.heartbeats import Rounds, Sleepers, read_beat
-from replication.peers.incarnations import Life
+from replication.peers.dialer import Dialer, DialerOwner
+from replication.peers.heartbeats import HeartbeatState, QuiescedGroups, read_heartbeat
+from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import (
     BULK,
-    BULK_WORDS,
+    BULK_FRAME,
     CONTROL,
-    CONTROL_WORDS,
-    FORGOTTEN,
+    CONTROL_FRAME,
     KINDS,
+    NODE_REMOVED,
     Identity,
     Refusal,
-    judge_life,
+    check_incarnation,
     seal,
     unseal,
 )
-from replication.peers.send_queue import Outbox
+from replication.peers.send_queue import SendQueue
 from replication.raft.messages import Append, Message
 from replication.runtime.actor import Actor, Host, Promise, rejected
 from replication.runtime.environment import Buffer
@@ -45,16 +45,16 @@ from replication.runtime.environment import Buffer
 _logger = structlog.get_logger("plait.peers")
 
 NS_PER_MS = 1_000_000
-REMEMBER_BEATS = 10
+RECENT_SENDER_HEARTBEATS = 10
 """Minimum heartbeats after sending an append during which a group is notified of a broken connection."""
 
 
-class Household(House, Protocol):
+class LinkOwner(DialerOwner, Protocol):
     """The part of `Peers` that a link and its dialers use."""
 
     counters: Counters
 
-    def saw(self, node: int, life: Life) -> None:
+    def on_connected(self, node: int, incarnation: Incarnation) -> None:
         """Record that this incarnation of the node has connected."""
 
     def node_changed(self, node: int, up: bool) -> None:
@@ -69,60 +69,67 @@ class Household(House, Protocol):
     def wake(self, groups: Sequence[int]) -> None:
         """Wake these quiesced groups."""
 
-    def answer(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def handle_request(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         """Dispatch an incoming request to its channel's handler."""
 
 
 class PeerLink(Actor):
     """Actor that owns all communication with one peer."""
 
-    def __init__(self, host: Host, node: int, household: Household, led: Sleepers, followed: Sleepers) -> None:
+    def __init__(
+        self, host: Host, node: int, owner: LinkOwner, led: QuiescedGroups, followed: QuiescedGroups
+    ) -> None:
         super().__init__(host, f"peer/{node}")
         self.node = node
         self.up = False
         self.address: tuple[str, int] | None = None
         self.connections: dict[str, Connection | None] = dict.fromkeys(KINDS)
-        self._household = household
-        self._settings = household.settings
-        self._clock = household.environment.clock
-        self._sleepers = led, followed
-        self._rounds = Rounds(led, followed, self._settings.mismatch_beats)
-        self._outbox = Outbox(self._settings)
+        self._owner = owner
+        self._settings = owner.settings
+        self._clock = owner.environment.clock
+        self._quiesced = led, followed
+        self._heartbeats = HeartbeatState(led, followed, self._settings.mismatch_beats)
+        self._send_queue = SendQueue(self._settings)
         self._channels = Channels(node, self._settings, self._serve)
-        self.diallers = {kind: Dialler(self, kind, household) for kind in KINDS}
+        self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
-        self._came: tuple[Life, int] | None = None  # (incarnation, process) that last connected
+        self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
         self._beat_due_ns = 0
         self._bulk_beat_due_ns = 0
         self._beats_to_send = dict.fromkeys(KINDS, False)
         self._tick_ns = 0  # when the current alarm is due
         self._unreachable: dict[int, None] = {}
-        self._spoke: tuple[dict[int, None], dict[int, None]] = ({}, {})  # append senders: this period, the last
-        self._beats_until_turn = REMEMBER_BEATS
+        self._recent_senders: tuple[dict[int, None], dict[int, None]] = (
+            {},
+            {},
+        )  # append senders: this period, the last
+        self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
 
     # sending
 
     def send(self, group: int, message: Message) -> None:
         """Queue a Raft message without blocking. It is dropped if the peer is down or the queue is full."""
         if not self.up:
-            self._household.counters.dropped_down += 1
-        elif self._outbox.post(group, message):
+            self._owner.counters.dropped_down += 1
+        elif self._send_queue.post(group, message):
             connection = self.connections[CONTROL]
             if connection is not None:
                 connection.notify()
         else:
-            self._household.counters.dropped_full += 1
+            self._owner.counters.dropped_full += 1
             if not self._unreachable:
                 self.post(None)
             self._unreachable[group] = None
 
-    def ask(self, channel: str, head: list[Any], payload: Sequence[Buffer], timeout_ms: int) -> Promise[Heard]:
+    def call(
+        self, channel: str, head: list[Any], payload: Sequence[Buffer], timeout_ms: int
+    ) -> Promise[ReceivedResponse]:
         """Send a request on the bulk connection. See `Peers.call` for the errors."""
         connection = self.connections[BULK]
         if connection is None:
             return rejected(Unavailable(f"node {self.node} is not connected; nothing was done; try again"))
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * NS_PER_MS
-        promise = self._channels.ask(channel, head, payload, deadline_ns)
+        promise = self._channels.call(channel, head, payload, deadline_ns)
         if not promise.done:
             connection.notify()
             promise.when_abandoned(self._notify_bulk)
@@ -138,30 +145,30 @@ class PeerLink(Actor):
 
     # connections
 
-    def has(self, kind: str) -> bool:
+    def has_connection(self, kind: str) -> bool:
         return self.connections[kind] is not None
 
-    def adopt(self, connection: Connection, who: Identity, process: int) -> None:
+    def adopt(self, connection: Connection, identity: Identity, process: int) -> None:
         """Make this the active connection of its kind. Raises Refusal for a removed node or stale incarnation."""
         if self.stopped:
-            raise Refusal(FORGOTTEN, f"node {self.node} was removed from this cluster")
-        judge_life(who, self._household.seen(self.node))
-        if self._came is not None and self._came != (who.life, process):
-            self.go_down("restarted")
-        self._came = who.life, process
-        self._household.saw(self.node, who.life)
+            raise Refusal(NODE_REMOVED, f"node {self.node} was removed from this cluster")
+        check_incarnation(identity, self._owner.last_incarnation(self.node))
+        if self._peer_process is not None and self._peer_process != (identity.incarnation, process):
+            self.mark_down("restarted")
+        self._peer_process = identity.incarnation, process
+        self._owner.on_connected(self.node, identity.incarnation)
         kind = connection.kind
         self._drop(kind)
         self.connections[kind] = connection
-        connection.heard_ns = now_ns = self._clock.monotonic_ns()
-        self._household.counters.connections_made += 1
+        connection.received_ns = now_ns = self._clock.monotonic_ns()
+        self._owner.counters.connections_made += 1
         if kind == CONTROL:
-            self._rounds = Rounds(*self._sleepers, self._settings.mismatch_beats)
+            self._heartbeats = HeartbeatState(*self._quiesced, self._settings.mismatch_beats)
             self._beat_due_ns = now_ns
             if not self.up:
                 self.up = True
-                _logger.info("node is up", node=self.node, life=who.life.number)
-                self._household.node_changed(self.node, True)
+                _logger.info("node is up", node=self.node, life=identity.incarnation.number)
+                self._owner.node_changed(self.node, True)
         else:
             self._bulk_beat_due_ns = now_ns
         self._set_alarm()
@@ -171,14 +178,14 @@ class PeerLink(Actor):
         began_ns = self._clock.monotonic_ns()
         await connection.run(self)
         lasted = self._clock.monotonic_ns() - began_ns >= self._settings.silence_ms * NS_PER_MS
-        self.diallers[connection.kind].ended(lasted)
+        self.dialers[connection.kind].on_closed(lasted)
         if self.connections[connection.kind] is connection:
             self._drop(connection.kind)
 
     def bytes_now(self) -> tuple[int, int]:
         """Return the bytes (sent, received) on the open connections."""
-        standing = [connection for connection in self.connections.values() if connection is not None]
-        return sum(each.bytes_sent for each in standing), sum(each.bytes_received for each in standing)
+        active = [connection for connection in self.connections.values() if connection is not None]
+        return sum(each.bytes_sent for each in active), sum(each.bytes_received for each in active)
 
     def _drop(self, kind: str) -> None:
         """Close the connection of this kind and report that its in-flight messages may be lost."""
@@ -186,7 +193,7 @@ class PeerLink(Actor):
         if connection is None:
             return
         self.connections[kind] = None
-        counters = self._household.counters
+        counters = self._owner.counters
         counters.connections_lost += 1
         counters.bytes_sent += connection.bytes_sent
         counters.bytes_received += connection.bytes_received
@@ -194,23 +201,23 @@ class PeerLink(Actor):
         if kind == BULK:
             self._channels.reset()
         else:
-            self._heard_ns = connection.heard_ns
-            self._report_spoken()
-        self.diallers[kind].wake()
+            self._heard_ns = connection.received_ns
+            self._notify_recent_senders()
+        self.dialers[kind].wake()
 
-    def _report_spoken(self) -> None:
-        now, before = self._spoke
-        self._spoke = {}, {}
+    def _notify_recent_senders(self) -> None:
+        now, before = self._recent_senders
+        self._recent_senders = {}, {}
         groups = sorted(before | now)
         if groups:
-            self._household.unreachable(self.node, groups)
+            self._owner.unreachable(self.node, groups)
 
-    def go_down(self, reason: str) -> None:
+    def mark_down(self, reason: str) -> None:
         """Mark the peer as down, close its connections, drop its queued messages and notify the groups."""
         was_up, self.up = self.up, False
-        self._outbox.clear()
+        self._send_queue.clear()
         self._unreachable.clear()
-        self._spoke = {}, {}
+        self._recent_senders = {}, {}
         for kind in KINDS:
             self._drop(kind)
         if was_up:
@@ -218,7 +225,7 @@ class PeerLink(Actor):
                 _logger.info("link is ended", node=self.node)
             else:
                 _logger.warning("node is down", node=self.node, reason=reason)
-            self._household.node_changed(self.node, False)
+            self._owner.node_changed(self.node, False)
 
     # connection.FrameHandler
 
@@ -226,65 +233,65 @@ class PeerLink(Actor):
         kind = connection.kind
         if self.connections[kind] is not connection:
             return None
-        beat, self._beats_to_send[kind] = self._beats_to_send[kind], False
+        heartbeat, self._beats_to_send[kind] = self._beats_to_send[kind], False
         if kind == CONTROL:
-            return self._control_frame(beat)
+            return self._control_frame(heartbeat)
         found = self._channels.take()
         if found is None:
-            return seal(BULK_WORDS, []) if beat else None
-        self._household.counters.frames_sent += 1
-        return seal(BULK_WORDS, *found)
+            return seal(BULK_FRAME, []) if heartbeat else None
+        self._owner.counters.frames_sent += 1
+        return seal(BULK_FRAME, *found)
 
-    def _control_frame(self, beat: bool) -> Buffer | None:
-        batch = self._outbox.take()
-        if not beat and not batch:
+    def _control_frame(self, heartbeat: bool) -> Buffer | None:
+        batch = self._send_queue.take()
+        if not heartbeat and not batch:
             return None
-        household = self._household
-        words: list[Any] = [self._rounds.speak().words() if beat else None]
+        owner = self._owner
+        fields: list[Any] = [self._heartbeats.next_heartbeat().to_fields() if heartbeat else None]
         parts: list[Buffer] = []
         for group, message in batch:
             try:
-                words.append(encode_message(group, message, parts))
+                fields.append(encode_message(group, message, parts))
             except ValueError as error:
                 _logger.error("message cannot be sent", group=group, node=self.node, error=str(error))
             if type(message) is Append:
-                self._spoke[0][group] = None
-        counters = household.counters
+                self._recent_senders[0][group] = None
+        counters = owner.counters
         counters.frames_sent += 1
         counters.messages_sent += len(batch)
-        return seal(CONTROL_WORDS, words, parts)
+        return seal(CONTROL_FRAME, fields, parts)
 
-    def hear(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
+    def on_frame(self, connection: Connection, head: list[Any], payload: memoryview) -> None:
         if self.connections[connection.kind] is not connection:
-            self._household.counters.frames_ignored += 1
+            self._owner.counters.frames_ignored += 1
             return
-        kind, words, raw = unseal(head, payload)
-        if kind == CONTROL_WORDS and connection.kind == CONTROL and words:
-            self._hear_control(words, raw)
-        elif kind == BULK_WORDS and connection.kind == BULK:
-            self._channels.hear(words, raw)
+        kind, fields, raw = unseal(head, payload)
+        if kind == CONTROL_FRAME and connection.kind == CONTROL and fields:
+            self._on_control_frame(fields, raw)
+        elif kind == BULK_FRAME and connection.kind == BULK:
+            self._channels.receive(fields, raw)
             connection.notify()
         else:
             raise BadRequest(
                 f"unexpected frame of kind {kind} on a {connection.kind} connection; the connection ends"
             )
 
-    def _hear_control(self, words: list[Any], raw: memoryview) -> None:
-        beat = None if words[0] is None else read_beat(words[0])
-        batch = decode_messages(words[1:], raw)
-        household = self._household
-        if beat is not None:
-            household.counters.beats_heard += 1
-            groups = self._rounds.hear(beat)
+    def _on_control_frame(self, fields: list[Any], raw: memoryview) -> None:
+        heartbeat = None if fields[0] is None else read_heartbeat(fields[0])
+        batch = decode_messages(fields[1:], raw)
+        owner = self._owner
+        if heartbeat is not None:
+            owner.counters.beats_heard += 1
+            groups = self._heartbeats.receive(heartbeat)
             if groups:
-                household.counters.mismatches += 1
-                household.wake(groups)
-        household.counters.messages_received += len(batch)
+                owner.counters.mismatches += 1
+                owner.wake(groups)
+        owner.counters.messages_received += len(batch)
         for group, message in batch:
-            household.deliver(self.node, group, message)
+            owner.deliver(self.node, group, message)
 
-    def _serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        promise = self._household.answer(self.node, channel, head, payload)
+    def _serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
+        promise = self._owner.handle_request(self.node, channel, head, payload)
         promise.then(lambda _: self._notify_bulk())
         return promise
 
@@ -294,42 +301,42 @@ class PeerLink(Actor):
         """Report dropped messages and run due timers. Mailbox messages only wake the actor."""
         if self._unreachable:
             groups, self._unreachable = sorted(self._unreachable), {}
-            self._household.unreachable(self.node, groups)
+            self._owner.unreachable(self.node, groups)
         now_ns = self._clock.monotonic_ns()
-        self._forgive(now_ns)
+        self._discount_local_pause(now_ns)
         self._check_silence(now_ns)
-        self._beat(now_ns)
+        self._schedule_heartbeats(now_ns)
         self._channels.expire(now_ns)
         self._set_alarm()
 
-    def _forgive(self, now_ns: int) -> None:
+    def _discount_local_pause(self, now_ns: int) -> None:
         """Exclude a pause of this process from the peer's silence, since its data may be unread in the socket."""
         late_ns = now_ns - self._tick_ns if self._tick_ns else 0
         if late_ns > self._settings.silence_ms * NS_PER_MS // 4:
             for connection in self.connections.values():
                 if connection is not None:
-                    connection.heard_ns += late_ns
+                    connection.received_ns += late_ns
 
     def _check_silence(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]
-        heard_ns = self._heard_ns if control is None else control.heard_ns
+        heard_ns = self._heard_ns if control is None else control.received_ns
         if self.up and now_ns - heard_ns >= self._settings.silence_ms * NS_PER_MS:
-            self.go_down("silent")
-        elif bulk is not None and now_ns - bulk.heard_ns >= self._settings.bulk_silence_ms * NS_PER_MS:
+            self.mark_down("silent")
+        elif bulk is not None and now_ns - bulk.received_ns >= self._settings.bulk_silence_ms * NS_PER_MS:
             self._drop(BULK)
 
-    def _beat(self, now_ns: int) -> None:
+    def _schedule_heartbeats(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]
         if control is not None and now_ns >= self._beat_due_ns:
-            self._beat_due_ns = _next(now_ns, self._settings.beat_ms)
+            self._beat_due_ns = _next_aligned_ns(now_ns, self._settings.beat_ms)
             self._beats_to_send[CONTROL] = True
             control.notify()
-            self._beats_until_turn -= 1
-            if not self._beats_until_turn:
-                self._beats_until_turn = REMEMBER_BEATS
-                self._spoke = {}, self._spoke[0]
+            self._heartbeats_until_rotation -= 1
+            if not self._heartbeats_until_rotation:
+                self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
+                self._recent_senders = {}, self._recent_senders[0]
         if bulk is not None and now_ns >= self._bulk_beat_due_ns:
-            self._bulk_beat_due_ns = _next(now_ns, self._settings.bulk_beat_ms)
+            self._bulk_beat_due_ns = _next_aligned_ns(now_ns, self._settings.bulk_beat_ms)
             self._beats_to_send[BULK] = True
             bulk.notify()
 
@@ -353,23 +360,23 @@ class PeerLink(Actor):
     def connect_to(self, address: tuple[str, int]) -> None:
         """Maintain both connections to the peer at this address."""
         self.address = address
-        for dialler in self.diallers.values():
-            dialler.begin(address)
+        for dialer in self.dialers.values():
+            dialer.start(address)
 
     def address_refused(self) -> None:
         """Mark the peer as down after "connection refused", unless a control connection is still open."""
         if self.up and self.connections[CONTROL] is None:
-            self.go_down("its address refuses connections")
+            self.mark_down("its address refuses connections")
 
     def stop(self) -> None:
         """Stop the link and notify the groups that the peer is down."""
-        for dialler in self.diallers.values():
-            dialler.stop()
+        for dialer in self.dialers.values():
+            dialer.stop()
         super().stop()
-        self.go_down("forgotten")
+        self.mark_down("forgotten")
 
 
-def _next(now_ns: int, every_ms: int) -> int:
+def _next_aligned_ns(now_ns: int, every_ms: int) -> int:
     """Return the next multiple of the interval. Aligned heartbeats let an idle node wake less often."""
     every_ns = every_ms * NS_PER_MS
     return (now_ns // every_ns + 1) * every_ns

@@ -38,64 +38,64 @@ class GroupMember(Protocol):
         """Leave quiescence because another replica appears to be awake."""
 
 
-class News(Actor):
+class NodeEvents(Actor):
     """Queues node events and delivers them to the local Raft groups. Mailbox messages only wake the actor."""
 
     def __init__(self, host: Host, members: dict[int, GroupMember]) -> None:
         super().__init__(host, "peers/news")
         self._members = members
         self._changes: deque[tuple[int, bool]] = deque()
-        self._telling: deque[tuple[int, Callable[[GroupMember], None]]] = deque()
+        self._pending: deque[tuple[int, Callable[[GroupMember], None]]] = deque()
         self.missed = 0
         """Number of events dropped because a group's mailbox was full."""
 
     def node_changed(self, node: int, up: bool) -> None:
         """Queue an up or down event for all groups, coalescing undelivered events of a flapping node."""
-        waiting = [found for found in self._changes if found[0] == node]
+        waiting = [change for change in self._changes if change[0] == node]
         if len(waiting) >= 2 and waiting[0][1] == up:
-            for found in waiting[1:]:
-                self._changes.remove(found)
+            for change in waiting[1:]:
+                self._changes.remove(change)
         else:
             self._changes.append((node, up))
-        self._go_on()
+        self._schedule_delivery()
 
     def unreachable(self, node: int, groups: Iterable[int]) -> None:
         """Queue an `unreachable` event for these groups."""
-        self._tell(groups, lambda member: member.unreachable(node))
+        self._enqueue(groups, lambda member: member.unreachable(node))
 
     def wake(self, groups: Iterable[int]) -> None:
         """Queue a `wake` event for these groups."""
-        self._tell(groups, _wake)
+        self._enqueue(groups, _wake)
 
     def handle(self, messages: list[Any]) -> None:
         """Deliver the next batch of events."""
         for _ in range(SLICE_GROUPS):
-            if not self._telling and not self._next_change():
+            if not self._pending and not self._next_change():
                 return
-            group, tell = self._telling.popleft()
+            group, notify = self._pending.popleft()
             member = self._members.get(group)
             if member is not None:
                 try:
-                    tell(member)
+                    notify(member)
                 except MailboxFull:
                     self.missed += 1
                 except Exception as error:  # a bug in one group must not block events for the others
                     _logger.error("group failed at news of a node", group=group, exc_info=error)
-        self._go_on()
+        self._schedule_delivery()
 
-    def _tell(self, groups: Iterable[int], tell: Callable[[GroupMember], None]) -> None:
-        self._telling.extend((group, tell) for group in groups)
-        self._go_on()
+    def _enqueue(self, groups: Iterable[int], notify: Callable[[GroupMember], None]) -> None:
+        self._pending.extend((group, notify) for group in groups)
+        self._schedule_delivery()
 
     def _next_change(self) -> bool:
-        while self._changes and not self._telling:
+        while self._changes and not self._pending:
             node, up = self._changes.popleft()
-            tell = _up(node) if up else _down(node)
-            self._telling.extend((group, tell) for group in self._members)
-        return bool(self._telling)
+            notify = _up(node) if up else _down(node)
+            self._pending.extend((group, notify) for group in self._members)
+        return bool(self._pending)
 
-    def _go_on(self) -> None:
-        if not self._scheduled and (self._telling or self._changes):
+    def _schedule_delivery(self) -> None:
+        if not self._scheduled and (self._pending or self._changes):
             self.post(None)
 
 

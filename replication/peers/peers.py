@@ -10,27 +10,27 @@ import structlog
 import trio
 
 from plait.wire.errors import PlaitError, Unavailable
-from replication.peers.auth import ACCEPTOR, ClusterKey, Proofs
-from replication.peers.campaign_scheduler import Line
-from replication.peers.campaigns import Campaigns
-from replication.peers.channels import Answer, Heard
-from replication.peers.connection import Connection, hear_word, say_no, say_word
+from replication.peers.auth import ACCEPTOR, Authenticator, ClusterKey
+from replication.peers.campaign_scheduler import CampaignScheduler
+from replication.peers.campaigns import CampaignLimiter
+from replication.peers.channels import ReceivedResponse, Response
+from replication.peers.connection import Connection, receive_handshake, send_handshake, send_refusal
 from replication.peers.counters import Counters
-from replication.peers.heartbeats import Sleepers
-from replication.peers.incarnations import Life
-from replication.peers.join import Join, Joined, challenge_word, is_join, read_join
+from replication.peers.heartbeats import QuiescedGroups
+from replication.peers.incarnations import Incarnation
+from replication.peers.join import Join, Joined, challenge_header, is_join, read_join
 from replication.peers.link import NS_PER_MS, PeerLink
-from replication.peers.node_events import GroupMember, News
+from replication.peers.node_events import GroupMember, NodeEvents
 from replication.peers.protocol import (
-    FORGOTTEN,
-    OLDER_LIFE,
-    Hearing,
+    NODE_REMOVED,
+    STALE_DISK,
+    HandshakeReader,
     Hello,
     Identity,
     Refusal,
-    Told,
+    RemoteRefusal,
     Welcome,
-    judge_hello,
+    check_hello,
     read_confirm,
     read_hello,
 )
@@ -46,7 +46,7 @@ ACCEPT_BACKOFF_MS = 100
 PROCESS_BITS = 62
 """Size of the random id that identifies a process."""
 
-Handler = Callable[[int, list[Any], memoryview], Promise[Answer]]
+Handler = Callable[[int, list[Any], memoryview], Promise[Response]]
 """Request handler: takes (node, header, payload) and returns a promise of (header, payload)."""
 
 
@@ -67,17 +67,17 @@ class Peers:
         self.settings = settings or PeerSettings()
         self.counters = Counters()
         self.process = environment.random.getrandbits(PROCESS_BITS)
-        self.lives: dict[int, Life] = {}
+        self.incarnations: dict[int, Incarnation] = {}
         """Last known incarnation of each node. The owner loads persisted values before connecting."""
-        self.keep: Callable[[int, Life], Awaitable[None]] = _keep_nothing
+        self.save_incarnation: Callable[[int, Incarnation], Awaitable[None]] = _skip_save
         """Hook that persists a peer's new incarnation before the peer is admitted."""
         self.members_only = False
         """Whether to refuse unknown nodes, except those whose id shows that they may have just joined."""
-        self.on_outlived: Callable[[str], None] = lambda sentence: None
+        self.on_stale_disk: Callable[[str], None] = lambda message: None
         """Called with the refusal message when a peer reports that this node's disk was rolled back."""
-        self.on_forgotten: Callable[[str], None] = lambda sentence: None
+        self.on_removed: Callable[[str], None] = lambda message: None
         """Called with the refusal message when a peer reports that this node was removed from the cluster."""
-        self.let_in: Callable[[Join], Awaitable[Joined]] = _let_nobody_in
+        self.on_join: Callable[[Join], Awaitable[Joined]] = _refuse_join
         """Hook that handles a join request. Raises Refusal."""
         self.on_node: list[Callable[[int, bool], None]] = []
         """Callbacks invoked with (node, up) as soon as a node comes up or goes down."""
@@ -87,17 +87,21 @@ class Peers:
         self._host = host
         self._links: dict[int, PeerLink] = {}
         self._members: dict[int, GroupMember] = {}
-        self._news = News(host, self._members)
+        self._events = NodeEvents(host, self._members)
         self._handlers: dict[str, Handler] = {}
-        self._forgotten: dict[int, None] = {}
-        self._sleepers: dict[int, tuple[Sleepers, Sleepers]] = {}  # node -> (led here, led there)
-        self._asleep: dict[int, list[Sleepers]] = {}  # group -> the sets that contain it
-        self._line = Line(host, Campaigns(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS))
+        self._removed: dict[int, None] = {}
+        self._quiesced_by_node: dict[
+            int, tuple[QuiescedGroups, QuiescedGroups]
+        ] = {}  # node -> (led here, led there)
+        self._quiesced_by_group: dict[int, list[QuiescedGroups]] = {}  # group -> the sets that contain it
+        self._campaigns = CampaignScheduler(
+            host, CampaignLimiter(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS)
+        )
         self._listeners: list[trio.abc.Listener[trio.abc.Stream]] = []
         self._accepting = trio.CancelScope()
-        self._knocking: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
-        self._knocks = 0
-        self._welcome_now: dict[tuple[int, str], int] = {}  # (node, kind) -> handshakes awaiting CONFIRM
+        self._handshakes: OrderedDict[int, trio.CancelScope] = OrderedDict()  # oldest first
+        self._accepted = 0
+        self._awaiting_confirm: dict[tuple[int, str], int] = {}  # (node, kind) -> handshakes awaiting CONFIRM
 
     # listener
 
@@ -115,25 +119,25 @@ class Peers:
         with trio.CancelScope(shield=True):  # closing does not block, and every listener must be closed
             for listener in self._listeners:
                 await listener.aclose()
-        for scope in list(self._knocking.values()):
+        for scope in list(self._handshakes.values()):
             scope.cancel()
         for node in sorted(self._links):
             self._links.pop(node).stop()
-        self._news.stop()
-        self._line.stop()
+        self._events.stop()
+        self._campaigns.stop()
 
     # nodes
 
     def connect_to(self, node: int, host: str, port: int) -> None:
         """Maintain a link to a node at this address, replacing any previous address."""
         assert node != self.identity.node_id, "a node has no link to itself"
-        self._forgotten.pop(node, None)
+        self._removed.pop(node, None)
         link = self._links.get(node) or self._new_link(node)
         link.connect_to((host, port))
 
-    def forget(self, node: int) -> None:
+    def remove_node(self, node: int) -> None:
         """Close the link to a removed node and refuse its future connections."""
-        self._forgotten[node] = None
+        self._removed[node] = None
         link = self._links.pop(node, None)
         if link is not None:
             link.stop()
@@ -176,8 +180,8 @@ class Peers:
     def remove(self, group: int) -> None:
         """Unregister a group's local replica."""
         self._members.pop(group, None)
-        self.awake(group)
-        self.campaign_over(group)
+        self.on_woken(group)
+        self.end_campaign(group)
 
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """Queue a Raft message for the group's replica on a node. Delivery is best effort."""
@@ -187,38 +191,38 @@ class Peers:
         else:
             link.send(group_id, message)
 
-    def asleep(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
+    def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
         """Record that a replica quiesced. On the leader, `follower_nodes` lists the nodes that agreed.
 
         Node heartbeats compare these records and wake any group that is quiesced on one side only.
         """
-        self.awake(group)
+        self.on_woken(group)
         mine = self.identity.node_id
         if leader_node == mine:
-            places = [self._sleepers_with(node)[0] for node in follower_nodes if node != mine]
+            sets = [self._quiesced_with(node)[0] for node in follower_nodes if node != mine]
         else:
-            places = [self._sleepers_with(leader_node)[1]]
-        for sleepers in places:
-            sleepers.add(group, term)
-        self._asleep[group] = places
+            sets = [self._quiesced_with(leader_node)[1]]
+        for quiesced in sets:
+            quiesced.add(group, term)
+        self._quiesced_by_group[group] = sets
 
-    def awake(self, group: int) -> None:
+    def on_woken(self, group: int) -> None:
         """Record that a replica left quiescence. Must be called on every wake-up."""
-        for sleepers in self._asleep.pop(group, ()):
-            sleepers.discard(group)
+        for quiesced in self._quiesced_by_group.pop(group, ()):
+            quiesced.discard(group)
 
-    def may_campaign(self, group: int, turn: Callable[[], None]) -> bool:
+    def may_campaign(self, group: int, on_granted: Callable[[], None]) -> bool:
         """Return whether the group may campaign now. If not, the callback runs when it gets an election slot.
 
         The group holds the slot until `end_campaign` is called or `campaign_ms` has passed.
         """
-        may = self._line.may_start(group, turn)
-        self.counters.campaigns += may
-        return may
+        granted = self._campaigns.may_start(group, on_granted)
+        self.counters.campaigns += granted
+        return granted
 
-    def campaign_over(self, group: int) -> None:
+    def end_campaign(self, group: int) -> None:
         """Release the group's election slot or stop waiting for one."""
-        self._line.ended(group)
+        self._campaigns.release(group)
 
     # channels
 
@@ -226,9 +230,9 @@ class Peers:
         """Register a channel's request handler. It must not block; its exceptions become error responses."""
         self._handlers[channel] = handler
 
-    def ask(
+    def call(
         self, node_id: int, channel: str, head: list[Any], payload: Sequence[Buffer] = (), timeout_ms: int = 10_000
-    ) -> Promise[Heard]:
+    ) -> Promise[ReceivedResponse]:
         """Send a request to a node and return a promise of the response's (header, payload).
 
         Raises BadRequest if the request is invalid or too large. The promise fails with Unavailable if the request
@@ -238,35 +242,35 @@ class Peers:
         link = self._links.get(node_id)
         if link is None:
             return rejected(Unavailable(f"node {node_id} is not known here; nothing was done"))
-        return link.ask(channel, head, payload, timeout_ms)
+        return link.call(channel, head, payload, timeout_ms)
 
     # link.LinkOwner
 
-    def proofs(self, role: str) -> Proofs:
-        return Proofs(self._key, role, self.environment.random)
+    def authenticator(self, role: str) -> Authenticator:
+        return Authenticator(self._key, role, self.environment.random)
 
-    def seen(self, node: int) -> Life:
-        return self.lives.get(node, Life(0))
+    def last_incarnation(self, node: int) -> Incarnation:
+        return self.incarnations.get(node, Incarnation(0))
 
-    async def meet(self, who: Identity) -> None:
-        if self.seen(who.node_id) == who.life:
+    async def persist_incarnation(self, identity: Identity) -> None:
+        if self.last_incarnation(identity.node_id) == identity.incarnation:
             return
         try:
-            await self.keep(who.node_id, who.life)
+            await self.save_incarnation(identity.node_id, identity.incarnation)
         except OSError as error:
-            raise Refusal("disk", f"cannot persist the incarnation of node {who.node_id}: {error}") from error
+            raise Refusal("disk", f"cannot persist the incarnation of node {identity.node_id}: {error}") from error
 
-    def is_welcome(self, node: int, kind: str) -> bool:
-        return (node, kind) in self._welcome_now
+    def awaits_confirm(self, node: int, kind: str) -> bool:
+        return (node, kind) in self._awaiting_confirm
 
-    def saw(self, node: int, life: Life) -> None:
+    def on_connected(self, node: int, incarnation: Incarnation) -> None:
         self.refusals.pop(node, None)
-        self.lives[node] = life
+        self.incarnations[node] = incarnation
 
     def node_changed(self, node: int, up: bool) -> None:
-        self._news.node_changed(node, up)
-        for told in self.on_node:
-            told(node, up)
+        self._events.node_changed(node, up)
+        for callback in self.on_node:
+            callback(node, up)
 
     def deliver(self, node: int, group: int, message: Message) -> None:
         member = self._members.get(group)
@@ -279,12 +283,12 @@ class Peers:
             self.counters.mailbox_full += 1
 
     def unreachable(self, node: int, groups: Sequence[int]) -> None:
-        self._news.unreachable(node, groups)
+        self._events.unreachable(node, groups)
 
     def wake(self, groups: Sequence[int]) -> None:
-        self._news.wake(groups)
+        self._events.wake(groups)
 
-    def answer(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def handle_request(self, node: int, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
         handler = self._handlers.get(channel)
         if handler is None:
             return rejected(
@@ -298,16 +302,16 @@ class Peers:
             _logger.error("question not answered", node=node, channel=channel, exc_info=error)
             return rejected(error)
 
-    def refused(self, node: int, refusal: Refusal) -> None:
+    def on_refusal(self, node: int, refusal: Refusal) -> None:
         self.counters.handshakes_refused += 1
-        if self.refusals.get(node) != refusal.sentence:
-            self.refusals[node] = refusal.sentence
-            _logger.error("no link to node", node=node, code=refusal.code, why=refusal.sentence)
-        if isinstance(refusal, Told) and refusal.believed:
-            if refusal.code == OLDER_LIFE:
-                self.on_outlived(refusal.sentence)
-            elif refusal.code == FORGOTTEN:
-                self.on_forgotten(refusal.sentence)
+        if self.refusals.get(node) != refusal.message:
+            self.refusals[node] = refusal.message
+            _logger.error("no link to node", node=node, code=refusal.code, why=refusal.message)
+        if isinstance(refusal, RemoteRefusal) and refusal.authenticated:
+            if refusal.code == STALE_DISK:
+                self.on_stale_disk(refusal.message)
+            elif refusal.code == NODE_REMOVED:
+                self.on_removed(refusal.message)
 
     # incoming connections
 
@@ -324,71 +328,73 @@ class Peers:
                     continue
                 except trio.ClosedResourceError:
                     return
-                self._knocks += 1
-                scope = self._knocking[self._knocks] = trio.CancelScope()
-                if len(self._knocking) > self.settings.handshakes_max:
-                    self._push_out()
-                self.environment.tasks.spawn("peer knocks", self._meet, stream, self._knocks, scope)
+                self._accepted += 1
+                scope = self._handshakes[self._accepted] = trio.CancelScope()
+                if len(self._handshakes) > self.settings.handshakes_max:
+                    self._evict_oldest_handshake()
+                self.environment.tasks.spawn("peer knocks", self._serve_connection, stream, self._accepted, scope)
 
-    def _push_out(self) -> None:
+    def _evict_oldest_handshake(self) -> None:
         """Cancel the oldest pending handshake, since legitimate peers finish quickly."""
-        _, scope = self._knocking.popitem(last=False)
+        _, scope = self._handshakes.popitem(last=False)
         scope.cancel()
 
-    async def _meet(self, stream: trio.abc.Stream, number: int, scope: trio.CancelScope) -> None:
-        met: tuple[PeerLink, Connection] | None = None
+    async def _serve_connection(self, stream: trio.abc.Stream, number: int, scope: trio.CancelScope) -> None:
+        accepted: tuple[PeerLink, Connection] | None = None
         try:
             with scope, trio.move_on_after(self.settings.handshake_ms / 1_000) as limit:
-                met = await self._shake_hands(stream)
+                accepted = await self._handshake(stream)
             self.counters.handshakes_late += scope.cancelled_caught or limit.cancelled_caught
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the peer disconnected
         finally:
-            self._knocking.pop(number, None)
-            if met is None:
+            self._handshakes.pop(number, None)
+            if accepted is None:
                 await trio.aclose_forcefully(stream)
-        if met is not None:
-            link, connection = met
+        if accepted is not None:
+            link, connection = accepted
             await link.run(connection)
 
-    async def _shake_hands(self, stream: trio.abc.Stream) -> tuple[PeerLink, Connection] | None:
-        hearing, proofs = Hearing(), self.proofs(ACCEPTOR)
+    async def _handshake(self, stream: trio.abc.Stream) -> tuple[PeerLink, Connection] | None:
+        reader, auth = HandshakeReader(), self.authenticator(ACCEPTOR)
         try:
             # Authenticate before revealing or storing anything.
-            hello = await hear_word(stream, hearing, proofs, _read_first)
+            hello = await receive_handshake(stream, reader, auth, _read_first)
             if isinstance(hello, Join):
-                await self._let_in(stream, hello, hearing, proofs)
+                await self._handle_join(stream, hello, reader, auth)
                 return None
-            version = self._judge(hello)
-            await self.meet(hello.identity)
-            await self._welcome(stream, hello, version, hearing, proofs)
-            return self._take(stream, hello, hearing)
+            version = self._check_hello(hello)
+            await self.persist_incarnation(hello.identity)
+            await self._welcome(stream, hello, version, reader, auth)
+            return self._adopt(stream, hello, reader)
         except Refusal as refusal:
             self.counters.handshakes_refused += 1
-            _logger.info("handshake refused", code=refusal.code, why=refusal.sentence)
-            if not isinstance(refusal, Told):
-                await say_no(stream, refusal, proofs)
+            _logger.info("handshake refused", code=refusal.code, why=refusal.message)
+            if not isinstance(refusal, RemoteRefusal):
+                await send_refusal(stream, refusal, auth)
             return None
 
-    async def _let_in(self, stream: trio.abc.Stream, join: Join, hearing: Hearing, proofs: Proofs) -> None:
+    async def _handle_join(
+        self, stream: trio.abc.Stream, join: Join, reader: HandshakeReader, auth: Authenticator
+    ) -> None:
         """Handle a JOIN. It could be a replay, so act only after the sender has answered a challenge."""
-        await say_word(stream, proofs, challenge_word())
-        await hear_word(stream, hearing, proofs, read_confirm)
-        joined = await self.let_in(join)
-        await say_word(stream, proofs, joined.word())
+        await send_handshake(stream, auth, challenge_header())
+        await receive_handshake(stream, reader, auth, read_confirm)
+        joined = await self.on_join(join)
+        await send_handshake(stream, auth, joined.to_header())
 
-    def _judge(self, hello: Hello) -> int:
+    def _check_hello(self, hello: Hello) -> int:
         node = hello.identity.node_id
-        version = judge_hello(hello, self.identity, self.seen(node))
-        if node in self._forgotten:
+        version = check_hello(hello, self.identity, self.last_incarnation(node))
+        if node in self._removed:
             raise Refusal(
-                FORGOTTEN,
+                NODE_REMOVED,
                 f"node {node} was removed from this cluster; start it with an empty data directory and "
                 "--join as a new node",
             )
         link = self._links.get(node)
         if link is not None:
-            link.diallers[hello.kind].may_greet()
+            link.dialers[hello.kind].resolve_crossed_dial()
         elif self.members_only and not self._may_be_new(node):
             known = ", ".join(str(each) for each in sorted([*self._links, self.identity.node_id]))
             raise Refusal("stranger", f"this cluster has the nodes {known}, and you are node {node}")
@@ -399,67 +405,69 @@ class Peers:
 
         Such a node must be admitted: if it is now the leader, no other node can report the new membership.
         """
-        asked_for = (other for other, link in self._links.items() if link.address is not None)
-        return node > max(self.identity.node_id, *asked_for, *self._forgotten, 0)
+        configured = (other for other, link in self._links.items() if link.address is not None)
+        return node > max(self.identity.node_id, *configured, *self._removed, 0)
 
     async def _welcome(
-        self, stream: trio.abc.Stream, hello: Hello, version: int, hearing: Hearing, proofs: Proofs
+        self, stream: trio.abc.Stream, hello: Hello, version: int, reader: HandshakeReader, auth: Authenticator
     ) -> None:
-        who = (hello.identity.node_id, hello.kind)
-        self._welcome_now[who] = self._welcome_now.get(who, 0) + 1
+        key = (hello.identity.node_id, hello.kind)
+        self._awaiting_confirm[key] = self._awaiting_confirm.get(key, 0) + 1
         try:
-            await say_word(stream, proofs, Welcome(version, self.identity, self.process).word())
-            await hear_word(stream, hearing, proofs, read_confirm)
+            await send_handshake(stream, auth, Welcome(version, self.identity, self.process).to_header())
+            await receive_handshake(stream, reader, auth, read_confirm)
         finally:
-            self._welcome_now[who] -= 1
-            if not self._welcome_now[who]:
-                del self._welcome_now[who]
+            self._awaiting_confirm[key] -= 1
+            if not self._awaiting_confirm[key]:
+                del self._awaiting_confirm[key]
             link = self._links.get(hello.identity.node_id)
             if link is not None:
-                link.diallers[hello.kind].wake()
+                link.dialers[hello.kind].wake()
 
-    def _take(self, stream: trio.abc.Stream, hello: Hello, hearing: Hearing) -> tuple[PeerLink, Connection]:
-        who = hello.identity
-        if who.node_id in self._forgotten:
-            raise Refusal(FORGOTTEN, f"node {who.node_id} was removed from this cluster")
-        link = self._links.get(who.node_id) or self._stranger(who.node_id)
-        connection = Connection(hello.kind, stream, hearing.reader, self.environment.clock, self.settings.stall_ms)
-        link.adopt(connection, who, hello.process)
+    def _adopt(
+        self, stream: trio.abc.Stream, hello: Hello, reader: HandshakeReader
+    ) -> tuple[PeerLink, Connection]:
+        identity = hello.identity
+        if identity.node_id in self._removed:
+            raise Refusal(NODE_REMOVED, f"node {identity.node_id} was removed from this cluster")
+        link = self._links.get(identity.node_id) or self._link_unknown_node(identity.node_id)
+        connection = Connection(hello.kind, stream, reader.reader, self.environment.clock, self.settings.stall_ms)
+        link.adopt(connection, identity, hello.process)
         return link, connection
 
     # bookkeeping
 
     def _new_link(self, node: int) -> PeerLink:
-        link = self._links[node] = PeerLink(self._host, node, self, *self._sleepers_with(node))
+        link = self._links[node] = PeerLink(self._host, node, self, *self._quiesced_with(node))
         return link
 
-    def _stranger(self, node: int) -> PeerLink:
+    def _link_unknown_node(self, node: int) -> PeerLink:
         """Create a link for an unknown node, evicting dead unknown nodes at the limit. Raises Refusal if full."""
         if len(self._links) >= self.settings.peers_max:
             for other, link in list(self._links.items()):
                 if link.address is None and not link.up:
                     del self._links[other]
                     link.stop()
-                    if not any(sleepers.terms for sleepers in self._sleepers[other]):
-                        del self._sleepers[other]
+                    if not any(quiesced.terms for quiesced in self._quiesced_by_node[other]):
+                        del self._quiesced_by_node[other]
         if len(self._links) >= self.settings.peers_max:
             raise Refusal("too_many", f"this node has links to {len(self._links)} nodes, which is its limit")
         return self._new_link(node)
 
-    def _sleepers_with(self, node: int) -> tuple[Sleepers, Sleepers]:
-        found = self._sleepers.get(node)
+    def _quiesced_with(self, node: int) -> tuple[QuiescedGroups, QuiescedGroups]:
+        found = self._quiesced_by_node.get(node)
         if found is None:
-            found = self._sleepers[node] = (Sleepers(), Sleepers())
+            found = self._quiesced_by_node[node] = (QuiescedGroups(), QuiescedGroups())
         return found
 
 
-def _read_first(word: list[Any]) -> Hello | Join:
-    return read_join(word) if is_join(word) else read_hello(word)
+def _read_first(message: list[Any]) -> Hello | Join:
+    return read_join(message) if is_join(message) else read_hello(message)
 
 
-async def _let_nobody_in(join: Join) -> Joined:
+async def _refuse_join(join: Join) -> Joined:
     raise Refusal("busy", "this node is not a member of its cluster yet: retry, or try another node")
 
 
-async def _keep_nothing(node: int, life: Life) -> None:
+async def _skip_save(node: int, incarnation: Incarnation) -> None:
     """Default hook for owners that do not persist incarnations."""

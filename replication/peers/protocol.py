@@ -23,7 +23,7 @@ from typing import Any
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader, decode_plain, encode_frame, encode_plain
-from replication.peers.incarnations import Life, decode_past, encode_past
+from replication.peers.incarnations import Incarnation, decode_history, encode_history
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer
 
@@ -37,7 +37,7 @@ HANDSHAKE_BYTES_MAX = 4_096
 """Maximum size of a handshake frame."""
 FRAME_BYTES_MAX = 80 << 20
 """Maximum frame size accepted from a peer. Fits the largest record plus overhead."""
-WORDS_BYTES_MAX = 1 << 20
+FIELDS_BYTES_MAX = 1 << 20
 """Largest CBOR part of a sealed frame."""
 CLUSTER_ID_LENGTH_MAX = 128
 """Maximum characters in a cluster id."""
@@ -46,17 +46,17 @@ NUMBER_MAX = (1 << 63) - 1
 
 PAST = "past"
 """Extras key of the node's incarnation history in HELLO and WELCOME."""
-OLDER_LIFE = "older_life"
+STALE_DISK = "older_life"
 """Refusal code for a node whose disk was rolled back."""
-FORGOTTEN = "forgotten"
+NODE_REMOVED = "forgotten"
 """Refusal code for a node that was removed from the cluster."""
 
 HELLO = 1
 WELCOME = 2
 REFUSED = 3
 CONFIRM = 4
-CONTROL_WORDS = 10
-BULK_WORDS = 11
+CONTROL_FRAME = 10
+BULK_FRAME = 11
 
 CONTROL = "control"
 """The connection for Raft messages and heartbeats, kept separate so that bulk transfers cannot delay them."""
@@ -76,15 +76,15 @@ class Identity:
     cluster_id: str
     node_id: int
     """Starts at 1 and is never reused within a cluster."""
-    store_life: int
+    store_incarnation: int
     """Number of times the node's store was opened. Decreases only if the disk is rolled back."""
     past: Mapping[int, int] = field(default_factory=dict, hash=False)
     """Tokens of recent incarnations by number, or empty if the node has none."""
 
     @property
-    def life(self) -> Life:
+    def incarnation(self) -> Incarnation:
         """The node's current incarnation."""
-        return Life(self.store_life, self.past.get(self.store_life, 0))
+        return Incarnation(self.store_incarnation, self.past.get(self.store_incarnation, 0))
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +101,21 @@ class Hello:
     max_version: int = VERSION_MAX
     extras: dict[str, Any] = field(default_factory=dict)
 
-    def word(self) -> list[Any]:
+    def to_header(self) -> list[Any]:
         """Encode as a frame header."""
-        who = self.identity
+        identity = self.identity
         head: list[Any] = [HELLO, MAGIC, self.min_version, self.max_version]
-        extras = {**self.extras, PAST: encode_past(who.past)} if who.past else self.extras
-        return [*head, who.cluster_id, who.node_id, who.store_life, self.process, self.kind, self.target, extras]
+        extras = {**self.extras, PAST: encode_history(identity.past)} if identity.past else self.extras
+        return [
+            *head,
+            identity.cluster_id,
+            identity.node_id,
+            identity.store_incarnation,
+            self.process,
+            self.kind,
+            self.target,
+            extras,
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,47 +127,55 @@ class Welcome:
     process: int
     extras: dict[str, Any] = field(default_factory=dict)
 
-    def word(self) -> list[Any]:
+    def to_header(self) -> list[Any]:
         """Encode as a frame header."""
-        who = self.identity
-        extras = {**self.extras, PAST: encode_past(who.past)} if who.past else self.extras
-        return [WELCOME, self.version, who.cluster_id, who.node_id, who.store_life, self.process, extras]
+        identity = self.identity
+        extras = {**self.extras, PAST: encode_history(identity.past)} if identity.past else self.extras
+        return [
+            WELCOME,
+            self.version,
+            identity.cluster_id,
+            identity.node_id,
+            identity.store_incarnation,
+            self.process,
+            extras,
+        ]
 
 
 class Refusal(Exception):
     """A refused handshake, with a stable code and a human-readable message."""
 
-    def __init__(self, code: str, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
         self.code = code
-        self.sentence = sentence
+        self.message = message
 
-    def word(self) -> list[Any]:
+    def to_header(self) -> list[Any]:
         """Encode as a frame header."""
-        return [REFUSED, self.code, self.sentence, {}]
+        return [REFUSED, self.code, self.message, {}]
 
 
-class Told(Refusal):
+class RemoteRefusal(Refusal):
     """A refusal received from the peer."""
 
-    believed = True
+    authenticated = True
     """Whether the refusal passed the cluster secret check, which is trivial if neither side has a secret."""
 
 
-def confirm_word() -> list[Any]:
+def confirm_header() -> list[Any]:
     """Return the frame header of a CONFIRM."""
     return [CONFIRM, {}]
 
 
-def encode_word(word: list[Any]) -> bytes:
+def encode_handshake(message: list[Any]) -> bytes:
     """Encode a handshake message as a frame."""
-    return b"".join(encode_frame(word))
+    return b"".join(encode_frame(message))
 
 
 # parsing
 
 
-class Hearing:
+class HandshakeReader:
     """Buffers handshake input. The connection reuses `reader` for the frames that follow."""
 
     def __init__(self) -> None:
@@ -167,7 +184,7 @@ class Hearing:
     def feed(self, data: Buffer) -> None:
         self.reader.feed(data)
 
-    def word(self) -> list[Any] | None:
+    def next_message(self) -> list[Any] | None:
         """Return the next handshake message, or None if it is incomplete. Raises Refusal if it is malformed."""
         try:
             for head, payload in self.reader.frames():
@@ -184,66 +201,75 @@ class Hearing:
 def read_hello(head: list[Any]) -> Hello:
     """Parse a HELLO. Raises Refusal."""
     match head:
-        case [int(word), str(magic), *_] if word == HELLO and magic == MAGIC:
+        case [int(kind), str(magic), *_] if kind == HELLO and magic == MAGIC:
             pass
         case _:
             raise _malformed("expected a HELLO message; this port is for the nodes of a cluster")
     match head[2:]:
-        case [int(least), int(most), *_] if least > VERSION_MAX or most < VERSION_MIN:
+        case [int(min_version), int(max_version), *_] if min_version > VERSION_MAX or max_version < VERSION_MIN:
             mine = f"{VERSION_MIN} to {VERSION_MAX}"
-            raise Refusal("version", f"you speak versions {least} to {most} of the peer protocol, I speak {mine}")
+            raise Refusal(
+                "version",
+                f"you speak versions {min_version} to {max_version} of the peer protocol, I speak {mine}",
+            )
         case [
-            int(least),
-            int(most),
+            int(min_version),
+            int(max_version),
             str(cluster),
             int(node),
-            int(life),
+            int(incarnation),
             int(process),
             str(name),
             int(target),
             ext,
         ]:
-            if type(ext) is dict and name in KINDS and _sound(cluster, node, life, process, target, least, most):
-                who = Identity(cluster, node, life, _past(ext))
-                return Hello(who, process, name, target, least, most, _rest(ext))
+            if (
+                type(ext) is dict
+                and name in KINDS
+                and _is_valid(cluster, node, incarnation, process, target, min_version, max_version)
+            ):
+                identity = Identity(cluster, node, incarnation, _past(ext))
+                return Hello(identity, process, name, target, min_version, max_version, _rest(ext))
     raise _malformed("a HELLO needs versions, cluster, node, incarnation, process, kind, target and extras")
 
 
 def read_welcome(head: list[Any]) -> Welcome:
     """Parse a WELCOME. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
-        case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
-            raise Told(code, sentence)
-        case [int(kind), int(version), str(cluster), int(node), int(life), int(process), extras] if (
+        case [int(kind), str(code), str(message), *_] if kind == REFUSED:
+            raise RemoteRefusal(code, message)
+        case [int(kind), int(version), str(cluster), int(node), int(incarnation), int(process), extras] if (
             kind == WELCOME
         ):
-            if type(extras) is dict and _sound(cluster, node, life, process):
+            if type(extras) is dict and _is_valid(cluster, node, incarnation, process):
                 if not VERSION_MIN <= version <= VERSION_MAX:
                     raise Refusal(
                         "version", f"you chose version {version} of the peer protocol, which I did not offer"
                     )
-                return Welcome(version, Identity(cluster, node, life, _past(extras)), process, _rest(extras))
+                return Welcome(
+                    version, Identity(cluster, node, incarnation, _past(extras)), process, _rest(extras)
+                )
     raise _malformed("expected a WELCOME message")
 
 
 def read_confirm(head: list[Any]) -> dict[str, Any]:
     """Parse a CONFIRM and return its extras. Raises RemoteRefusal for REFUSED, Refusal if malformed."""
     match head:
-        case [int(kind), str(code), str(sentence), *_] if kind == REFUSED:
-            raise Told(code, sentence)
+        case [int(kind), str(code), str(message), *_] if kind == REFUSED:
+            raise RemoteRefusal(code, message)
         case [int(kind), dict(extras)] if kind == CONFIRM:
             return extras
     raise _malformed("expected a CONFIRM message")
 
 
-def _sound(cluster: str, *numbers: int) -> bool:
-    whole = all(type(number) is int and 0 <= number <= NUMBER_MAX for number in numbers)
-    return whole and 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
+def _is_valid(cluster: str, *numbers: int) -> bool:
+    in_range = all(type(number) is int and 0 <= number <= NUMBER_MAX for number in numbers)
+    return in_range and 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
 
 
 def _past(extras: dict[str, Any]) -> dict[int, int]:
     """Extract the incarnation history from the extras. Raises Refusal."""
-    past = decode_past(extras.get(PAST, []))
+    past = decode_history(extras.get(PAST, []))
     if past is None:
         raise _malformed("the incarnation history must be pairs of numbers")
     return past
@@ -253,33 +279,33 @@ def _rest(extras: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in extras.items() if name != PAST}
 
 
-def _malformed(what: str) -> Refusal:
-    return Refusal("malformed", f"the handshake cannot be read: {what}; the connection ends")
+def _malformed(problem: str) -> Refusal:
+    return Refusal("malformed", f"the handshake cannot be read: {problem}; the connection ends")
 
 
 # validation
 
 
-def judge_hello(hello: Hello, mine: Identity, seen: Life) -> int:
+def check_hello(hello: Hello, mine: Identity, seen: Incarnation) -> int:
     """Validate a HELLO and return the protocol version to use. Raises Refusal.
 
     `seen` is the dialer's last known incarnation.
     """
     if hello.target != mine.node_id:
         raise Refusal("target", f"you meant node {hello.target}, this is node {mine.node_id}: check the addresses")
-    _judge_identity(hello.identity, mine, seen)
+    _check_identity(hello.identity, mine, seen)
     return min(hello.max_version, VERSION_MAX)
 
 
-def judge_welcome(welcome: Welcome, mine: Identity, target: int, seen: Life) -> None:
+def check_welcome(welcome: Welcome, mine: Identity, target: int, seen: Incarnation) -> None:
     """Raise Refusal unless the WELCOME comes from the expected node, cluster and disk."""
     if welcome.identity.node_id != target:
         found = welcome.identity.node_id
         raise Refusal("target", f"I meant node {target}, but node {found} answered: check the addresses")
-    _judge_identity(welcome.identity, mine, seen)
+    _check_identity(welcome.identity, mine, seen)
 
 
-def _judge_identity(theirs: Identity, mine: Identity, seen: Life) -> None:
+def _check_identity(theirs: Identity, mine: Identity, seen: Incarnation) -> None:
     if theirs.cluster_id != mine.cluster_id:
         raise Refusal(
             "cluster",
@@ -288,16 +314,16 @@ def _judge_identity(theirs: Identity, mine: Identity, seen: Life) -> None:
         )
     if theirs.node_id == mine.node_id:
         raise Refusal("self", f"both ends claim to be node {mine.node_id}; node ids must be unique")
-    judge_life(theirs, seen)
+    check_incarnation(theirs, seen)
 
 
-def judge_life(theirs: Identity, seen: Life) -> None:
+def check_incarnation(theirs: Identity, seen: Incarnation) -> None:
     """Raise Refusal if the node's history lacks the incarnation `seen`: its disk was rolled back or replaced."""
-    if not seen.is_of(theirs.store_life, theirs.past):
+    if not seen.is_in_history(theirs.store_incarnation, theirs.past):
         raise Refusal(
-            OLDER_LIFE,
+            STALE_DISK,
             f"this node's disk was rolled back or replaced: node {theirs.node_id} is at incarnation "
-            f"{theirs.store_life} and has no record of incarnation {seen.number}, which a peer has seen; "
+            f"{theirs.store_incarnation} and has no record of incarnation {seen.number}, which a peer has seen; "
             "acknowledged writes may be missing, so restore the newer disk",
         )
 
@@ -305,9 +331,9 @@ def judge_life(theirs: Identity, seen: Life) -> None:
 # sealed frames
 
 
-def seal(kind: int, words: Sequence[Any], parts: Sequence[Buffer] = ()) -> bytearray:
+def seal(kind: int, fields: Sequence[Any], parts: Sequence[Buffer] = ()) -> bytearray:
     """Build a checksummed frame, copying the parts once."""
-    encoded = encode_plain(list(words))
+    encoded = encode_plain(list(fields))
     (head,) = encode_frame([kind, len(encoded)])
     assert isinstance(head, bytes)
     frame = bytearray().join((head, b"\0\0\0\0", encoded, *parts))
@@ -322,7 +348,7 @@ def seal(kind: int, words: Sequence[Any], parts: Sequence[Buffer] = ()) -> bytea
 def unseal(head: list[Any], payload: memoryview) -> tuple[int, list[Any], memoryview]:
     """Verify a sealed frame and return its kind, fields and raw bytes. Raises BadRequest if it is corrupt."""
     match head:
-        case [int(kind), int(size)] if 0 <= kind <= 255 and 0 < size <= WORDS_BYTES_MAX:
+        case [int(kind), int(size)] if 0 <= kind <= 255 and 0 < size <= FIELDS_BYTES_MAX:
             pass
         case _:
             raise BadRequest("a peer's frame has an invalid header; the connection ends")
@@ -331,7 +357,7 @@ def unseal(head: list[Any], payload: memoryview) -> tuple[int, list[Any], memory
     body = payload[_CRC.size :]
     if crc32c(body, crc32c(_SEAL.pack(kind, size))) != _CRC.unpack_from(payload)[0]:
         raise BadRequest("a peer's frame was damaged in transit (checksum); the connection ends")
-    words = decode_plain(bytes(body[:size]))
-    if type(words) is not list:
+    fields = decode_plain(bytes(body[:size]))
+    if type(fields) is not list:
         raise BadRequest("a peer's frame has fields that are not a list; the connection ends")
-    return kind, words, body[size:]
+    return kind, fields, body[size:]

@@ -16,19 +16,19 @@ FRAME_MESSAGES_MAX = 1_024
 """Maximum messages per frame, which bounds how long decoding blocks the receiver's event loop."""
 
 
-class Outbox:
+class SendQueue:
     """Raft messages waiting to be sent to one node."""
 
     def __init__(self, settings: PeerSettings) -> None:
         self._settings = settings
-        self._words: deque[tuple[int, Addressed]] = deque()
+        self._urgent: deque[tuple[int, Addressed]] = deque()
         self._appends: deque[tuple[int, Addressed, int]] = deque()
         self._number = 0  # sequence of the last message queued, across both levels
         self.waiting_bytes = 0
         """Total payload of the queued appends."""
 
     def __len__(self) -> int:
-        return len(self._words) + len(self._appends)
+        return len(self._urgent) + len(self._appends)
 
     def post(self, group: int, message: Message) -> bool:
         """Queue a message. Return False if it was dropped because it does not fit."""
@@ -44,15 +44,15 @@ class Outbox:
             self._appends.append((self._number, (group, message), size_bytes))
             self.waiting_bytes += size_bytes
         else:
-            self._words.append((self._number, (group, message)))
+            self._urgent.append((self._number, (group, message)))
         return True
 
     def take(self) -> list[Addressed]:
         """Remove and return the messages for the next frame, at least one if any are queued."""
         batch: list[tuple[int, Addressed]] = []
-        while self._words and len(batch) < FRAME_MESSAGES_MAX:
-            batch.append(self._words.popleft())
-        words = len(batch)
+        while self._urgent and len(batch) < FRAME_MESSAGES_MAX:
+            batch.append(self._urgent.popleft())
+        urgent_count = len(batch)
         left_bytes = self._settings.frame_bytes
         while self._appends and left_bytes > 0 and len(batch) < FRAME_MESSAGES_MAX:
             number, addressed, size_bytes = self._appends[0]
@@ -62,15 +62,15 @@ class Outbox:
             self.waiting_bytes -= size_bytes
             left_bytes -= size_bytes
             batch.append((number, addressed))
-        if 0 < words < len(batch):
+        if 0 < urgent_count < len(batch):
             batch.sort(key=_number)
         return [addressed for _, addressed in batch]
 
     def clear(self) -> list[int]:
         """Drop all messages and return the sorted ids of the affected groups."""
-        groups = {addressed[0]: None for _, addressed in self._words}
+        groups = {addressed[0]: None for _, addressed in self._urgent}
         groups.update((addressed[0], None) for _, addressed, _ in self._appends)
-        self._words.clear()
+        self._urgent.clear()
         self._appends.clear()
         self.waiting_bytes = 0
         return sorted(groups)

@@ -40,13 +40,13 @@ class PeerSettings:
     """Interval between heartbeats on the bulk connection."""
     bulk_silence_ms: int = 5_000
     """Silence after which the bulk connection is reopened. This does not mark the peer as down."""
-    piece_bytes: int = 64 * KIBIBYTE
+    chunk_bytes: int = 64 * KIBIBYTE
     """Chunk size for interleaving request and response payloads."""
     bulk_frame_bytes: int = 256 * KIBIBYTE
     """Payload size at which a bulk frame is considered full."""
-    asks_max: int = 4_096
+    requests_max: int = 4_096
     """Maximum requests in flight per peer and direction."""
-    ask_bytes: int = 80 * MEBIBYTE
+    request_bytes: int = 80 * MEBIBYTE
     """Maximum payload of in-flight requests and queued responses. Must fit the largest record plus others."""
     payload_bytes_max: int = 72 * MEBIBYTE
     """Maximum payload of one request or response. Fits the largest record plus overhead."""

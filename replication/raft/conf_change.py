@@ -15,7 +15,7 @@ from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft import leader, quiescence
 from replication.raft.membership import MEMBERS_MAX, Membership, decode_membership
 from replication.raft.messages import Removed, VoteRequest
-from replication.raft.progress import Pace
+from replication.raft.progress import ReplicationMode
 
 if TYPE_CHECKING:
     from replication.raft.core import RaftCore
@@ -38,20 +38,20 @@ def begin(core: RaftCore, now_ns: int, voters: Mapping[int, int], learners: Mapp
         raise Unavailable("another membership change is in progress; the members were not changed; try again")
     for voter in voters:
         _check_caught_up(core, now_ns, voter)
-    quiescence.stir(core, now_ns)
-    return _append(core, now_ns, core.membership.entering(voters, learners))
+    quiescence.mark_active(core, now_ns)
+    return _append(core, now_ns, core.membership.begin_change(voters, learners))
 
 
 def appended(core: RaftCore, now_ns: int, entries: Sequence[Entry]) -> None:
     """Put any memberships among the newly appended entries into effect."""
-    found = [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
-    if found:
-        core.memberships += [(entry.index, decode_membership(entry.payload)) for entry in found]
-        belongs(core)
-        effective(core, now_ns)
+    changes = [entry for entry in entries if entry.kind == KIND_MEMBERSHIP]
+    if changes:
+        core.memberships += [(entry.index, decode_membership(entry.payload)) for entry in changes]
+        clear_removed_if_member(core)
+        on_membership_changed(core, now_ns)
 
 
-def belongs(core: RaftCore) -> None:
+def clear_removed_if_member(core: RaftCore) -> None:
     """Clear `removed` if the membership includes this replica again. It may be the group's only voter."""
     if core.replica in core.membership:
         core.removed = False
@@ -67,11 +67,11 @@ def truncated(core: RaftCore, index: int) -> None:
         core.output.membership = core.membership
 
 
-def effective(core: RaftCore, now_ns: int) -> None:
+def on_membership_changed(core: RaftCore, now_ns: int) -> None:
     """Report the new membership to the driver and update the leader's progress tracking."""
     core.output.membership = core.membership
     if core.role is Role.LEADER:
-        leader.track(core, now_ns)
+        leader.sync_progress(core, now_ns)
 
 
 def committed(core: RaftCore, now_ns: int) -> None:
@@ -79,7 +79,7 @@ def committed(core: RaftCore, now_ns: int) -> None:
     if core.membership_index > core.commit:
         return
     if core.membership.joint:
-        _append(core, now_ns, core.membership.left())
+        _append(core, now_ns, core.membership.leave_joint())
         return
     for replica in core.leaving:
         if replica != core.replica:
@@ -89,7 +89,7 @@ def committed(core: RaftCore, now_ns: int) -> None:
         leader.step_down(core, now_ns)
 
 
-def remind(core: RaftCore, request: VoteRequest) -> None:
+def resend_removed(core: RaftCore, request: VoteRequest) -> None:
     """Resend Removed to a non-member that missed it and would otherwise campaign forever."""
     known = request.source in core.membership or core.membership_index > core.commit
     if core.role is Role.LEADER and not known and request.term <= core.term + 1:
@@ -107,11 +107,11 @@ def on_removed(core: RaftCore, now_ns: int, removed: Removed) -> None:
 
 def _append(core: RaftCore, now_ns: int, membership: Membership) -> int:
     index, former = core.log.last_index + 1, core.membership
-    entry = Entry(index, core.term, KIND_MEMBERSHIP, core.log.last_mark, 0, membership.encode())
+    entry = Entry(index, core.term, KIND_MEMBERSHIP, core.log.last_offset, 0, membership.encode())
     leader.append(core, now_ns, [entry])
     core.memberships.append((index, membership))
     core.leaving = [replica for replica in former.members() if replica not in membership]
-    effective(core, now_ns)
+    on_membership_changed(core, now_ns)
     return index
 
 
@@ -127,12 +127,14 @@ def _check_caught_up(core: RaftCore, now_ns: int, voter: int) -> None:
         raise Unavailable(
             f"replica {voter} is not a learner yet; the members were not changed; add it as a learner first"
         )
-    lacks = core.log.last_index - progress.match
-    if progress.pace is not Pace.REPLICATE or lacks > core.settings.promotion_entries:
+    lag = core.log.last_index - progress.match
+    if progress.mode is not ReplicationMode.REPLICATE or lag > core.settings.promotion_entries:
         raise Unavailable(
-            f"replica {voter} lacks {lacks} entries; the members were not changed; try again when it has caught up"
+            f"replica {voter} lacks {lag} entries; the members were not changed; try again when it has caught up"
         )
-    silent = progress.node in core.down or not leader.hears(core, now_ns, progress)
+    silent = progress.node in core.down or not leader.is_active(core, now_ns, progress)
     if silent or progress.damaged:
-        why = "has damaged storage" if progress.damaged else "is silent"
-        raise Unavailable(f"replica {voter} {why}; the members were not changed; try again when it has recovered")
+        reason = "has damaged storage" if progress.damaged else "is silent"
+        raise Unavailable(
+            f"replica {voter} {reason}; the members were not changed; try again when it has recovered"
+        )

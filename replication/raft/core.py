@@ -38,9 +38,9 @@ from replication.raft.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from replication.raft.output import Output, Standing
+from replication.raft.output import Output, RoleState
 from replication.raft.progress import Progress
-from replication.raft.read_index import Reads
+from replication.raft.read_index import PendingReads
 from replication.raft.settings import NS_PER_MS, RaftSettings
 
 P = ParamSpec("P")
@@ -69,11 +69,10 @@ class RaftCore:
 
     __slots__ = (
         "_output",
-        "_standing",
-        "_written",
+        "_pending_writes",
+        "_role_state",
         "applied_index",
         "asleep",
-        "beat_ns",
         "candidate",
         "commit",
         "damaged",
@@ -84,7 +83,9 @@ class RaftCore:
         "failure",
         "first_of_term",
         "heard_ns",
+        "heartbeat_due_ns",
         "held",
+        "idle_heartbeats",
         "installing",
         "io",
         "leader",
@@ -93,19 +94,18 @@ class RaftCore:
         "lost",
         "memberships",
         "now_ns",
-        "numbered",
         "observer",
-        "paced",
         "progress",
-        "quiet_beats",
         "random",
         "reads",
         "removed",
         "replica",
         "role",
+        "sequence_floor",
         "settings",
         "stable_index",
         "term",
+        "throttled",
         "transfer_ns",
         "transferring_to",
         "uncommitted",
@@ -175,39 +175,39 @@ class RaftCore:
         self.down: dict[int, None] = {}
         """Nodes that the peer links report as down."""
 
-        self._begin_with_nothing()
+        self._init_volatile_state()
         elections.wait(self, now_ns, eager=eager)
 
-    def _begin_with_nothing(self) -> None:
+    def _init_volatile_state(self) -> None:
         """Initialize the leader-only state and the tracking of pending writes."""
         self.io = 0
         """Sequence number of the latest log write."""
-        self._written: deque[list[int]] = deque()  # [io, last index, term] of each unsynced write
+        self._pending_writes: deque[list[int]] = deque()  # [io, last index, term] of each unsynced write
         self.held: deque[tuple[int, Message]] = deque()
         """(io, message) pairs. Each message is sent once write number `io` is durable."""
         self._output = Output()
-        self._standing = Standing(self.term, self.role, 0, ready=False)
+        self._role_state = RoleState(self.term, self.role, 0, ready=False)
         self.progress: dict[int, Progress] = {}
         """Replication progress of the other members. Empty unless this replica is the leader."""
-        self.paced: Collection[int] = ()
+        self.throttled: Collection[int] = ()
         """New replicas whose catch-up is throttled. Their entries go through Output.to_load even if cached."""
-        self.numbered = 0
+        self.sequence_floor = 0
         """Highest append sequence sent to a removed member.
 
         New members start from here, so late responses from a re-added member are recognized as stale.
         """
         self.first_of_term = 0
-        self.beat_ns: int | None = None
+        self.heartbeat_due_ns: int | None = None
         self.dirty = False
         """Whether any follower may have something waiting to be sent."""
         self.uncommitted: deque[tuple[int, int]] = deque()  # (last index, bytes) of each proposal
         self.uncommitted_bytes = 0
         self.transferring_to = 0
         self.transfer_ns = 0
-        self.quiet_beats = 0
+        self.idle_heartbeats = 0
         self.leaving: list[int] = []
         """Replicas that the current membership change removes. They are notified when it commits."""
-        self.reads = Reads()
+        self.reads = PendingReads()
 
     # ---- state
 
@@ -234,9 +234,9 @@ class RaftCore:
             return self.election_ns
         if not self.progress:
             return None  # no followers to send heartbeats to
-        if self.transferring_to and self.beat_ns is not None:
-            return min(self.beat_ns, self.transfer_ns)
-        return self.beat_ns
+        if self.transferring_to and self.heartbeat_due_ns is not None:
+            return min(self.heartbeat_due_ns, self.transfer_ns)
+        return self.heartbeat_due_ns
 
     # ---- inputs
 
@@ -245,15 +245,15 @@ class RaftCore:
         """Handle a message, which may be stale, duplicated or out of order."""
         if self.role is Role.FENCED or message.target != self.replica:
             return
-        if self.asleep and not (message.term == self.term and isinstance(message, _LETS_SLEEP)):
+        if self.asleep and not (message.term == self.term and isinstance(message, _KEEPS_QUIESCED)):
             quiescence.wake(self, now_ns)
         if message.term > self.term:
-            if not elections.may_follow(self, now_ns, message):
+            if not elections.on_higher_term(self, now_ns, message):
                 return
         elif message.term < self.term:
             self._answer_old(message)
             return
-        _STEPS[type(message)](self, now_ns, message)
+        _HANDLERS[type(message)](self, now_ns, message)
 
     @_input
     def tick(self, now_ns: int) -> None:
@@ -263,7 +263,7 @@ class RaftCore:
         if self.role is Role.LEADER:
             leader.tick(self, now_ns)
         elif self.election_ns is not None and now_ns >= self.election_ns:
-            elections.leader_is_silent(self, now_ns)
+            elections.on_election_timeout(self, now_ns)
 
     @_input
     def propose(self, now_ns: int, proposals: Sequence[Proposal], expected_term: int) -> int:
@@ -271,18 +271,18 @@ class RaftCore:
 
         Raises NotLeader, or Overloaded if too many bytes are uncommitted. Nothing is appended in either case.
         """
-        self.check_leads(expected_term)
+        self.require_leader(expected_term)
         if self.uncommitted_bytes >= self.settings.uncommitted_bytes:
             raise Overloaded(
                 f"{self.uncommitted_bytes} bytes wait for a majority of the replicas; nothing was done; try again",
                 reason="uncommitted",
                 retry_after_ms=RETRY_AFTER_MS,
             )
-        quiescence.stir(self, now_ns)
+        quiescence.mark_active(self, now_ns)
         first = self.log.last_index + 1
         term = self.term
         entries = [
-            Entry(index, term, proposal.kind, proposal.mark, proposal.span, proposal.payload)
+            Entry(index, term, proposal.kind, proposal.base_offset, proposal.record_count, proposal.payload)
             for index, proposal in enumerate(proposals, first)
         ]
         leader.append(self, now_ns, entries)
@@ -296,7 +296,7 @@ class RaftCore:
 
         Raises NotLeader, Unavailable (retry later) or BadRequest (invalid members) without appending anything.
         """
-        self.check_leads(expected_term)
+        self.require_leader(expected_term)
         return conf_change.begin(self, now_ns, voters, learners)
 
     @_input
@@ -314,13 +314,13 @@ class RaftCore:
                 retry_after_ms=RETRY_AFTER_MS,
             )
         if self.progress:
-            quiescence.stir(self, now_ns)
-        return self.reads.ask()
+            quiescence.mark_active(self, now_ns)
+        return self.reads.add()
 
     @_input
     def transfer(self, now_ns: int, target: int) -> None:
         """Transfer leadership to a voter, aborting after an election timeout. Raises NotLeader or Unavailable."""
-        self.check_leads(self.term)
+        self.require_leader(self.term)
         leader.transfer(self, now_ns, target)
 
     @_input
@@ -328,8 +328,8 @@ class RaftCore:
         """Record that writes up to number `io` are durable, and release the messages held for them."""
         if self.role is Role.FENCED:
             return
-        while self._written and self._written[0][0] <= io:
-            _, last_index, self.durable_term = self._written.popleft()
+        while self._pending_writes and self._pending_writes[0][0] <= io:
+            _, last_index, self.durable_term = self._pending_writes.popleft()
             self.stable_index = max(self.stable_index, last_index)
         while self.held and self.held[0][0] <= io:
             message = self.held.popleft()[1]
@@ -338,7 +338,7 @@ class RaftCore:
         if self.role is Role.LEADER:
             leader.advance(self, now_ns)
         elif self.candidate == "real" and self.durable_term == self.term:
-            elections.count(self, now_ns, self.replica, granted=True)
+            elections.record_vote(self, now_ns, self.replica, granted=True)
 
     @_input
     def applied(self, now_ns: int, index: int) -> None:
@@ -382,10 +382,10 @@ class RaftCore:
         """Record that a node is reachable again, and probe its replicas if leading."""
         self.down.pop(node, None)
         if self.role is Role.LEADER:
-            quiescence.stir(self, now_ns)
+            quiescence.mark_active(self, now_ns)
             for progress in self.progress.values():
                 if progress.node == node:
-                    leader.restart(self, progress)
+                    leader.probe_now(self, progress)
 
     @_input
     def wake(self, now_ns: int) -> None:
@@ -401,8 +401,8 @@ class RaftCore:
         """
         self.damaged = True
         if self.role is not Role.FENCED:
-            quiescence.stir(self, now_ns)
-            follower.report(self)
+            quiescence.mark_active(self, now_ns)
+            follower.report_status(self)
 
     @_input
     def repaired(self, now_ns: int) -> None:
@@ -410,7 +410,7 @@ class RaftCore:
         self.damaged = False
         if self.role is Role.FOLLOWER and self.election_ns is None and not self.asleep:
             elections.wait(self, now_ns)
-        follower.report(self)
+        follower.report_status(self)
 
     @_input
     def fence(self, now_ns: int, reason: str) -> None:
@@ -426,13 +426,13 @@ class RaftCore:
     def take(self) -> Output:
         """Return the accumulated output, which the driver then owns."""
         if self.role is Role.LEADER:
-            leader.collect(self)
+            leader.flush(self)
         output, self._output = self._output, Output()
         output.commit = self.commit
-        standing = self._standing
+        previous = self._role_state
         now = (self.term, self.role, self.leader, self.ready)
-        if now != (standing.term, standing.role, standing.leader, standing.ready):
-            output.standing = self._standing = Standing(*now, self.failure)
+        if now != (previous.term, previous.role, previous.leader, previous.ready):
+            output.role_state = self._role_state = RoleState(*now, self.failure)
         return output
 
     # ---- used by the other modules of this package
@@ -448,7 +448,7 @@ class RaftCore:
 
     def send_durable(self, message: Message) -> None:
         """Send a message once all writes issued so far are durable."""
-        if self._written:
+        if self._pending_writes:
             self.held.append((self.io, message))
         else:
             self._output.messages.append(message)
@@ -459,7 +459,7 @@ class RaftCore:
         self.vote_unsaved = False
         self.io += 1
         self.log.append(entries, vote, self.io)
-        self._written.append([self.io, self.log.last_index, self.term])
+        self._pending_writes.append([self.io, self.log.last_index, self.term])
 
     def truncate_after(self, index: int) -> None:
         """Remove the conflicting entries after `index`, and any memberships among them."""
@@ -467,19 +467,19 @@ class RaftCore:
         self.io += 1
         self.log.truncate_after(index, self.io)
         self.stable_index = min(self.stable_index, index)
-        for written in self._written:  # the same indexes may be written again before these are durable
+        for written in self._pending_writes:  # the same indexes may be written again before these are durable
             written[1] = min(written[1], index)
-        self._written.append([self.io, index, self.durable_term_written()])
+        self._pending_writes.append([self.io, index, self.durable_term_written()])
         conf_change.truncated(self, index)
 
     def durable_term_written(self) -> int:
         """Return the term that will be durable once the latest write is synced."""
-        return self._written[-1][2] if self._written else self.durable_term
+        return self._pending_writes[-1][2] if self._pending_writes else self.durable_term
 
     def reset_stable(self, index: int) -> None:
         """Adjust the durable index after a snapshot at `index` replaced part or all of the log."""
         self.stable_index = max(index, min(self.stable_index, self.log.last_index))
-        for written in self._written:
+        for written in self._pending_writes:
             written[1] = min(written[1], self.log.last_index)
 
     def follow(self, now_ns: int, term: int, leader_id: int) -> None:
@@ -505,7 +505,7 @@ class RaftCore:
         self.uncommitted_bytes = 0
         self.transferring_to = 0
         self.leaving = []
-        self.beat_ns = None
+        self.heartbeat_due_ns = None
         self.dirty = False
         self.asleep = False
 
@@ -516,17 +516,17 @@ class RaftCore:
         while len(self.memberships) > 1 and self.memberships[1][0] <= index:
             del self.memberships[0]
 
-    def check_leads(self, expected_term: int) -> None:
+    def require_leader(self, expected_term: int) -> None:
         """Raise NotLeader unless this replica leads `expected_term` and is not transferring leadership."""
         if self.role is not Role.LEADER or self.term != expected_term:
             raise NotLeader(f"this replica does not lead term {expected_term}; nothing was done; try again")
         if self.transferring_to:
             raise NotLeader("this replica is transferring its leadership; nothing was done; try again")
 
-    def election_time_ns(self) -> int:
+    def election_timeout_ns(self) -> int:
         """Draw a randomized election timeout."""
-        least = self.settings.election_ms * NS_PER_MS
-        return least + self.random.randrange(least)
+        minimum_ns = self.settings.election_ms * NS_PER_MS
+        return minimum_ns + self.random.randrange(minimum_ns)
 
     def _answer_old(self, message: Message) -> None:
         """Send the current term to a stale sender, which would otherwise retry forever (as in etcd's PreVote)."""
@@ -538,15 +538,15 @@ class RaftCore:
 
 _NOBODY = Membership({})
 
-_LETS_SLEEP = (Sleep, SleepAnswer, BeatAnswer)
+_KEEPS_QUIESCED = (Sleep, SleepAnswer, BeatAnswer)
 """Messages that do not wake a quiesced group: the quiescence handshake and late heartbeat responses."""
 
-_STEPS: dict[type, Callable[[RaftCore, int, Any], None]] = {
+_HANDLERS: dict[type, Callable[[RaftCore, int, Any], None]] = {
     VoteRequest: elections.on_vote_request,
     VoteAnswer: elections.on_vote_answer,
     Append: follower.on_append,
     AppendAnswer: leader.on_append_answer,
-    Beat: follower.on_beat,
+    Beat: follower.on_heartbeat,
     BeatAnswer: leader.on_beat_answer,
     SnapshotOffer: follower.on_snapshot_offer,
     TimeoutNow: follower.on_timeout_now,

@@ -21,7 +21,7 @@ from replication.raft.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from replication.raft.quorum import Ballot, ballot
+from replication.raft.quorum import VoteResult, tally
 from replication.raft.settings import NS_PER_MS
 
 if TYPE_CHECKING:
@@ -30,18 +30,18 @@ if TYPE_CHECKING:
 
 def wait(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
     """Restart the election timer. A sole voter times out immediately."""
-    if _alone(core):
+    if _is_sole_voter(core):
         core.election_ns = now_ns
     elif eager:
         core.election_ns = now_ns + core.random.randrange(core.settings.beat_ms * NS_PER_MS)
     else:
-        core.election_ns = now_ns + core.election_time_ns()
+        core.election_ns = now_ns + core.election_timeout_ns()
 
 
-def leader_is_silent(core: RaftCore, now_ns: int) -> None:
+def on_election_timeout(core: RaftCore, now_ns: int) -> None:
     """Start an election if this replica may campaign."""
     if core.candidate == "real" and core.durable_term < core.term:
-        core.election_ns = now_ns + core.election_time_ns()  # slow disk: a new term would wait just as long
+        core.election_ns = now_ns + core.election_timeout_ns()  # slow disk: a new term would wait just as long
         return
     former_leader, core.leader = core.leader, 0
     if may_campaign(core):
@@ -70,33 +70,33 @@ def campaign(core: RaftCore, now_ns: int, *, transfer: bool = False) -> None:
     """Start an election with a pre-vote, which is skipped for a leadership transfer."""
     core.leader = 0
     core.votes = {}
-    core.election_ns = now_ns + core.election_time_ns()
+    core.election_ns = now_ns + core.election_timeout_ns()
     if transfer:
         _campaign_really(core, transfer=True)
     else:
         core.candidate = "pre"
-        _ask(core, core.term + 1, pre=True, transfer=False)
-        count(core, now_ns, core.replica, granted=True)
+        _request_votes(core, core.term + 1, pre=True, transfer=False)
+        record_vote(core, now_ns, core.replica, granted=True)
 
 
-def count(core: RaftCore, now_ns: int, voter: int, *, granted: bool) -> None:
+def record_vote(core: RaftCore, now_ns: int, voter: int, *, granted: bool) -> None:
     """Record a vote and act on the result if the election is decided."""
     core.votes.setdefault(voter, granted)
-    result = ballot(core.membership.voter_sets(), core.votes)
-    if result is Ballot.WON and core.candidate == "pre":
+    result = tally(core.membership.voter_sets(), core.votes)
+    if result is VoteResult.WON and core.candidate == "pre":
         if may_campaign(core):
             _campaign_really(core, transfer=False)
         else:
             core.candidate = ""  # for example, damage was found during the pre-vote
-    elif result is Ballot.WON and core.candidate == "real":
-        leader.begin(core, now_ns)
-    elif result is Ballot.LOST:
+    elif result is VoteResult.WON and core.candidate == "real":
+        leader.become_leader(core, now_ns)
+    elif result is VoteResult.LOST:
         core.candidate = ""
 
 
 def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
     """Grant or reject a vote or pre-vote."""
-    conf_change.remind(core, request)
+    conf_change.resend_removed(core, request)
     granted = _would_vote(core, now_ns, request)
     if request.pre:
         term = request.term if granted else core.term
@@ -118,22 +118,22 @@ def on_vote_answer(core: RaftCore, now_ns: int, answer: VoteAnswer) -> None:
     if answer.pre and answer.granted and answer.term != core.term + 1:
         return  # from an earlier pre-vote
     if core.candidate == ("pre" if answer.pre else "real"):
-        count(core, now_ns, answer.source, granted=answer.granted)
+        record_vote(core, now_ns, answer.source, granted=answer.granted)
 
 
-def may_follow(core: RaftCore, now_ns: int, message: Message) -> bool:
+def on_higher_term(core: RaftCore, now_ns: int, message: Message) -> bool:
     """Adopt a message's higher term, except for pre-votes. Return whether to go on handling the message."""
     if isinstance(message, VoteRequest):
         if message.pre:
             return True
-        if _hears_leader(core, now_ns, message):
+        if _has_active_leader(core, now_ns, message):
             return False  # ignore candidates that would disrupt a healthy leader
     elif isinstance(message, VoteAnswer) and message.pre and message.granted:
         if message.term == core.term + 1:
             on_vote_answer(core, now_ns, message)
         return False
-    speaks = isinstance(message, (Append, Beat, SnapshotOffer, Sleep))
-    core.follow(now_ns, message.term, message.source if speaks else 0)
+    from_leader = isinstance(message, (Append, Beat, SnapshotOffer, Sleep))
+    core.follow(now_ns, message.term, message.source if from_leader else 0)
     return True
 
 
@@ -143,13 +143,13 @@ def _would_vote(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
     if request.last_term == core.log.last_term and request.last_index < core.log.last_index:
         return False
     if request.pre:
-        return request.term > core.term and not _hears_leader(core, now_ns, request)
+        return request.term > core.term and not _has_active_leader(core, now_ns, request)
     if core.vote:
         return core.vote == request.source
     return core.leader == 0 and core.role is Role.FOLLOWER
 
 
-def _hears_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
+def _has_active_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
     """Return whether a leader other than the candidate is active, which makes an election unnecessary."""
     if request.transfer or core.leader in (0, request.source):
         return False
@@ -158,7 +158,7 @@ def _hears_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> bool:
     return now_ns - core.heard_ns < core.settings.election_ms * NS_PER_MS
 
 
-def _alone(core: RaftCore) -> bool:
+def _is_sole_voter(core: RaftCore) -> bool:
     """Return whether this replica is the only voter and may campaign."""
     membership = core.membership
     return list(membership.voters) == [core.replica] and not membership.joint and may_campaign(core)
@@ -170,12 +170,12 @@ def _campaign_really(core: RaftCore, *, transfer: bool) -> None:
     core.vote, core.vote_unsaved = core.replica, True
     core.candidate, core.votes = "real", {}
     core.write()
-    _ask(core, core.term, pre=False, transfer=transfer)
+    _request_votes(core, core.term, pre=False, transfer=transfer)
 
 
-def _ask(core: RaftCore, term: int, *, pre: bool, transfer: bool) -> None:
-    asked = {voter: None for voters in core.membership.voter_sets() for voter in voters}
-    for voter in asked:
+def _request_votes(core: RaftCore, term: int, *, pre: bool, transfer: bool) -> None:
+    targets = {voter: None for voters in core.membership.voter_sets() for voter in voters}
+    for voter in targets:
         if voter == core.replica:
             continue
         request = VoteRequest(

@@ -11,17 +11,17 @@ from replication.machine.interface import NewerVersion, Steps
 from replication.raft.membership import Membership, decode_membership
 from replication.runtime.environment import Buffer
 
-_HEAD = Struct("<4sI")
+_HEADER = Struct("<4sI")
 MAGIC = b"PRS1"
 
 
 def wrap(membership: Membership, state: Buffer) -> bytes:
     """Encode a membership and serialized state as a snapshot."""
     members = membership.encode()
-    return b"".join((_HEAD.pack(MAGIC, len(members)), members, state))
+    return b"".join((_HEADER.pack(MAGIC, len(members)), members, state))
 
 
-def wrap_later(membership: Membership, state: Steps[bytes]) -> Steps[bytes]:
+def wrap_incrementally(membership: Membership, state: Steps[bytes]) -> Steps[bytes]:
     """Serialize the state incrementally, then encode it with the membership as a snapshot."""
     return wrap(membership, (yield from state))
 
@@ -29,9 +29,9 @@ def wrap_later(membership: Membership, state: Steps[bytes]) -> Steps[bytes]:
 def unwrap(snapshot: Buffer) -> tuple[Membership, memoryview]:
     """Split a snapshot into membership and state. Raises ValueError if it is truncated or of unknown format."""
     view = memoryview(snapshot)
-    if len(view) < _HEAD.size:
+    if len(view) < _HEADER.size:
         raise ValueError(f"snapshot of {len(view)} bytes is shorter than its header")
-    magic, length = _HEAD.unpack_from(view)
-    if magic != MAGIC or len(view) < _HEAD.size + length:
+    magic, length = _HEADER.unpack_from(view)
+    if magic != MAGIC or len(view) < _HEADER.size + length:
         raise NewerVersion("a snapshot of a version that this node does not know")
-    return decode_membership(view[_HEAD.size : _HEAD.size + length]), view[_HEAD.size + length :]
+    return decode_membership(view[_HEADER.size : _HEADER.size + length]), view[_HEADER.size + length :]

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from replication.machine.interface import Entry, Role
 from replication.raft import conf_change, elections
-from replication.raft.log import last_agreeing
+from replication.raft.log import last_possible_match
 from replication.raft.membership import Membership
 from replication.raft.messages import (
     Append,
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
     """Handle AppendEntries. An empty Append is a probe that only checks whether the logs match."""
-    if not hear(core, now_ns, append.source) or core.installing is not None:
+    if not accept_leader(core, now_ns, append.source) or core.installing is not None:
         return
     entries = append.entries
     last = append.previous_index + len(entries)
@@ -37,9 +37,9 @@ def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
         # Committed entries are identical on both sides, so skip them and the consistency check.
         entries = entries[core.commit - append.previous_index :]
     elif core.log.term_at(append.previous_index) != append.previous_term:
-        _refuse(core, append)
+        _reject(core, append)
         return
-    if entries and not _take_over(core, now_ns, append, entries):
+    if entries and not _merge_entries(core, now_ns, append, entries):
         return
     if append.commit > core.commit:
         core.committed(max(core.commit, min(append.commit, last)))
@@ -47,9 +47,9 @@ def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
     core.send_durable(answer)
 
 
-def on_beat(core: RaftCore, now_ns: int, beat: Beat) -> None:
+def on_heartbeat(core: RaftCore, now_ns: int, beat: Beat) -> None:
     """Advance the commit index from a heartbeat and respond."""
-    if not hear(core, now_ns, beat.source):
+    if not accept_leader(core, now_ns, beat.source):
         return
     if core.commit < beat.commit <= core.log.last_index and core.installing is None:
         core.committed(beat.commit)
@@ -58,7 +58,7 @@ def on_beat(core: RaftCore, now_ns: int, beat: Beat) -> None:
 
 def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None:
     """Request installation of the offered snapshot, or acknowledge it if the log already covers it."""
-    if not hear(core, now_ns, offer.source):
+    if not accept_leader(core, now_ns, offer.source):
         return
     if core.installing is not None:
         return
@@ -66,7 +66,7 @@ def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None
     hidden = core.log.term_at(offer.index) is None and core.commit < offer.index < core.log.last_index
     unsafe = hidden and offer.index_term <= core.log.last_term  # installing could drop acknowledged entries
     if core.damaged and (offer.index < core.log.snapshot_index or unsafe):
-        report(core)  # ask the leader for a newer snapshot
+        report_status(core)  # ask the leader for a newer snapshot
         return
     if core.damaged or not known:
         core.installing = offer
@@ -86,17 +86,17 @@ def installed(core: RaftCore, now_ns: int, index: int, membership: Membership) -
     core.reset_stable(index)
     later = [item for item in core.memberships if index < item[0] <= core.log.last_index]
     core.memberships = [(index, membership), *later]
-    conf_change.belongs(core)
+    conf_change.clear_removed_if_member(core)
     core.commit = max(core.commit, index)
     core.committed(core.commit)
     core.applied_index = max(core.applied_index, index)
-    conf_change.effective(core, now_ns)
+    conf_change.on_membership_changed(core, now_ns)
     if core.election_ns is None and not core.asleep and core.role is Role.FOLLOWER:
         elections.wait(core, now_ns)
-    report(core)
+    report_status(core)
 
 
-def report(core: RaftCore) -> None:
+def report_status(core: RaftCore) -> None:
     """Send the leader an unsolicited response with this replica's commit index and damage flag."""
     if core.role is Role.FOLLOWER and core.leader not in (0, core.replica) and core.installing is None:
         answer = AppendAnswer(core.replica, core.leader, core.term, 0, True, core.commit, 0, 0, core.damaged)
@@ -119,7 +119,7 @@ def on_lost(core: RaftCore, now_ns: int, lost: Lost) -> None:
     )
 
 
-def hear(core: RaftCore, now_ns: int, leader: int) -> bool:
+def accept_leader(core: RaftCore, now_ns: int, leader: int) -> bool:
     """Record contact from the leader. If the term already has another leader, fence and return False."""
     if core.role is Role.LEADER or core.leader not in (0, leader):
         core.fence(now_ns, f"replicas {core.leader} and {leader} both lead term {core.term}")
@@ -130,22 +130,22 @@ def hear(core: RaftCore, now_ns: int, leader: int) -> bool:
     core.heard_ns = now_ns
     if core.down:  # the leader's node is up, whatever the peer links reported
         core.down.pop(core.membership.members().get(leader, 0), None)
-    core.election_ns = now_ns + core.election_time_ns()
+    core.election_ns = now_ns + core.election_timeout_ns()
     return True
 
 
-def _take_over(core: RaftCore, now_ns: int, append: Append, entries: Sequence[Entry]) -> bool:
+def _merge_entries(core: RaftCore, now_ns: int, append: Append, entries: Sequence[Entry]) -> bool:
     """Append entries, truncating any conflict. Return False if they were rejected or the replica was fenced."""
     log = core.log
     known = 0
-    for at, entry in enumerate(entries):
+    for position, entry in enumerate(entries):
         if entry.index > log.last_index:
             break
         term = log.term_at(entry.index)
         if term == entry.term:
-            known = at + 1  # earlier entries match too (Log Matching Property)
+            known = position + 1  # earlier entries match too (Log Matching Property)
         elif term is not None:
-            if known < at:
+            if known < position:
                 break  # damage hides where the logs diverge
             if entry.index <= core.commit:
                 core.fence(now_ns, f"the leader contradicts entry {entry.index}, which is committed")
@@ -155,7 +155,7 @@ def _take_over(core: RaftCore, now_ns: int, append: Append, entries: Sequence[En
     if known:
         entries = entries[known:]
     if entries and entries[0].index <= log.last_index:
-        _refuse(core, append)  # do not truncate: acknowledged entries may follow the damage
+        _reject(core, append)  # do not truncate: acknowledged entries may follow the damage
         return False
     if entries:
         core.write(entries)
@@ -163,9 +163,9 @@ def _take_over(core: RaftCore, now_ns: int, append: Append, entries: Sequence[En
     return True
 
 
-def _refuse(core: RaftCore, append: Append) -> None:
+def _reject(core: RaftCore, append: Append) -> None:
     """Reject an Append with a hint of where the logs may match, so the leader need not probe every index."""
-    hint = last_agreeing(core.log, min(append.previous_index, core.log.last_index), append.previous_term)
+    hint = last_possible_match(core.log, min(append.previous_index, core.log.last_index), append.previous_term)
     term = core.log.term_at(hint)
     core.send(
         AppendAnswer(

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from replication.machine.interface import Role
 from replication.raft.core import RaftCore
-from replication.raft.progress import Pace, Progress
+from replication.raft.progress import Progress, ReplicationMode
 from replication.raft.settings import NS_PER_MS
 
 CAUGHT_UP_MS = 2_000
@@ -17,7 +17,7 @@ CAUGHT_UP_MS = 2_000
 
 
 @dataclass(frozen=True, slots=True)
-class Follower:
+class FollowerStatus:
     """Replication status of one follower or learner."""
 
     replica: int
@@ -30,12 +30,12 @@ class Follower:
     """The follower's match index."""
 
 
-def followers(core: RaftCore, now_ns: int) -> list[Follower]:
+def followers(core: RaftCore, now_ns: int) -> list[FollowerStatus]:
     """Return the status of the other members by replica id, or an empty list if not the leader."""
     if core.role is not Role.LEADER:
         return []
     return [
-        Follower(
+        FollowerStatus(
             progress.replica,
             progress.node,
             core.membership.is_voter(progress.replica),
@@ -55,6 +55,10 @@ def lagging(core: RaftCore, now_ns: int) -> int:
 
 
 def _caught_up(core: RaftCore, progress: Progress, now_ns: int) -> bool:
-    if progress.node in core.down or progress.damaged or progress.pace in (Pace.LOST, Pace.SNAPSHOT):
+    if (
+        progress.node in core.down
+        or progress.damaged
+        or progress.mode in (ReplicationMode.LOST, ReplicationMode.SNAPSHOT)
+    ):
         return False
     return progress.match >= core.commit or now_ns - progress.acked_ns <= CAUGHT_UP_MS * NS_PER_MS

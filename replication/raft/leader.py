@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from plait.wire.errors import Unavailable
 from replication.machine.interface import KIND_NOOP, Entry, Role
 from replication.raft import conf_change, elections, quiescence
-from replication.raft.log import last_agreeing
+from replication.raft.log import last_possible_match
 from replication.raft.messages import (
     Append,
     AppendAnswer,
@@ -22,40 +22,40 @@ from replication.raft.messages import (
     SnapshotOffer,
     TimeoutNow,
 )
-from replication.raft.progress import Pace, Progress
-from replication.raft.quorum import agreed, has_quorum
+from replication.raft.progress import Progress, ReplicationMode
+from replication.raft.quorum import has_quorum, quorum_value
 from replication.raft.settings import NS_PER_MS
-from replication.storage.entry_batch import Run, payload_bytes_of
+from replication.storage.entry_batch import EntryBatch, payload_bytes_of
 
 if TYPE_CHECKING:
     from replication.raft.core import RaftCore
 
-PACED_LAG_ENTRIES = 64
+THROTTLE_LAG_ENTRIES = 64
 """Catch-up throttling stops when a new replica is fewer than this many entries behind."""
 
 
-def begin(core: RaftCore, now_ns: int) -> None:
+def become_leader(core: RaftCore, now_ns: int) -> None:
     """Become the leader and append the term's initial no-op entry."""
     core.role, core.candidate, core.leader = Role.LEADER, "", core.replica
     core.votes.clear()
     core.election_ns = None
-    core.quiet_beats = 0
-    core.beat_ns = now_ns + core.settings.beat_ms * NS_PER_MS
+    core.idle_heartbeats = 0
+    core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
     core.first_of_term = core.log.last_index + 1
-    track(core, now_ns)
-    append(core, now_ns, [Entry(core.first_of_term, core.term, KIND_NOOP, core.log.last_mark, 0, b"")])
+    sync_progress(core, now_ns)
+    append(core, now_ns, [Entry(core.first_of_term, core.term, KIND_NOOP, core.log.last_offset, 0, b"")])
 
 
-def track(core: RaftCore, now_ns: int) -> None:
+def sync_progress(core: RaftCore, now_ns: int) -> None:
     """Add and remove progress records to match the effective membership."""
     members = core.membership.members()
     for replica in [replica for replica in core.progress if replica not in members]:
-        core.numbered = max(core.numbered, core.progress.pop(replica).sequence)
+        core.sequence_floor = max(core.sequence_floor, core.progress.pop(replica).sequence)
     for replica, node in members.items():
         if replica != core.replica and replica not in core.progress:
             progress = core.progress[replica] = Progress(replica, node, core.log.last_index + 1, now_ns)
-            progress.sequence = progress.confirmed_sequence = progress.paused_sequence = core.numbered
-            progress.asked = True  # probe a new member even if there are no entries to send
+            progress.sequence = progress.confirmed_sequence = progress.paused_sequence = core.sequence_floor
+            progress.needs_probe = True  # probe a new member even if there are no entries to send
             core.dirty = True
     if core.transferring_to and core.transferring_to not in core.progress:
         core.transferring_to = 0
@@ -64,16 +64,16 @@ def track(core: RaftCore, now_ns: int) -> None:
 
 def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
     """Write entries of this term; they are sent with the next `take`."""
-    run = Run(entries)
-    core.write(run)
-    core.uncommitted.append((run[-1].index, run.payload_bytes))
-    core.uncommitted_bytes += run.payload_bytes
+    batch = EntryBatch(entries)
+    core.write(batch)
+    core.uncommitted.append((batch[-1].index, batch.payload_bytes))
+    core.uncommitted_bytes += batch.payload_bytes
     core.dirty = bool(core.progress)
 
 
 def advance(core: RaftCore, now_ns: int) -> None:
     """Commit up to the quorum's durable index if that entry is of the current term (Raft paper, figure 8)."""
-    index = agreed(core.membership.voter_sets(), lambda voter: _has(core, voter))
+    index = quorum_value(core.membership.voter_sets(), lambda voter: _has(core, voter))
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
     core.committed(index)
@@ -86,37 +86,37 @@ def tick(core: RaftCore, now_ns: int) -> None:
     """Send heartbeats, retry unanswered messages, and step down if no quorum is active."""
     if core.transferring_to and now_ns >= core.transfer_ns:
         core.transferring_to = 0  # the transfer timed out
-    if core.beat_ns is None or now_ns < core.beat_ns:
+    if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
-    core.beat_ns = now_ns + core.settings.beat_ms * NS_PER_MS
+    core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
     if not _hears_quorum(core, now_ns):
         core.follow(now_ns, core.term, 0)
         return
     if core.damaged and not core.transferring_to:
-        _hand_over(core, now_ns)
-    if quiescence.fall_asleep(core, now_ns):
+        _transfer_to_healthy_voter(core, now_ns)
+    if quiescence.maybe_quiesce(core, now_ns):
         return
     for progress in core.progress.values():
-        _look_after(core, now_ns, progress)
+        _retry_unanswered(core, now_ns, progress)
         if not progress.asleep:
-            _beat(core, progress)
+            _send_heartbeat(core, progress)
 
 
-def restart(core: RaftCore, progress: Progress) -> None:
+def probe_now(core: RaftCore, progress: Progress) -> None:
     """Probe a follower immediately because recent messages to it may have been lost."""
-    if progress.pace is Pace.REPLICATE or progress.pace is Pace.PROBE:
+    if progress.mode is ReplicationMode.REPLICATE or progress.mode is ReplicationMode.PROBE:
         progress.probe()
     progress.probed_ns = None
-    progress.asked = True
+    progress.needs_probe = True
     progress.asleep = False
     core.dirty = True
 
 
 def pause(core: RaftCore, progress: Progress) -> None:
     """Stop sending entries to an unreachable follower until `resend_ms` has passed."""
-    if progress.pace is Pace.REPLICATE or progress.pace is Pace.PROBE:
+    if progress.mode is ReplicationMode.REPLICATE or progress.mode is ReplicationMode.PROBE:
         progress.probe()
-        progress.asked = True
+        progress.needs_probe = True
     progress.probed_ns = core.now_ns
 
 
@@ -129,14 +129,18 @@ def transfer(core: RaftCore, now_ns: int, target: int) -> None:
         raise Unavailable(
             f"cannot transfer leadership: replica {target} is not a voter of this group; choose a voter"
         )
-    if progress.pace in (Pace.SNAPSHOT, Pace.LOST) or progress.damaged or progress.node in core.down:
+    if (
+        progress.mode in (ReplicationMode.SNAPSHOT, ReplicationMode.LOST)
+        or progress.damaged
+        or progress.node in core.down
+    ):
         raise Unavailable(
             f"cannot transfer leadership: replica {target} is down, damaged or too far behind; try again"
         )
-    quiescence.stir(core, now_ns)
+    quiescence.mark_active(core, now_ns)
     core.transferring_to = target
     core.transfer_ns = now_ns + core.settings.election_ms * NS_PER_MS
-    _may_take_over(core, progress)
+    _maybe_send_timeout_now(core, progress)
 
 
 def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, entries: list[Entry]) -> None:
@@ -145,7 +149,7 @@ def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, en
         return
     progress.loading = False
     core.dirty = True
-    wanted = progress.next == first_index and progress.pace in (Pace.PROBE, Pace.REPLICATE)
+    wanted = progress.next == first_index and progress.mode in (ReplicationMode.PROBE, ReplicationMode.REPLICATE)
     if wanted and entries and core.log.term_at(entries[-1].index) == entries[-1].term:
         _append_to(core, now_ns, progress, entries)
     elif wanted and not entries and first_index > core.log.snapshot_index:
@@ -156,17 +160,17 @@ def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, en
 def on_append_answer(core: RaftCore, now_ns: int, answer: AppendAnswer) -> None:
     """Update a follower's progress from its acknowledgement or rejection."""
     progress = core.progress.get(answer.source)
-    if core.role is not Role.LEADER or progress is None or progress.pace is Pace.LOST:
+    if core.role is not Role.LEADER or progress is None or progress.mode is ReplicationMode.LOST:
         return
-    _heard(core, now_ns, progress)
+    _mark_active(core, now_ns, progress)
     core.dirty = True
     if answer.damaged and (not progress.damaged or answer.sequence == 0):
         progress.damaged_until = core.commit
     progress.damaged = answer.damaged
     if answer.success:
-        _accepted(core, now_ns, progress, answer)
+        _on_accepted(core, now_ns, progress, answer)
     else:
-        _refused(core, progress, answer)
+        _on_rejected(core, progress, answer)
 
 
 def on_beat_answer(core: RaftCore, now_ns: int, answer: BeatAnswer) -> None:
@@ -174,35 +178,35 @@ def on_beat_answer(core: RaftCore, now_ns: int, answer: BeatAnswer) -> None:
     progress = core.progress.get(answer.source)
     if core.role is not Role.LEADER or progress is None:
         return
-    _heard(core, now_ns, progress)
+    _mark_active(core, now_ns, progress)
     if answer.read > progress.read:
         progress.read = answer.read
         _confirm_reads(core)
 
 
-def collect(core: RaftCore) -> None:
+def flush(core: RaftCore) -> None:
     """Start a ReadIndex round and send pending entries. Called before the output is taken."""
     if core.reads.asked and core.commit >= core.first_of_term:
         core.reads.begin(core.commit)
         for progress in core.progress.values():
-            _beat(core, progress)
+            _send_heartbeat(core, progress)
         _confirm_reads(core)
     if core.dirty:
         core.dirty = False
-        runs: dict[int, Sequence[Entry] | None] = {}
+        batches: dict[int, Sequence[Entry] | None] = {}
         for progress in core.progress.values():
-            _send_log(core, progress, runs)
+            _send_log(core, progress, batches)
 
 
 # ---- helpers
 
 
-def _heard(core: RaftCore, now_ns: int, progress: Progress) -> None:
+def _mark_active(core: RaftCore, now_ns: int, progress: Progress) -> None:
     progress.heard_ns = now_ns
     if progress.node in core.down:  # the node is up, whatever the peer links reported
         del core.down[progress.node]
-        quiescence.stir(core, now_ns)
-        restart(core, progress)
+        quiescence.mark_active(core, now_ns)
+        probe_now(core, progress)
 
 
 def _has(core: RaftCore, voter: int) -> int:
@@ -210,39 +214,39 @@ def _has(core: RaftCore, voter: int) -> int:
     if voter == core.replica:
         return core.stable_index
     progress = core.progress.get(voter)
-    return progress.match if progress is not None and progress.pace is not Pace.LOST else 0
+    return progress.match if progress is not None and progress.mode is not ReplicationMode.LOST else 0
 
 
-def _accepted(core: RaftCore, now_ns: int, progress: Progress, answer: AppendAnswer) -> None:
+def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, answer: AppendAnswer) -> None:
     if answer.index > core.log.last_index:
         return  # no append of this term ends there
-    news = progress.acknowledged(answer.index, now_ns)
-    if progress.pace is Pace.PROBE:
-        old = 0 < answer.sequence <= progress.paused_sequence
-        if not old or progress.match == core.log.last_index:
+    advanced = progress.acknowledged(answer.index, now_ns)
+    if progress.mode is ReplicationMode.PROBE:
+        stale = 0 < answer.sequence <= progress.paused_sequence
+        if not stale or progress.match == core.log.last_index:
             progress.replicate()
-    elif progress.pace is Pace.SNAPSHOT and progress.match >= core.log.snapshot_index:
+    elif progress.mode is ReplicationMode.SNAPSHOT and progress.match >= core.log.snapshot_index:
         progress.replicate()
-    if news:
+    if advanced:
         advance(core, now_ns)
         if core.role is Role.LEADER:
-            _may_take_over(core, progress)
+            _maybe_send_timeout_now(core, progress)
 
 
-def _refused(core: RaftCore, progress: Progress, answer: AppendAnswer) -> None:
+def _on_rejected(core: RaftCore, progress: Progress, answer: AppendAnswer) -> None:
     if answer.index <= progress.match:
         known = answer.sequence > progress.confirmed_sequence  # sent after `match` was acknowledged
         if known and not answer.damaged:
-            progress.lose()
+            progress.mark_lost()
             core.send(Lost(core.replica, progress.replica, core.term, progress.match))
         return
-    if progress.pace is Pace.REPLICATE:
+    if progress.mode is ReplicationMode.REPLICATE:
         if answer.sequence <= progress.paused_sequence:
             return
         progress.probe()
-    elif progress.pace is not Pace.PROBE or answer.index != progress.next - 1:
+    elif progress.mode is not ReplicationMode.PROBE or answer.index != progress.next - 1:
         return  # response to an earlier probe
-    agree = last_agreeing(core.log, min(answer.hint_index, core.log.last_index), answer.hint_term)
+    agree = last_possible_match(core.log, min(answer.hint_index, core.log.last_index), answer.hint_term)
     if not answer.damaged:  # always step back, even if the conflict is at our snapshot's last entry
         agree = min(agree, answer.index - 1)
     progress.next = max(agree, progress.match) + 1
@@ -250,19 +254,19 @@ def _refused(core: RaftCore, progress: Progress, answer: AppendAnswer) -> None:
     progress.probed_ns = core.now_ns if same else None
 
 
-def _look_after(core: RaftCore, now_ns: int, progress: Progress) -> None:
+def _retry_unanswered(core: RaftCore, now_ns: int, progress: Progress) -> None:
     """Resend appends, probes and snapshot offers that went unanswered for `resend_ms`."""
     late = now_ns - core.settings.resend_ms * NS_PER_MS
-    if progress.pace is Pace.REPLICATE:
+    if progress.mode is ReplicationMode.REPLICATE:
         if progress.window and progress.acked_ns <= late:
             progress.probe()
             core.dirty = True
-    elif progress.pace is Pace.LOST:
+    elif progress.mode is ReplicationMode.LOST:
         core.send(Lost(core.replica, progress.replica, core.term, progress.match))
     elif progress.probed_ns is None or progress.probed_ns <= late:
         progress.probed_ns = None
         progress.loading = False
-        progress.asked = True  # even with no entries to send, since the probe may have been lost
+        progress.needs_probe = True  # even with no entries to send, since the probe may have been lost
         core.dirty = True
     if progress.damaged and (progress.offered_ns is None or progress.offered_ns <= late):
         _repair(core, progress)
@@ -277,44 +281,48 @@ def _repair(core: RaftCore, progress: Progress) -> None:
         core.output.checkpoint = True
 
 
-def _run(core: RaftCore, first_index: int, runs: dict[int, Sequence[Entry] | None]) -> Sequence[Entry] | None:
+def _cached_batch(
+    core: RaftCore, first_index: int, batches: dict[int, Sequence[Entry] | None]
+) -> Sequence[Entry] | None:
     """Return entries from `first_index`, or None if not cached. Followers at the same index share a batch."""
-    if first_index not in runs:
+    if first_index not in batches:
         entries = core.log.cached(first_index, core.settings.append_bytes)
-        runs[first_index] = entries if entries is None or type(entries) is Run else Run(entries)
-    return runs[first_index]
+        batches[first_index] = entries if entries is None or type(entries) is EntryBatch else EntryBatch(entries)
+    return batches[first_index]
 
 
-def _send_log(core: RaftCore, progress: Progress, runs: dict[int, Sequence[Entry] | None]) -> None:
+def _send_log(core: RaftCore, progress: Progress, batches: dict[int, Sequence[Entry] | None]) -> None:
     settings = core.settings
     now_ns = core.now_ns
     while not progress.loading:
-        if progress.pace is Pace.LOST or progress.node in core.down:
+        if progress.mode is ReplicationMode.LOST or progress.node in core.down:
             return
-        if progress.pace is Pace.SNAPSHOT or core.log.term_at(progress.next - 1) is None:
+        if progress.mode is ReplicationMode.SNAPSHOT or core.log.term_at(progress.next - 1) is None:
             _offer(core, progress, now_ns)
             return
-        if progress.pace is Pace.PROBE and progress.probed_ns is not None:
+        if progress.mode is ReplicationMode.PROBE and progress.probed_ns is not None:
             return
-        if progress.pace is Pace.REPLICATE and progress.full(settings.window_messages, settings.window_bytes):
+        if progress.mode is ReplicationMode.REPLICATE and progress.full(
+            settings.window_messages, settings.window_bytes
+        ):
             return
-        run: Sequence[Entry] | None = ()
+        batch: Sequence[Entry] | None = ()
         if progress.next <= core.log.last_index:
-            run = _run(core, progress.next, runs) if not _is_paced(core, progress) else None
-        elif not progress.asked:
+            batch = _cached_batch(core, progress.next, batches) if not _is_throttled(core, progress) else None
+        elif not progress.needs_probe:
             return
-        if run is None:
+        if batch is None:
             progress.loading = True
-            progress.probed_ns = now_ns if progress.pace is Pace.PROBE else None
-            core.output.wanted.append((progress.replica, progress.next))
+            progress.probed_ns = now_ns if progress.mode is ReplicationMode.PROBE else None
+            core.output.to_load.append((progress.replica, progress.next))
             return
-        _append_to(core, now_ns, progress, run)
+        _append_to(core, now_ns, progress, batch)
 
 
-def _is_paced(core: RaftCore, progress: Progress) -> bool:
+def _is_throttled(core: RaftCore, progress: Progress) -> bool:
     """Return whether this follower's entries must go through the driver's catch-up throttle."""
-    lacks = core.log.last_index - progress.next
-    return bool(core.paced) and progress.replica in core.paced and lacks >= PACED_LAG_ENTRIES
+    lag = core.log.last_index - progress.next
+    return bool(core.throttled) and progress.replica in core.throttled and lag >= THROTTLE_LAG_ENTRIES
 
 
 def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequence[Entry]) -> None:
@@ -322,7 +330,7 @@ def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequenc
     previous_term = core.log.term_at(previous)
     if previous_term is None:
         return  # the log was trimmed meanwhile; the next pass offers the snapshot
-    progress.asked = False
+    progress.needs_probe = False
     progress.sequence += 1
     core.send(
         Append(
@@ -336,14 +344,14 @@ def _append_to(core: RaftCore, now_ns: int, progress: Progress, entries: Sequenc
             progress.sequence,
         )
     )
-    if progress.pace is Pace.PROBE:
+    if progress.mode is ReplicationMode.PROBE:
         progress.probed_ns = now_ns
     elif entries:
         progress.sent(entries[-1].index, payload_bytes_of(entries), now_ns)
 
 
 def _offer(core: RaftCore, progress: Progress, now_ns: int) -> None:
-    if progress.pace is not Pace.SNAPSHOT:
+    if progress.mode is not ReplicationMode.SNAPSHOT:
         progress.await_snapshot()
     if progress.probed_ns is None:
         progress.probed_ns = now_ns
@@ -358,7 +366,7 @@ def _send_offer(core: RaftCore, progress: Progress) -> None:
     core.send(SnapshotOffer(core.replica, progress.replica, core.term, index, term, progress.sequence))
 
 
-def _beat(core: RaftCore, progress: Progress) -> None:
+def _send_heartbeat(core: RaftCore, progress: Progress) -> None:
     commit = min(core.commit, progress.match)
     core.send(Beat(core.replica, progress.replica, core.term, commit, core.reads.round))
 
@@ -370,10 +378,10 @@ def _confirm_reads(core: RaftCore) -> None:
         progress = core.progress.get(voter)
         return progress.read if progress is not None else 0
 
-    core.output.reads += core.reads.confirmed(agreed(core.membership.voter_sets(), confirmed))
+    core.output.reads += core.reads.confirmed(quorum_value(core.membership.voter_sets(), confirmed))
 
 
-def hears(core: RaftCore, now_ns: int, progress: Progress) -> bool:
+def is_active(core: RaftCore, now_ns: int, progress: Progress) -> bool:
     """Return whether the follower responded within the election timeout or is quiesced on a live node."""
     since_ns = now_ns - core.settings.election_ms * NS_PER_MS
     return progress.heard_ns > since_ns or (progress.asleep and progress.node not in core.down)
@@ -382,38 +390,38 @@ def hears(core: RaftCore, now_ns: int, progress: Progress) -> bool:
 def _hears_quorum(core: RaftCore, now_ns: int) -> bool:
     def heard(voter: int) -> bool:
         progress = core.progress.get(voter)
-        return voter == core.replica or (progress is not None and hears(core, now_ns, progress))
+        return voter == core.replica or (progress is not None and is_active(core, now_ns, progress))
 
     return has_quorum(core.membership.voter_sets(), heard)
 
 
-def _may_take_over(core: RaftCore, progress: Progress) -> None:
+def _maybe_send_timeout_now(core: RaftCore, progress: Progress) -> None:
     if core.transferring_to == progress.replica and progress.match == core.log.last_index:
         core.send(TimeoutNow(core.replica, progress.replica, core.term))
 
 
-def _hand_over(core: RaftCore, now_ns: int) -> None:
+def _transfer_to_healthy_voter(core: RaftCore, now_ns: int) -> None:
     """Transfer leadership to the most up-to-date healthy voter because local storage is damaged."""
-    able = [
+    eligible = [
         progress
         for progress in core.progress.values()
         if progress.replica in core.membership.voters
-        and progress.pace is Pace.REPLICATE
+        and progress.mode is ReplicationMode.REPLICATE
         and not progress.damaged
         and progress.node not in core.down
     ]
-    if able:
-        transfer(core, now_ns, max(able, key=lambda progress: progress.match).replica)
+    if eligible:
+        transfer(core, now_ns, max(eligible, key=lambda progress: progress.match).replica)
 
 
 def step_down(core: RaftCore, now_ns: int) -> None:
     """Broadcast the commit index, tell the most up-to-date voter to campaign, and become a follower."""
     for progress in core.progress.values():
-        _beat(core, progress)
-    heirs = [progress for progress in core.progress.values() if progress.replica in core.membership.voters]
-    if heirs:
-        heir = max(heirs, key=lambda progress: (not progress.damaged, progress.match))
-        core.send(TimeoutNow(core.replica, heir.replica, core.term))
+        _send_heartbeat(core, progress)
+    successors = [progress for progress in core.progress.values() if progress.replica in core.membership.voters]
+    if successors:
+        successor = max(successors, key=lambda progress: (not progress.damaged, progress.match))
+        core.send(TimeoutNow(core.replica, successor.replica, core.term))
     core.follow(now_ns, core.term, 0)
     if not elections.may_campaign(core):
         core.election_ns = None

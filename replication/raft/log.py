@@ -22,7 +22,7 @@ class Vote:
     replica: int = 0
 
 
-WALK_ENTRIES = 4_096
+SCAN_ENTRIES_MAX = 4_096
 """Maximum entries scanned per probe to find where two logs diverge. The next probe continues from there."""
 
 
@@ -40,7 +40,7 @@ class Log(Protocol):
     def last_term(self) -> int: ...
 
     @property
-    def last_mark(self) -> int:
+    def last_offset(self) -> int:
         """The last record offset covered by an entry."""
 
     def term_at(self, index: int) -> int | None:
@@ -56,12 +56,12 @@ class Log(Protocol):
         """Remove the entries after `index`, which must be at least `snapshot_index`."""
 
 
-def last_agreeing(log: Log, index: int, term: int) -> int:
+def last_possible_match(log: Log, index: int, term: int) -> int:
     """Find the last index at or before `index` whose term is known and at most `term`.
 
     Two logs may match up to that index. The scan stops after SCAN_ENTRIES_MAX entries or at the snapshot.
     """
-    for _ in range(WALK_ENTRIES):
+    for _ in range(SCAN_ENTRIES_MAX):
         if index <= log.snapshot_index:
             break
         found = log.term_at(index)

@@ -48,13 +48,13 @@ class Membership:
     def __contains__(self, replica: int) -> bool:
         return replica in self.voters or replica in self.outgoing or replica in self.learners
 
-    def entering(self, voters: Mapping[int, int], learners: Mapping[int, int]) -> Membership:
+    def begin_change(self, voters: Mapping[int, int], learners: Mapping[int, int]) -> Membership:
         """Return the first membership of a change: joint if the voters differ, otherwise final."""
         if dict(voters) == dict(self.voters):
             return Membership(dict(voters), dict(learners))
         return Membership(dict(voters), dict(learners), dict(self.voters))
 
-    def left(self) -> Membership:
+    def leave_joint(self) -> Membership:
         """Return the final membership, without the outgoing voter set."""
         return Membership(dict(self.voters), dict(self.learners))
 
@@ -66,8 +66,8 @@ class Membership:
 
 def decode_membership(payload: bytes | bytearray | memoryview) -> Membership:
     """Decode the result of `Membership.encode`. Raises ValueError for an unknown format."""
-    found = cbor2.loads(bytes(payload))
-    if not isinstance(found, list) or len(found) != 4 or found[0] != 1:
+    decoded = cbor2.loads(bytes(payload))
+    if not isinstance(decoded, list) or len(decoded) != 4 or decoded[0] != 1:
         raise NewerVersion("a membership of a version that this node does not know")
-    voters, learners, outgoing = (dict(part) for part in found[1:])
+    voters, learners, outgoing = (dict(part) for part in decoded[1:])
     return Membership(voters, learners, outgoing)

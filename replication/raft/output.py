@@ -10,7 +10,7 @@ from replication.raft.messages import Message, SnapshotOffer
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class RoleState:
     """A replica's term, role and known leader, as reported to the driver."""
 
     term: int
@@ -31,7 +31,7 @@ class Output:
     """
 
     messages: list[Message] = field(default_factory=list)
-    wanted: list[tuple[int, int]] = field(default_factory=list)
+    to_load: list[tuple[int, int]] = field(default_factory=list)
     """(replica, first index) of entries to read for a follower and pass to `loaded`."""
     install: SnapshotOffer | None = None
     """A snapshot to fetch and install. The driver then calls `installed` or `install_failed`."""
@@ -43,7 +43,7 @@ class Output:
     """(ticket, index) of confirmed reads. Each can be served once `index` is applied."""
     lost_reads: list[int] = field(default_factory=list)
     """Tickets of reads that failed because leadership ended."""
-    standing: Standing | None = None
+    role_state: RoleState | None = None
     """The new role state, if it changed."""
     membership: Membership | None = None
     """The new effective membership, if it changed."""

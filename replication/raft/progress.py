@@ -11,7 +11,7 @@ from collections import deque
 from enum import Enum
 
 
-class Pace(Enum):
+class ReplicationMode(Enum):
     """The replication mode for a follower."""
 
     PROBE = "probe"
@@ -26,7 +26,6 @@ class Progress:
 
     __slots__ = (
         "acked_ns",
-        "asked",
         "asleep",
         "confirmed_sequence",
         "damaged",
@@ -34,10 +33,11 @@ class Progress:
         "heard_ns",
         "loading",
         "match",
+        "mode",
+        "needs_probe",
         "next",
         "node",
         "offered_ns",
-        "pace",
         "paused_sequence",
         "probed_ns",
         "read",
@@ -53,7 +53,7 @@ class Progress:
         self.match = 0
         """Last index known to be durable on the follower and to match the leader. Never decreases."""
         self.next = next_index
-        self.pace = Pace.PROBE
+        self.mode = ReplicationMode.PROBE
         self.sequence = 0
         """Sequence number of the last append sent."""
         self.confirmed_sequence = 0
@@ -67,7 +67,7 @@ class Progress:
         self.window_bytes = 0
         self.probed_ns: int | None = None
         """When the outstanding probe or snapshot offer was sent."""
-        self.asked = False
+        self.needs_probe = False
         """Whether to send a probe even if there are no new entries."""
         self.loading = False
         """Whether the driver is reading entries for this follower."""
@@ -87,24 +87,24 @@ class Progress:
 
     def probe(self) -> None:
         """Discard the in-flight window and probe from the match index."""
-        self.pace = Pace.PROBE
+        self.mode = ReplicationMode.PROBE
         self.next = self.match + 1
         self._pause()
 
     def replicate(self) -> None:
         """Start pipelining appends."""
-        self.pace = Pace.REPLICATE
+        self.mode = ReplicationMode.REPLICATE
         self.next = max(self.next, self.match + 1)
         self.probed_ns = None
 
     def await_snapshot(self) -> None:
         """Pause appends until the follower has installed a snapshot."""
-        self.pace = Pace.SNAPSHOT
+        self.mode = ReplicationMode.SNAPSHOT
         self._pause()
 
-    def lose(self) -> None:
+    def mark_lost(self) -> None:
         """Stop replicating to a follower that lost acknowledged entries."""
-        self.pace = Pace.LOST
+        self.mode = ReplicationMode.LOST
         self._empty_window()
 
     def full(self, messages: int, size_bytes: int) -> bool:

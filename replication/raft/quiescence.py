@@ -14,31 +14,31 @@ from typing import TYPE_CHECKING
 from replication.machine.interface import Role
 from replication.raft import elections, follower
 from replication.raft.messages import Sleep, SleepAnswer
-from replication.raft.progress import Pace, Progress
+from replication.raft.progress import Progress, ReplicationMode
 from replication.raft.settings import NS_PER_MS
 
 if TYPE_CHECKING:
     from replication.raft.core import RaftCore
 
 
-def fall_asleep(core: RaftCore, now_ns: int) -> bool:
+def maybe_quiesce(core: RaftCore, now_ns: int) -> bool:
     """Ask followers to quiesce if the group has been idle long enough. Return True to skip this heartbeat."""
     if not _idle(core):
-        core.quiet_beats = 0
+        core.idle_heartbeats = 0
         return False
-    core.quiet_beats += 1
-    if core.quiet_beats <= core.settings.quiet_beats:
+    core.idle_heartbeats += 1
+    if core.idle_heartbeats <= core.settings.quiet_beats:
         return False
-    waking = [progress for progress in _present(core) if not progress.asleep]
-    for progress in waking:
+    awake = [progress for progress in _live_followers(core) if not progress.asleep]
+    for progress in awake:
         core.send(Sleep(core.replica, progress.replica, core.term, core.log.last_index))
-    core.asleep = not waking
+    core.asleep = not awake
     return True
 
 
-def stir(core: RaftCore, now_ns: int) -> None:
+def mark_active(core: RaftCore, now_ns: int) -> None:
     """Wake the replica and reset its count of idle heartbeats."""
-    core.quiet_beats = 0
+    core.idle_heartbeats = 0
     if core.asleep:
         wake(core, now_ns)
     elif core.role is Role.LEADER:
@@ -53,8 +53,8 @@ def wake(core: RaftCore, now_ns: int) -> None:
         core.heard_ns = now_ns  # node heartbeats stood in for the leader's until now
         elections.wait(core, now_ns)
         return
-    core.quiet_beats = 0
-    core.beat_ns = now_ns
+    core.idle_heartbeats = 0
+    core.heartbeat_due_ns = now_ns
     for progress in core.progress.values():
         progress.asleep = False
         progress.heard_ns = now_ns
@@ -76,7 +76,7 @@ def node_down(core: RaftCore, now_ns: int, node: int) -> None:
 
 def on_sleep(core: RaftCore, now_ns: int, sleep: Sleep) -> None:
     """Agree to quiesce if the log is complete, intact and durable."""
-    if not follower.hear(core, now_ns, sleep.source):
+    if not follower.accept_leader(core, now_ns, sleep.source):
         return
     agreed = (
         core.stable_index == core.log.last_index == sleep.index
@@ -96,16 +96,16 @@ def on_sleep_answer(core: RaftCore, now_ns: int, answer: SleepAnswer) -> None:
     if core.role is not Role.LEADER or progress is None:
         return
     progress.heard_ns = now_ns
-    tired = core.quiet_beats > core.settings.quiet_beats
+    quiescing = core.idle_heartbeats > core.settings.quiet_beats
     if core.asleep and not answer.agreed:
         wake(core, now_ns)  # the follower is awake and needs heartbeats
         return
-    if not tired or answer.index != core.log.last_index or not answer.agreed:
+    if not quiescing or answer.index != core.log.last_index or not answer.agreed:
         if answer.agreed:
-            core.beat_ns = now_ns  # the follower quiesced but the group did not; wake it with a heartbeat
+            core.heartbeat_due_ns = now_ns  # the follower quiesced but the group did not; wake it with a heartbeat
         return
     progress.asleep = True
-    core.asleep = all(present.asleep for present in _present(core))
+    core.asleep = all(present.asleep for present in _live_followers(core))
 
 
 def _idle(core: RaftCore) -> bool:
@@ -122,15 +122,15 @@ def _idle(core: RaftCore) -> bool:
     if core.applied_index != last or core.membership_index > core.commit or core.membership.joint:
         return False
     return all(
-        progress.pace is Pace.REPLICATE and progress.match == last and not progress.damaged
-        for progress in _present(core)
+        progress.mode is ReplicationMode.REPLICATE and progress.match == last and not progress.damaged
+        for progress in _live_followers(core)
     )
 
 
-def _present(core: RaftCore) -> list[Progress]:
+def _live_followers(core: RaftCore) -> list[Progress]:
     """Return the followers on live nodes. The others wake the group when their node comes back."""
     return [
         progress
         for progress in core.progress.values()
-        if progress.node not in core.down and progress.pace is not Pace.LOST
+        if progress.node not in core.down and progress.mode is not ReplicationMode.LOST
     ]

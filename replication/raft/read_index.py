@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 
 
-class Reads:
+class PendingReads:
     """A leader's pending ReadIndex requests."""
 
     __slots__ = ("_asked", "_rounds", "_tickets", "round")
@@ -29,7 +29,7 @@ class Reads:
         """Whether any reads are waiting for a round to start."""
         return bool(self._asked)
 
-    def ask(self) -> int:
+    def add(self) -> int:
         """Queue a read and return its ticket."""
         self._tickets += 1
         self._asked.append(self._tickets)

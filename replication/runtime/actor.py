@@ -22,11 +22,11 @@ T = TypeVar("T")
 
 _logger = structlog.get_logger("plait.actors")
 
-MAILBOX_MESSAGES = 100_000
+MAILBOX_MESSAGES_MAX = 100_000
 """Maximum number of messages in one actor's mailbox."""
-TURN_ACTORS = 256
+ACTORS_PER_YIELD = 256
 """Number of actors the host runs before it yields to the event loop."""
-ALARMS_REPLACED = 1_024
+CANCELLED_ALARMS_MAX = 1_024
 """The alarm heap is rebuilt when cancelled alarms outnumber active ones by more than this."""
 
 
@@ -63,14 +63,14 @@ class Promise(Generic[T]):
             self.error = error
             self._finish()
 
-    def answer(self, result: T | PlaitError) -> None:
+    def complete(self, result: T | PlaitError) -> None:
         """Reject the promise if `result` is an error, and resolve it otherwise."""
         if isinstance(result, PlaitError):
             self.reject(result)
         else:
             self.resolve(result)
 
-    def take(self, other: Promise[T]) -> None:
+    def complete_from(self, other: Promise[T]) -> None:
         """Copy the value or error of another completed promise."""
         if other.error is not None:
             self.reject(other.error)
@@ -166,16 +166,16 @@ class Actor:
         """
         if self.stopped:
             return
-        if len(self._mailbox) >= MAILBOX_MESSAGES and not always:
+        if len(self._mailbox) >= MAILBOX_MESSAGES_MAX and not always:
             self.host.overflows += 1
-            raise MailboxFull(f"{self.name}: {MAILBOX_MESSAGES} messages are waiting")
+            raise MailboxFull(f"{self.name}: {MAILBOX_MESSAGES_MAX} messages are waiting")
         self._mailbox.append(message)
         if not self._scheduled:
             self._scheduled = True
             self.host.schedule(self)
 
     @property
-    def waiting(self) -> int:
+    def mailbox_size(self) -> int:
         """Number of messages in the mailbox."""
         return len(self._mailbox)
 
@@ -198,7 +198,7 @@ class Actor:
         """Stop the actor, dropping its queued messages and its alarm."""
         self.stopped = True
         self._mailbox.clear()
-        self.host.call_off(self)
+        self.host.cancel_alarm(self)
 
 
 _Alarm = list[Any]
@@ -233,7 +233,7 @@ class Host:
 
     def alarm(self, deadline_ns: int, actor: Actor, message: Any) -> None:
         """Post `message` to the actor at a monotonic deadline, replacing the actor's previous alarm."""
-        self.call_off(actor)
+        self.cancel_alarm(actor)
         self._alarm_number += 1  # breaks ties deterministically
         alarm: _Alarm = [deadline_ns, self._alarm_number, actor, message]
         self._alarm_of[actor] = alarm
@@ -242,36 +242,36 @@ class Host:
         if self._alarms[0] is alarm:
             self._wake.set()
 
-    def call_off(self, actor: Actor) -> None:
+    def cancel_alarm(self, actor: Actor) -> None:
         alarm = self._alarm_of.pop(actor, None)
         if alarm is not None:
             actor.alarm_ns = None
             alarm[2] = alarm[3] = None
-            if len(self._alarms) > 2 * len(self._alarm_of) + ALARMS_REPLACED:
+            if len(self._alarms) > 2 * len(self._alarm_of) + CANCELLED_ALARMS_MAX:
                 self._alarms = list(self._alarm_of.values())
                 heapq.heapify(self._alarms)
 
     async def run(self) -> None:
         """Run actors until cancelled."""
         while True:
-            self._ring_alarms()
-            for _ in range(min(len(self._ready), TURN_ACTORS)):
+            self._fire_alarms()
+            for _ in range(min(len(self._ready), ACTORS_PER_YIELD)):
                 self._drain(self._ready.popleft())
             if self._ready:
                 await trio.lowlevel.checkpoint()
             else:
-                await self._rest()
+                await self._wait_for_work()
 
-    async def _rest(self) -> None:
+    async def _wait_for_work(self) -> None:
         self._wake = trio.Event()
         if not self._alarms:
             await self._wake.wait()
             return
-        left_ns = self._alarms[0][0] - self.clock.monotonic_ns()
-        with trio.move_on_after(min(TIMER_S_MAX, max(left_ns, 0) / 1e9)):
+        remaining_ns = self._alarms[0][0] - self.clock.monotonic_ns()
+        with trio.move_on_after(min(TIMER_S_MAX, max(remaining_ns, 0) / 1e9)):
             await self._wake.wait()
 
-    def _ring_alarms(self) -> None:
+    def _fire_alarms(self) -> None:
         now_ns = self.clock.monotonic_ns() if self._alarms else 0
         while self._alarms and self._alarms[0][0] <= now_ns:
             _, _, actor, message = heapq.heappop(self._alarms)
@@ -284,16 +284,16 @@ class Host:
         try:
             actor.drain()
         except Exception as error:  # one actor's failure must not stop the others
-            self.failed(actor, error)
+            self.report_failure(actor, error)
 
-    def failed(self, actor: Actor, error: Exception) -> None:
+    def report_failure(self, actor: Actor, error: Exception) -> None:
         """Log an actor's unexpected exception and report it to the supervisor."""
         self.failures += 1
         _logger.error("actor failed", actor=actor.name, exc_info=error, **actor.summary())
         self._on_failure(actor, error)
 
 
-class OwnTasks:
+class ActorTasks:
     """A `Tasks` implementation in which a task's exception fails only the owning actor, not the node."""
 
     def __init__(self, actor: Actor, tasks: Tasks) -> None:
@@ -303,8 +303,8 @@ class OwnTasks:
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         self._tasks.spawn(name, self._run, run, args)
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
-        return await self._tasks.offload(lane, work)
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
+        return await self._tasks.offload(thread_queue, work)
 
     async def _run(self, run: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
         try:
@@ -313,4 +313,4 @@ class OwnTasks:
             if self._actor.stopped:
                 _logger.warning("a task of what has ended failed", actor=self._actor.name, exc_info=error)
             else:
-                self._actor.host.failed(self._actor, error)
+                self._actor.host.report_failure(self._actor, error)

@@ -103,7 +103,7 @@ class Tasks(Protocol):
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         """Start a task. An unhandled exception in the task stops the node."""
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
         """Run blocking `work` in a thread. Calls with the same `thread_queue` run one at a time, in order.
 
         A cancelled caller still waits for running work to finish.

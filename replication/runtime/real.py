@@ -29,20 +29,20 @@ PWRITEV_PARTS_MAX = 512
 """Maximum buffers per pwritev call (Linux's IOV_MAX is 1,024)."""
 
 
-ELAPSED = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """Prefer a clock that runs during system suspend, so that leases and delays are not extended."""
 
 
 class RealClock:
     def monotonic_ns(self) -> int:
-        return time.clock_gettime_ns(ELAPSED)
+        return time.clock_gettime_ns(CLOCK_ID)
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
     async def sleep_until(self, deadline_ns: int) -> None:
-        while (left_ns := deadline_ns - self.monotonic_ns()) > 0:  # noqa: ASYNC110 - the clock decides
-            await trio.sleep(min(TIMER_S_MAX, left_ns / 1e9))
+        while (remaining_ns := deadline_ns - self.monotonic_ns()) > 0:  # noqa: ASYNC110 - the clock decides
+            await trio.sleep(min(TIMER_S_MAX, remaining_ns / 1e9))
 
 
 class RealFile:
@@ -56,10 +56,12 @@ class RealFile:
         if len(first) == size_bytes or not first:
             return first
         parts = [first]
-        got = len(first)
-        while got < size_bytes and (part := os.pread(self._descriptor, size_bytes - got, position + got)):
+        read_bytes = len(first)
+        while read_bytes < size_bytes and (
+            part := os.pread(self._descriptor, size_bytes - read_bytes, position + read_bytes)
+        ):
             parts.append(part)
-            got += len(part)
+            read_bytes += len(part)
         return b"".join(parts)
 
     def pwrite(self, parts: Sequence[Buffer], position: int) -> None:
@@ -180,15 +182,15 @@ class RealTasks:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self._lanes: dict[str, trio.CapacityLimiter] = {}
+        self._limiters: dict[str, trio.CapacityLimiter] = {}
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         self._nursery.start_soon(run, *args, name=name)
 
-    async def offload(self, lane: str, work: Callable[[], T]) -> T:
-        limiter = self._lanes.get(lane)
+    async def offload(self, thread_queue: str, work: Callable[[], T]) -> T:
+        limiter = self._limiters.get(thread_queue)
         if limiter is None:
-            limiter = self._lanes[lane] = trio.CapacityLimiter(1)
+            limiter = self._limiters[thread_queue] = trio.CapacityLimiter(1)
         return await trio.to_thread.run_sync(work, limiter=limiter)
 
 
@@ -202,19 +204,19 @@ def real_memory() -> Memory:
 
 @cache
 def _machine_bytes() -> int:
-    whole_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    physical_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     limit_bytes = memory_limit_bytes("/proc/self/cgroup", "/sys/fs/cgroup")
-    return min(whole_bytes, limit_bytes) if limit_bytes else whole_bytes
+    return min(physical_bytes, limit_bytes) if limit_bytes else physical_bytes
 
 
-def memory_limit_bytes(own: str, tree: str) -> int:
+def memory_limit_bytes(cgroup_file: str, tree: str) -> int:
     """Return the lowest cgroup memory limit that applies to this process, or 0 if none is known.
 
     `cgroup_file` lists the process's cgroups as `number:controllers:path`. `tree` is the cgroup mount, which in a
     container is rooted at the container's cgroup. cgroup v2 has one hierarchy; v1 has one per controller.
     """
     limits = []
-    for line in _text(own).splitlines():
+    for line in _read_text(cgroup_file).splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers not in ("", "memory"):
             continue
@@ -222,12 +224,12 @@ def memory_limit_bytes(own: str, tree: str) -> int:
         name = "memory.limit_in_bytes" if controllers else "memory.max"
         parts = [part for part in path.split("/") if part]
         for depth in range(len(parts) + 1):
-            found = _text("/".join([folder, *parts[:depth], name])).strip()
+            found = _read_text("/".join([folder, *parts[:depth], name])).strip()
             limits += [int(found)] if found.isdigit() else []  # "max" means unlimited
     return min(limits, default=0)
 
 
-def _text(path: str) -> str:
+def _read_text(path: str) -> str:
     try:
         with open(path) as file:
             return file.read()

@@ -18,20 +18,20 @@ NS_PER_MS = 1_000_000
 
 _ROW = Struct("<QQBIqII")
 
-Answer = tuple[list[Any], Sequence[Buffer]]
+Response = tuple[list[Any], Sequence[Buffer]]
 """A response as the sender builds it: header and payload parts."""
-Heard = tuple[list[Any], memoryview]
+ReceivedResponse = tuple[list[Any], memoryview]
 """A response as received: header and payload."""
-Handler = Callable[[int, list[Any], memoryview], Promise[Answer]]
+Handler = Callable[[int, list[Any], memoryview], Promise[Response]]
 
 
 @dataclass(frozen=True, slots=True)
 class TransferSettings:
     """Limits and timeouts for a node's snapshot transfers."""
 
-    piece_bytes: int = 1 << 20
+    chunk_bytes: int = 1 << 20
     """Payload size per response. A larger entry is sent on its own."""
-    pieces_outstanding: int = 4
+    chunks_in_flight: int = 4
     """Maximum state chunk requests in flight."""
     transfers_max: int = 4
     """Maximum concurrent transfers in each direction."""
@@ -69,7 +69,7 @@ class TransferCounters:
     """State and entry bytes sent to replicas that are being added."""
     waits: int = 0
     """Number of "wait" responses sent."""
-    asked_again: int = 0
+    retries: int = 0
     """Number of requests that got no response."""
     bad_checksums: int = 0
 
@@ -79,9 +79,15 @@ def encode_entries(entries: Iterable[Entry]) -> list[Buffer]:
     parts: list[Buffer] = []
     for entry in entries:
         payload = entry.payload
-        row = _ROW.pack(entry.index, entry.term, entry.kind, entry.span, entry.mark, len(payload), 0)
+        row = _ROW.pack(
+            entry.index, entry.term, entry.kind, entry.record_count, entry.base_offset, len(payload), 0
+        )
         crc = crc32c(payload, crc32c(row))
-        parts.append(_ROW.pack(entry.index, entry.term, entry.kind, entry.span, entry.mark, len(payload), crc))
+        parts.append(
+            _ROW.pack(
+                entry.index, entry.term, entry.kind, entry.record_count, entry.base_offset, len(payload), crc
+            )
+        )
         if len(payload):
             parts.append(payload)
     return parts
@@ -94,59 +100,59 @@ def decode_entries(data: memoryview) -> list[Entry] | None:
     while at < len(data):
         if len(data) - at < _ROW.size:
             return None
-        index, term, kind, span, mark, length, crc = _ROW.unpack_from(data, at)
+        index, term, kind, record_count, offset, length, crc = _ROW.unpack_from(data, at)
         at += _ROW.size
         payload = data[at : at + length]
-        row = _ROW.pack(index, term, kind, span, mark, length, 0)
+        row = _ROW.pack(index, term, kind, record_count, offset, length, 0)
         if len(payload) != length or crc32c(payload, crc32c(row)) != crc:
             return None
         if entries and index <= entries[-1].index:
             return None
-        entries.append(Entry(index, term, kind, mark, span, payload))
+        entries.append(Entry(index, term, kind, offset, record_count, payload))
         at += length
     return entries
 
 
-class Turns:
+class TransferSlots:
     """Limits concurrent transfers. Waiters are admitted in arrival order and dropped if they stop polling."""
 
-    def __init__(self, at_a_time: int, waiting_max: int, silence_ns: int) -> None:
-        self._at_a_time = at_a_time
+    def __init__(self, active_max: int, waiting_max: int, idle_timeout_ns: int) -> None:
+        self._active_max = active_max
         self._waiting_max = waiting_max
-        self._silence_ns = silence_ns
+        self._idle_timeout_ns = idle_timeout_ns
         self.active: dict[tuple[int, int], None] = {}
         self._waiting: dict[tuple[int, int], int] = {}  # time of each waiter's last request
 
-    def ask(self, key: tuple[int, int], now_ns: int) -> bool:
+    def try_acquire(self, key: tuple[int, int], now_ns: int) -> bool:
         """Try to take a slot, which is held until `release`. Raises Overloaded if the queue is full."""
         if key in self.active:
             return True
-        for other in [other for other, at in self._waiting.items() if now_ns - at > self._silence_ns]:
+        for other in [other for other, at in self._waiting.items() if now_ns - at > self._idle_timeout_ns]:
             del self._waiting[other]
         if key not in self._waiting and len(self._waiting) >= self._waiting_max:
             raise Overloaded(f"too many snapshot transfers are queued (limit {self._waiting_max}); try again")
         self._waiting[key] = now_ns
-        free = self._at_a_time - len(self.active)
+        free = self._active_max - len(self.active)
         if list(self._waiting).index(key) >= free:
             return False
         del self._waiting[key]
         self.active[key] = None
         return True
 
-    def end(self, key: tuple[int, int]) -> None:
+    def release(self, key: tuple[int, int]) -> None:
         self.active.pop(key, None)
 
 
-def ranges_of(skip: list[Any]) -> list[Range]:
+def parse_ranges(skip: list[Any]) -> list[Range]:
     """Parse the index ranges that a receiver already has. Raises BadRequest."""
-    found: list[Range] = []
+    ranges: list[Range] = []
     for item in skip:
         match item:
-            case [int(first), int(last)] if first <= last and (not found or first > found[-1][1]):
-                found.append((first, last))
+            case [int(first), int(last)] if first <= last and (not ranges or first > ranges[-1][1]):
+                ranges.append((first, last))
             case _:
                 raise BadRequest("invalid snapshot request: the skip list must contain sorted, disjoint ranges")
-    return found
+    return ranges
 
 
 @dataclass(slots=True)
@@ -157,11 +163,11 @@ class PartialState:
     term: int
     size_bytes: int
     crc: int
-    last_mark: int
+    last_offset: int
     data: bytearray = field(default_factory=bytearray)
 
     @property
-    def whole(self) -> bool:
+    def complete(self) -> bool:
         """Whether all bytes have been received."""
         return len(self.data) >= self.size_bytes
 
@@ -174,9 +180,9 @@ class PartialState:
         return len(self.data) == self.size_bytes and crc32c(self.data) == self.crc
 
 
-def state_of(head: list[Any]) -> PartialState:
+def parse_state_header(head: list[Any]) -> PartialState:
     """Parse the header of a "state" response. Raises Unavailable for any other header."""
     match head:
-        case ["state", int(index), int(term), int(size), int(crc), int(mark)] if size >= 0:
-            return PartialState(index, term, size, crc, mark)
+        case ["state", int(index), int(term), int(size), int(crc), int(offset)] if size >= 0:
+            return PartialState(index, term, size, crc, offset)
     raise Unavailable("malformed response to a snapshot state request")

@@ -16,7 +16,7 @@ from typing import Any, Protocol
 import trio
 
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
-from replication.machine.interface import Entry, Prepare
+from replication.machine.interface import Entry, PrepareRestore
 from replication.raft.messages import SnapshotOffer
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer, Clock, Environment
@@ -24,23 +24,23 @@ from replication.snapshots.protocol import (
     CHANNEL,
     NS_PER_MS,
     Handler,
-    Heard,
     PartialState,
+    ReceivedResponse,
     TransferCounters,
     TransferSettings,
     decode_entries,
-    state_of,
+    parse_state_header,
 )
 from replication.snapshots.sender import SnapshotSender
-from replication.snapshots.throttle import Pacing
+from replication.snapshots.throttle import Throttle
 from replication.storage.damage import InstallRefused, StorageFailed
 from replication.storage.log import GroupLog
-from replication.storage.snapshot_install import Install
+from replication.storage.snapshot_install import SnapshotInstall
 
-FIRST_MARK = -(1 << 63)
+FIRST_OFFSET = -(1 << 63)
 SKIPS_MAX = 64
 """Maximum index ranges that a receiver reports as present. Entries in further ranges are sent again."""
-ROUNDS_MAX = 8
+RESTARTS_MAX = 8
 """Maximum restarts of a transfer because the sender took a newer snapshot."""
 PARTIALS_MAX = 16
 """Maximum partial downloads kept in memory for resuming."""
@@ -52,9 +52,9 @@ class Peers(Protocol):
     def serve(self, channel: str, handler: Handler) -> None:
         """Register the request handler for a channel."""
 
-    def ask(
+    def call(
         self, node_id: int, channel: str, head: list[Any], payload: Sequence[Buffer] = (), timeout_ms: int = 0
-    ) -> Promise[Heard]:
+    ) -> Promise[ReceivedResponse]:
         """Send a request to a node. On failure, the promise rejects with a PlaitError."""
 
 
@@ -74,9 +74,9 @@ class SnapshotReceiver:
         self._group_of = group_of
         self._settings = settings
         self._counters = counters
-        self._places = trio.CapacityLimiter(settings.transfers_max)
+        self._slots = trio.CapacityLimiter(settings.transfers_max)
         # New replicas may be throttled, so they get separate slots and do not delay other transfers.
-        self._new_places = trio.CapacityLimiter(settings.transfers_max)
+        self._new_replica_slots = trio.CapacityLimiter(settings.transfers_max)
         self._partials: dict[GroupLog, PartialState] = {}  # from failed and running transfers
 
     async def fetch(
@@ -85,16 +85,16 @@ class SnapshotReceiver:
         node_id: int,
         offer: SnapshotOffer,
         agreed_index: int,
-        prepare: Prepare | None = None,
+        prepare: PrepareRestore | None = None,
     ) -> tuple[int, bytes]:
         """Wait for a transfer slot, then fetch a snapshot as described in `SnapshotTransfers.fetch`."""
-        places = self._places if log.last_index else self._new_places
-        if places.statistics().tasks_waiting >= self._settings.waiting_max:
+        slots = self._slots if log.last_index else self._new_replica_slots
+        if slots.statistics().tasks_waiting >= self._settings.waiting_max:
             raise Overloaded("too many snapshots are being fetched; nothing was done; try again")
-        async with places:
-            transfer = _Receiving(self, log, node_id, self._group_of(log), agreed_index, prepare)
+        async with slots:
+            transfer = _Download(self, log, node_id, self._group_of(log), agreed_index, prepare)
             try:
-                found = await transfer.run(offer.index)
+                result = await transfer.run(offer.index)
             except InstallRefused as error:
                 self._counters.failed += 1
                 raise Unavailable(f"the snapshot was not installed: {error}")
@@ -105,10 +105,10 @@ class SnapshotReceiver:
                 self._counters.failed += 1
                 raise
             self._counters.received += 1
-            return found
+            return result
 
 
-class _Receiving:
+class _Download:
     """One attempt to download and install a snapshot."""
 
     def __init__(
@@ -118,7 +118,7 @@ class _Receiving:
         node_id: int,
         group: int,
         agreed_index: int,
-        prepare: Prepare | None,
+        prepare: PrepareRestore | None,
     ) -> None:
         self._peers = receiver._peers
         self._clock = receiver._clock
@@ -130,64 +130,66 @@ class _Receiving:
         self._group = group
         self._agreed_index = agreed_index
         self._prepare = prepare
-        self._moves = 0  # restarts because the sender's snapshot changed
+        self._restarts = 0  # restarts because the sender's snapshot changed
 
     async def run(self, index: int) -> tuple[int, bytes]:
-        for _ in range(ROUNDS_MAX):
-            state = await self._state(index)
+        for _ in range(RESTARTS_MAX):
+            state = await self._fetch_state(index)
             if state.index < index:
                 raise Unavailable(f"node {self._node_id} has no snapshot at or after index {index}; try again")
             install = self._log.begin_install(state.index, state.term, self._agreed_index)
-            moved_to = await self._entries(install)
+            moved_to = await self._fetch_entries(install)
             if moved_to is None:
                 return await self._commit(install, state)
             index = max(index, moved_to)
         raise Unavailable(f"the snapshot of group {self._group} kept changing during the transfer; try again")
 
-    async def _commit(self, install: Install, state: PartialState) -> tuple[int, bytes]:
+    async def _commit(self, install: SnapshotInstall, state: PartialState) -> tuple[int, bytes]:
         data = bytes(state.data)
-        then = await self._prepare(state.index, data) if self._prepare is not None else lambda: None
-        await install.commit(data, None, state.last_mark, then)
+        on_installed = await self._prepare(state.index, data) if self._prepare is not None else lambda: None
+        await install.commit(data, None, state.last_offset, on_installed)
         self._partials.pop(self._log, None)
         return state.index, data
 
     # ---- state
 
-    async def _state(self, index: int) -> PartialState:
+    async def _fetch_state(self, index: int) -> PartialState:
         """Download the sender's snapshot state at or after `index`, resuming any partial download."""
-        first, piece = await self._first_piece(index)
+        first, chunk = await self._first_chunk(index)
         state = self._partials.get(self._log)
         if state is None or not state.same_as(first):
             state = first
-            self._keep(state)
-        state.term, state.last_mark = first.term, first.last_mark
+            self._remember(state)
+        state.term, state.last_offset = first.term, first.last_offset
         if not state.data:
-            self._take(state, piece)
-        waiting: deque[Promise[Heard]] = deque()
-        asked = len(state.data)
+            self._add_chunk(state, chunk)
+        in_flight: deque[Promise[ReceivedResponse]] = deque()
+        requested_bytes = len(state.data)
         try:
-            while not state.whole:
-                while asked < state.size_bytes and len(waiting) < self._settings.pieces_outstanding:
-                    waiting.append(self._begin(self._state_question(state.index, asked)))
-                    asked += self._settings.piece_bytes
-                begun = waiting.popleft()
-                head, piece = await self._settle(begun, self._state_question(state.index, len(state.data)))
-                if not state_of(head).same_as(state) or not len(piece):
-                    return await self._again(state, index)
-                due = min(self._settings.piece_bytes, state.size_bytes - len(state.data))
-                self._take(state, piece)
-                if len(piece) != due:  # short chunk: the requests in flight have the wrong positions
-                    _drop(waiting)
-                    asked = len(state.data)
+            while not state.complete:
+                while requested_bytes < state.size_bytes and len(in_flight) < self._settings.chunks_in_flight:
+                    in_flight.append(self._send(self._state_request(state.index, requested_bytes)))
+                    requested_bytes += self._settings.chunk_bytes
+                pending = in_flight.popleft()
+                head, chunk = await self._await_response(
+                    pending, self._state_request(state.index, len(state.data))
+                )
+                if not parse_state_header(head).same_as(state) or not len(chunk):
+                    return await self._restart(state, index)
+                expected_bytes = min(self._settings.chunk_bytes, state.size_bytes - len(state.data))
+                self._add_chunk(state, chunk)
+                if len(chunk) != expected_bytes:  # short chunk: the requests in flight have the wrong positions
+                    _abandon_all(in_flight)
+                    requested_bytes = len(state.data)
         finally:
-            _drop(waiting)
+            _abandon_all(in_flight)
         if not state.intact():
             self._counters.bad_checksums += 1
             self._partials.pop(self._log, None)
             raise Unavailable("the received snapshot state failed its checksum; try again")
         return state
 
-    def _keep(self, state: PartialState) -> None:
+    def _remember(self, state: PartialState) -> None:
         """Remember a download so that a later attempt can resume it."""
         partials = self._partials
         partials.pop(self._log, None)
@@ -197,36 +199,38 @@ class _Receiving:
             del partials[next(iter(partials))]
         partials[self._log] = state
 
-    async def _again(self, state: PartialState, index: int) -> PartialState:
+    async def _restart(self, state: PartialState, index: int) -> PartialState:
         """Restart the download because the sender's snapshot has changed."""
         self._partials.pop(self._log, None)
-        self._moves += 1
-        if self._moves > ROUNDS_MAX:
+        self._restarts += 1
+        if self._restarts > RESTARTS_MAX:
             raise Unavailable(f"the snapshot of group {self._group} kept changing during the transfer; try again")
-        return await self._state(max(state.index, index))
+        return await self._fetch_state(max(state.index, index))
 
-    def _state_question(self, index: int, position: int) -> list[Any]:
-        return ["state", self._group, index, position, self._settings.piece_bytes]
+    def _state_request(self, index: int, position: int) -> list[Any]:
+        return ["state", self._group, index, position, self._settings.chunk_bytes]
 
-    async def _first_piece(self, index: int) -> tuple[PartialState, memoryview]:
-        head, piece = await self._ask(self._state_question(index, 0))
-        return state_of(head), piece
+    async def _first_chunk(self, index: int) -> tuple[PartialState, memoryview]:
+        head, chunk = await self._call(self._state_request(index, 0))
+        return parse_state_header(head), chunk
 
-    def _take(self, state: PartialState, piece: memoryview) -> None:
-        state.data += piece
-        self._counters.state_bytes_received += len(piece)
+    def _add_chunk(self, state: PartialState, chunk: memoryview) -> None:
+        state.data += chunk
+        self._counters.state_bytes_received += len(chunk)
 
     # ---- entries
 
-    async def _entries(self, install: Install) -> int | None:
+    async def _fetch_entries(self, install: SnapshotInstall) -> int | None:
         """Stage all missing entries. Return the sender's new snapshot index if it changed, otherwise None."""
         longest = sorted(install.present, key=lambda one: one[0] - one[1])[:SKIPS_MAX]
         skip = [list(one) for one in sorted(longest)]
-        mark: int | None = FIRST_MARK if install.next_mark is None else install.next_mark
-        begun: Promise[Heard] | None = None
-        while mark is not None:
-            question = self._entry_question(install.index, mark, skip)
-            head, payload = await (self._ask(question) if begun is None else self._settle(begun, question))
+        offset: int | None = FIRST_OFFSET if install.next_offset is None else install.next_offset
+        pending: Promise[ReceivedResponse] | None = None
+        while offset is not None:
+            request = self._entries_request(install.index, offset, skip)
+            head, payload = await (
+                self._call(request) if pending is None else self._await_response(pending, request)
+            )
             match head:
                 case ["moved", int(index)]:
                     return index
@@ -235,21 +239,21 @@ class _Receiving:
                 case _:
                     raise Unavailable("malformed response to a snapshot entries request")
             entries = decode_entries(payload)
-            if entries is None or (following is not None and following <= mark):
+            if entries is None or (following is not None and following <= offset):
                 self._counters.bad_checksums += 1
                 raise Unavailable("the received snapshot entries are corrupt; try again")
-            mark = following
-            begun = None
-            if mark is not None:  # prefetch the next chunk while writing this one
-                begun = self._begin(self._entry_question(install.index, mark, skip))
+            offset = following
+            pending = None
+            if offset is not None:  # prefetch the next chunk while writing this one
+                pending = self._send(self._entries_request(install.index, offset, skip))
             self._counters.entry_bytes_received += sum(len(entry.payload) for entry in entries)
             await self._stage(install, entries)
         return None
 
-    def _entry_question(self, index: int, mark: int, skip: list[list[int]]) -> list[Any]:
-        return ["entries", self._group, index, mark, self._settings.piece_bytes, skip]
+    def _entries_request(self, index: int, offset: int, skip: list[list[int]]) -> list[Any]:
+        return ["entries", self._group, index, offset, self._settings.chunk_bytes, skip]
 
-    async def _stage(self, install: Install, entries: list[Entry]) -> None:
+    async def _stage(self, install: SnapshotInstall, entries: list[Entry]) -> None:
         try:
             await install.add(entries)
         except PlaitError:  # the disk is full, so delete the staged files
@@ -258,21 +262,21 @@ class _Receiving:
 
     # ---- requests
 
-    def _begin(self, question: list[Any]) -> Promise[Heard]:
-        return self._peers.ask(self._node_id, CHANNEL, question, (), self._settings.timeout_ms)
+    def _send(self, request: list[Any]) -> Promise[ReceivedResponse]:
+        return self._peers.call(self._node_id, CHANNEL, request, (), self._settings.timeout_ms)
 
-    async def _ask(self, question: list[Any]) -> Heard:
-        return await self._settle(self._begin(question), question)
+    async def _call(self, request: list[Any]) -> ReceivedResponse:
+        return await self._await_response(self._send(request), request)
 
-    async def _settle(self, begun: Promise[Heard], question: list[Any]) -> Heard:
+    async def _await_response(self, pending: Promise[ReceivedResponse], request: list[Any]) -> ReceivedResponse:
         """Wait for a response, retrying if the request is lost or the sender is busy. Raises PlaitError."""
         failures = 0
         while True:
             try:
-                head, payload = await begun.wait()
+                head, payload = await pending.wait()
             except (Unavailable, OutcomeUnknown):
                 failures += 1
-                self._counters.asked_again += 1
+                self._counters.retries += 1
                 if failures >= self._settings.tries:
                     raise
                 await self._pause(self._settings.retry_ms)
@@ -283,20 +287,20 @@ class _Receiving:
                 await self._pause(self._settings.wait_ms)
             if self._log.deleted:
                 raise Unavailable(f"group {self._group} was deleted on this node")
-            begun = self._begin(question)
+            pending = self._send(request)
 
     async def _pause(self, wait_ms: int) -> None:
         await self._clock.sleep_until(self._clock.monotonic_ns() + wait_ms * NS_PER_MS)
 
 
-def _drop(promises: deque[Promise[Heard]]) -> None:
+def _abandon_all(promises: deque[Promise[ReceivedResponse]]) -> None:
     """Abandon requests in flight."""
     for promise in promises:
         promise.abandon()
     promises.clear()
 
 
-class Transfers:
+class SnapshotTransfers:
     """A node's snapshot sender and receiver."""
 
     def __init__(
@@ -306,7 +310,7 @@ class Transfers:
         log_of: Callable[[int], GroupLog | None],
         group_of: Callable[[GroupLog], int] = lambda log: log.group,
         settings: TransferSettings | None = None,
-        pacing: Pacing | None = None,
+        pacing: Throttle | None = None,
         is_paced: Callable[[int, int], bool] = lambda group, node: False,
     ) -> None:
         """Start serving snapshot requests.
@@ -314,7 +318,7 @@ class Transfers:
         `log_of` and `group_of` map between cluster-wide group ids and local logs. `is_paced(group, node)` is true
         for a replica that is being added, which `pacing` throttles.
         """
-        pacing = pacing or Pacing(environment.clock)
+        pacing = pacing or Throttle(environment.clock)
         settings = settings or TransferSettings()
         self.counters = TransferCounters()
         self._sender = SnapshotSender(environment, log_of, settings, self.counters, pacing.rate, is_paced)
@@ -327,7 +331,7 @@ class Transfers:
         node_id: int,
         offer: SnapshotOffer,
         agreed_index: int,
-        prepare: Prepare | None = None,
+        prepare: PrepareRestore | None = None,
     ) -> tuple[int, bytes]:
         """Fetch and install the offered snapshot, or a newer one, and return its (index, state).
 

@@ -13,20 +13,20 @@ from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Environment
 from replication.snapshots.protocol import (
     NS_PER_MS,
-    Answer,
+    Response,
     TransferCounters,
     TransferSettings,
-    Turns,
+    TransferSlots,
     encode_entries,
-    ranges_of,
+    parse_ranges,
 )
-from replication.snapshots.throttle import Rate
+from replication.snapshots.throttle import RateLimiter
 from replication.storage.damage import StorageFailed
 from replication.storage.log import GroupLog
 
 
 @dataclass(slots=True)
-class _Sending:
+class _Upload:
     """One transfer to another node."""
 
     key: tuple[int, int]
@@ -34,14 +34,14 @@ class _Sending:
     log: GroupLog
     until_ns: int
     hold_until_ns: int
-    holds: bool = True
-    over: bool = False
+    pinned: bool = True
+    ended: bool = False
 
-    def let_go(self) -> None:
+    def unpin(self) -> None:
         """Allow the log to be compacted again."""
-        if self.holds:
-            self.holds = False
-            self.log.held -= 1
+        if self.pinned:
+            self.pinned = False
+            self.log.pins -= 1
 
 
 class SnapshotSender:
@@ -53,7 +53,7 @@ class SnapshotSender:
         log_of: Callable[[int], GroupLog | None],
         settings: TransferSettings,
         counters: TransferCounters,
-        rate: Rate,
+        rate: RateLimiter,
         is_paced: Callable[[int, int], bool],
     ) -> None:
         """Create the sender. `rate` applies to the replicas for which `is_paced(group, node)` is true."""
@@ -64,44 +64,44 @@ class SnapshotSender:
         self._log_of = log_of
         self._settings = settings
         self._counters = counters
-        silence_ns = 4 * settings.wait_ms * NS_PER_MS
-        self._turns = Turns(settings.transfers_max, settings.waiting_max, silence_ns)
+        idle_timeout_ns = 4 * settings.wait_ms * NS_PER_MS
+        self._slots = TransferSlots(settings.transfers_max, settings.waiting_max, idle_timeout_ns)
         # Throttled transfers get separate slots so that they do not delay active replicas.
-        self._paced_turns = Turns(settings.transfers_max, settings.waiting_max, silence_ns)
-        self._sendings: dict[tuple[int, int], _Sending] = {}
+        self._paced_slots = TransferSlots(settings.transfers_max, settings.waiting_max, idle_timeout_ns)
+        self._uploads: dict[tuple[int, int], _Upload] = {}
 
-    def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
+    def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         """Handle a "state" or "entries" request from another node."""
         match head:
             case ["state", int(group), int(index), int(position), int(size)] if min(position, size) >= 0:
-                size = min(size, self._settings.piece_bytes)
-                work = partial(self._state, index, position, size)
-            case ["entries", int(group), int(index), int(mark), int(size), list(skip)] if size >= 0:
-                size = min(size, self._settings.piece_bytes)
+                size = min(size, self._settings.chunk_bytes)
+                work = partial(self._read_state, index, position, size)
+            case ["entries", int(group), int(index), int(offset), int(size), list(skip)] if size >= 0:
+                size = min(size, self._settings.chunk_bytes)
                 if self._is_paced(group, node):
-                    size = self._rate.piece_bytes(size)
-                work = partial(self._entries, index, mark, size, ranges_of(skip))
+                    size = self._rate.chunk_bytes(size)
+                work = partial(self._read_entries, index, offset, size, parse_ranges(skip))
             case _:
                 return rejected(BadRequest("malformed snapshot request"))
-        promise: Promise[Answer] = Promise()
-        self._tasks.spawn("snapshot/answer", self._answer, (node, group), size, work, promise)
+        promise: Promise[Response] = Promise()
+        self._tasks.spawn("snapshot/answer", self._respond, (node, group), size, work, promise)
         return promise
 
-    async def _answer(
-        self, key: tuple[int, int], size_bytes: int, work: Callable[[_Sending], Any], promise: Promise[Answer]
+    async def _respond(
+        self, key: tuple[int, int], size_bytes: int, work: Callable[[_Upload], Any], promise: Promise[Response]
     ) -> None:
         try:
             log = self._log_of(key[1])
             if log is None or log.deleted:
                 raise NotFound(f"this node has no replica of group {key[1]}; nothing was sent")
             paced = self._is_paced(key[1], key[0])
-            turns = self._paced_turns if paced else self._turns
-            if not turns.ask(key, self._clock.monotonic_ns()):
-                promise.resolve(self._wait())
+            slots = self._paced_slots if paced else self._slots
+            if not slots.try_acquire(key, self._clock.monotonic_ns()):
+                promise.resolve(self._wait_response())
             elif paced:
-                promise.resolve(await self._paced(self._sending(key, log), size_bytes, work))
+                promise.resolve(await self._paced(self._upload_for(key, log), size_bytes, work))
             else:
-                promise.resolve(await work(self._sending(key, log)))
+                promise.resolve(await work(self._upload_for(key, log)))
         except PlaitError as error:
             promise.reject(error)
         except StorageFailed:
@@ -109,90 +109,90 @@ class SnapshotSender:
         finally:
             promise.reject(Unavailable("the node is shutting down"))  # ignored if the promise is already done
 
-    async def _paced(self, sending: _Sending, size_bytes: int, work: Callable[[_Sending], Any]) -> Answer:
+    async def _paced(self, upload: _Upload, size_bytes: int, work: Callable[[_Upload], Any]) -> Response:
         """Respond once the rate limit allows, or return "wait" if the delay would be too long."""
         now_ns = self._clock.monotonic_ns()
         if self._rate.wait_ns(now_ns) > self._settings.paced_ms * NS_PER_MS:
-            return self._wait()
-        await self._clock.sleep_until(self._rate.at_ns(size_bytes, now_ns))
-        head, payload = await work(sending)
+            return self._wait_response()
+        await self._clock.sleep_until(self._rate.reserve(size_bytes, now_ns))
+        head, payload = await work(upload)
         sent_bytes = sum(len(part) for part in payload)
-        self._rate.give_back(size_bytes - sent_bytes)
+        self._rate.refund(size_bytes - sent_bytes)
         self._counters.paced_bytes_sent += sent_bytes
         return head, payload
 
-    def _wait(self) -> Answer:
+    def _wait_response(self) -> Response:
         self._counters.waits += 1
         return ["wait", self._settings.wait_ms], ()
 
-    def _sending(self, key: tuple[int, int], log: GroupLog) -> _Sending:
+    def _upload_for(self, key: tuple[int, int], log: GroupLog) -> _Upload:
         """Find or start the transfer for a request. Starting one pauses compaction of the log."""
         now_ns = self._clock.monotonic_ns()
-        sending = self._sendings.get(key)
-        if sending is None or sending.log is not log:
-            if sending is not None:
-                active = [turns for turns in (self._turns, self._paced_turns) if key in turns.active]
-                self._end(sending)
-                for turns in active:
-                    turns.active[key] = None
-            sending = _Sending(key, log, 0, now_ns + self._settings.hold_ms * NS_PER_MS)
-            self._sendings[key] = sending
-            log.held += 1
-            self._tasks.spawn("snapshot/hold", self._hold, sending)
-        sending.until_ns = now_ns + self._settings.idle_ms * NS_PER_MS
-        return sending
+        upload = self._uploads.get(key)
+        if upload is None or upload.log is not log:
+            if upload is not None:
+                active = [slots for slots in (self._slots, self._paced_slots) if key in slots.active]
+                self._end(upload)
+                for slots in active:
+                    slots.active[key] = None
+            upload = _Upload(key, log, 0, now_ns + self._settings.hold_ms * NS_PER_MS)
+            self._uploads[key] = upload
+            log.pins += 1
+            self._tasks.spawn("snapshot/hold", self._expire, upload)
+        upload.until_ns = now_ns + self._settings.idle_ms * NS_PER_MS
+        return upload
 
-    async def _hold(self, sending: _Sending) -> None:
-        while not sending.over:
+    async def _expire(self, upload: _Upload) -> None:
+        while not upload.ended:
             now_ns = self._clock.monotonic_ns()
-            if now_ns >= sending.hold_until_ns:
-                sending.let_go()
-            if now_ns >= sending.until_ns:
-                self._end(sending)
+            if now_ns >= upload.hold_until_ns:
+                upload.unpin()
+            if now_ns >= upload.until_ns:
+                self._end(upload)
             else:  # poll, because the deadline can move earlier
                 step_ns = self._settings.linger_ms * NS_PER_MS // 4
-                await self._clock.sleep_until(min(sending.until_ns, now_ns + step_ns))
+                await self._clock.sleep_until(min(upload.until_ns, now_ns + step_ns))
 
-    def _end(self, sending: _Sending) -> None:
-        sending.over = True
-        sending.let_go()
-        if self._sendings.get(sending.key) is sending:
-            del self._sendings[sending.key]
-            self._turns.end(sending.key)
-            self._paced_turns.end(sending.key)
+    def _end(self, upload: _Upload) -> None:
+        upload.ended = True
+        upload.unpin()
+        if self._uploads.get(upload.key) is upload:
+            del self._uploads[upload.key]
+            self._slots.release(upload.key)
+            self._paced_slots.release(upload.key)
 
-    async def _state(self, index: int, position: int, size_bytes: int, sending: _Sending) -> Answer:
-        log = sending.log
+    async def _read_state(self, index: int, position: int, size_bytes: int, upload: _Upload) -> Response:
+        log = upload.log
         if position == 0:  # verify the whole state once per transfer, so the sender detects its own corruption
             await log.load_snapshot()
         found = await log.read_snapshot(position, size_bytes)
         if found is None:
             raise Unavailable(f"group {log.group} has no snapshot available; try again")
-        row, piece = found
-        head = ["state", row.index, row.term, row.state_bytes, row.state_crc, row.last_mark]
+        row, chunk = found
+        head = ["state", row.index, row.term, row.state_bytes, row.state_crc, row.last_offset]
         if row.index != index and position:
-            piece = b""  # the snapshot has changed since the previous chunk
-        self._counters.state_bytes_sent += len(piece)
-        return head, (piece,)
+            chunk = b""  # the snapshot has changed since the previous chunk
+        self._counters.state_bytes_sent += len(chunk)
+        return head, (chunk,)
 
-    async def _entries(
-        self, index: int, mark: int, size_bytes: int, skip: list[Range], sending: _Sending
-    ) -> Answer:
-        log = sending.log
+    async def _read_entries(
+        self, index: int, offset: int, size_bytes: int, skip: list[Range], upload: _Upload
+    ) -> Response:
+        log = upload.log
         if log.snapshot_index != index:
             return ["moved", log.snapshot_index], ()
-        following: int | None = mark
+        next_offset: int | None = offset
         entries: list[Entry] = []
         since_ns = self._clock.monotonic_ns()
-        patience_ns = self._settings.timeout_ms * NS_PER_MS // 4
-        while not entries and following is not None:
-            entries, following = await log.live_piece(following, size_bytes, skip)
-            if self._clock.monotonic_ns() - since_ns > patience_ns:
+        budget_ns = self._settings.timeout_ms * NS_PER_MS // 4
+        while not entries and next_offset is not None:
+            entries, next_offset = await log.read_live_chunk(next_offset, size_bytes, skip)
+            if self._clock.monotonic_ns() - since_ns > budget_ns:
                 break
-        if following is None:
-            sending.until_ns = self._clock.monotonic_ns() + self._settings.linger_ms * NS_PER_MS
-            if self._sendings.get(sending.key) is sending:  # the transfer may have expired during a slow read
-                self._turns.end(sending.key)
-                self._paced_turns.end(sending.key)
+        if next_offset is None:
+            upload.until_ns = self._clock.monotonic_ns() + self._settings.linger_ms * NS_PER_MS
+            if self._uploads.get(upload.key) is upload:  # the transfer may have expired during a slow read
+                self._slots.release(upload.key)
+                self._paced_slots.release(upload.key)
         self._counters.entry_bytes_sent += sum(len(entry.payload) for entry in entries)
-        return ["entries", index, following], encode_entries(entries)
+        return ["entries", index, next_offset], encode_entries(entries)

@@ -16,7 +16,7 @@ Key = tuple[int, ...]
 """Identifies a stream of chunks. Each stream may have one chunk waiting."""
 
 
-class Rate:
+class RateLimiter:
     """Assigns send times to chunks so that the byte rate stays within the limit."""
 
     def __init__(self, bytes_per_s: Callable[[], int | None]) -> None:
@@ -25,16 +25,16 @@ class Rate:
         self._free_ns = 0
         """The time at which all current reservations end."""
 
-    def piece_bytes(self, most_bytes: int) -> int:
+    def chunk_bytes(self, max_bytes: int) -> int:
         """Return the chunk size to use: one second's worth of bytes, at most `max_bytes`."""
         rate = self._bytes_per_s()
-        return most_bytes if rate is None else min(most_bytes, rate)
+        return max_bytes if rate is None else min(max_bytes, rate)
 
     def wait_ns(self, now_ns: int) -> int:
         """Return how long a new chunk would have to wait."""
         return max(0, self._free_ns - now_ns) if self._bytes_per_s() is not None else 0
 
-    def at_ns(self, size_bytes: int, now_ns: int) -> int:
+    def reserve(self, size_bytes: int, now_ns: int) -> int:
         """Reserve bandwidth for a chunk and return its send time. The reservation counts even if unused."""
         rate = self._bytes_per_s()
         if rate is None:
@@ -44,30 +44,30 @@ class Rate:
         self._free_ns = at_ns + size_bytes * NS_PER_S // rate
         return at_ns
 
-    def give_back(self, size_bytes: int) -> None:
+    def refund(self, size_bytes: int) -> None:
         """Release the unused bytes of a reservation."""
         rate = self._bytes_per_s()
         if rate is not None:
             self._free_ns -= size_bytes * NS_PER_S // rate
 
 
-class Pacing:
+class Throttle:
     """Delays a node's catch-up traffic according to its rate limit."""
 
     def __init__(self, clock: Clock, bytes_per_s: Callable[[], int | None] = lambda: None) -> None:
-        self.rate = Rate(bytes_per_s)
+        self.rate = RateLimiter(bytes_per_s)
         self._clock = clock
         self._waiting: dict[Key, None] = {}
         self.sent_bytes = 0
         """Total bytes that passed through `acquire`."""
 
-    async def turn(self, key: Key, size_bytes: int) -> bool:
+    async def acquire(self, key: Key, size_bytes: int) -> bool:
         """Wait until a chunk may be sent. Return False immediately if `key` already has a chunk waiting."""
         if key in self._waiting:
             return False
         self._waiting[key] = None
         try:
-            await self._clock.sleep_until(self.rate.at_ns(size_bytes, self._clock.monotonic_ns()))
+            await self._clock.sleep_until(self.rate.reserve(size_bytes, self._clock.monotonic_ns()))
         finally:
             del self._waiting[key]
         self.sent_bytes += size_bytes

@@ -50,7 +50,7 @@ class Damage:
 
     file: str
     position: int
-    what: str
+    reason: str
     first_index: int = 0
     last_index: int = INDEX_UNKNOWN
     lost: bool = True
@@ -63,7 +63,7 @@ class Damage:
     """Number of the segment file if the whole file is unreadable, otherwise 0."""
 
     def __str__(self) -> str:
-        return f"{self.what}, in {self.file} at byte {self.position}"
+        return f"{self.reason}, in {self.file} at byte {self.position}"
 
     def covers(self, other: Damage) -> bool:
         """Return whether this damage includes `other` and is at least as severe."""
@@ -75,7 +75,7 @@ class Damage:
             and (self.hidden or not other.hidden)
         )
 
-    def behind(self, index: int) -> Damage:
+    def after(self, index: int) -> Damage:
         """Return the part of the damaged range after `index`."""
         return replace(self, first_index=max(self.first_index, index + 1))
 

@@ -14,7 +14,7 @@ Pressure = Literal["none", "busy", "low", "critical"]
 """
 
 
-class Space:
+class DiskSpace:
     """Tracks free disk space and the resulting pressure level. All methods block."""
 
     def __init__(self, disk: Disk, settings: StorageSettings) -> None:
@@ -29,7 +29,7 @@ class Space:
         self.free_bytes = 0
         """Free space at the last `poll`."""
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Measure free space and recreate the ballast file if there is plenty. Raises OSError."""
         free_bytes = self.free_bytes = self._disk.free_bytes()
         if free_bytes < self.critical_bytes:
@@ -40,9 +40,9 @@ class Space:
             self.pressure = "none"
             wanted = self._ballast_bytes
             if wanted and not self._has_ballast and free_bytes > self.low_bytes + 2 * wanted:
-                self._take_ballast(wanted)
+                self._create_ballast(wanted)
 
-    def free(self) -> bool:
+    def release_ballast(self) -> bool:
         """Delete the ballast file because the disk is full. Return whether the file existed."""
         self.pressure = "critical"
         if not self._has_ballast:
@@ -54,7 +54,7 @@ class Space:
             return False  # another thread was faster
         return True
 
-    def _take_ballast(self, size_bytes: int) -> None:
+    def _create_ballast(self, size_bytes: int) -> None:
         try:
             self._disk.create(BALLAST, size_bytes).close()
             self._has_ballast = True

@@ -18,7 +18,7 @@ JOIN_BELOW_BYTES = 2_048
 
 
 @dataclass(frozen=True, slots=True)
-class Encoded:
+class EncodedEntries:
     """Entries in the WAL block encoding (see `wal_format`)."""
 
     group: int
@@ -29,12 +29,12 @@ class Encoded:
     payload_bytes: int
 
 
-class Run(list[Entry]):
+class EntryBatch(list[Entry]):
     """Entries with consecutive indexes. Must not be modified."""
 
     __slots__ = ("encoded", "payload_bytes")
 
-    def __init__(self, entries: Iterable[Entry], encoded: Encoded | None = None) -> None:
+    def __init__(self, entries: Iterable[Entry], encoded: EncodedEntries | None = None) -> None:
         super().__init__(entries)
         self.encoded = encoded
         """The cached encoding, set when the batch is received or first written or sent."""
@@ -43,28 +43,28 @@ class Run(list[Entry]):
 
 def payload_bytes_of(entries: Sequence[Entry]) -> int:
     """Return the total payload size of the entries."""
-    return entries.payload_bytes if type(entries) is Run else _sum(entries)
+    return entries.payload_bytes if type(entries) is EntryBatch else _sum(entries)
 
 
-def encoded(group: int, entries: Sequence[Entry]) -> Encoded:
+def encode_entry_batch(group: int, entries: Sequence[Entry]) -> EncodedEntries:
     """Encode entries, using an EntryBatch's cache. Raises struct.error if a field is out of range.
 
     A local log id can differ from the cluster-wide group id, in which case the batch is encoded for each.
     """
-    if type(entries) is not Run:
+    if type(entries) is not EntryBatch:
         return _encode(group, entries)
     if entries.encoded is None or entries.encoded.group != group:
         entries.encoded = _encode(group, entries)
     return entries.encoded
 
 
-def _encode(group: int, entries: Sequence[Entry]) -> Encoded:
+def _encode(group: int, entries: Sequence[Entry]) -> EncodedEntries:
     table: list[bytes] = []
     payloads: list[Buffer] = []
     payload_bytes = encode_entries(group, entries, table, payloads)
     if payload_bytes < JOIN_BELOW_BYTES * len(payloads):
         payloads = [b"".join(payloads)]
-    return Encoded(group, b"".join(table), payloads, payload_bytes)
+    return EncodedEntries(group, b"".join(table), payloads, payload_bytes)
 
 
 def _sum(entries: Sequence[Entry]) -> int:

@@ -17,47 +17,49 @@ from replication.storage.segments import Part
 
 
 @dataclass(slots=True)
-class Stretch:
+class Extent:
     """A contiguous index range stored in one segment part."""
 
     part: Part
     first: int
     last: int
-    valid_mark: int = -1
+    max_offset: int = -1
     """The highest offset to look up in this extent. Higher offsets belong to later extents."""
 
 
-class Stretches:
+class Extents:
     """The sorted extents of one group's log."""
 
     def __init__(self, parts: Iterable[Part] = ()) -> None:
-        self.parts = [part for part in parts if part.shown]
+        self.parts = [part for part in parts if part.visible]
         """The visible parts, in index order."""
         self.parts.sort(key=lambda part: part.first_index)
-        self.all = [Stretch(part, first, last) for part in self.parts for first, last in part.shown]
-        self.all.sort(key=lambda stretch: stretch.first)
-        self.marked = [stretch for stretch in self.all if stretch.part.marks]
+        self.all = [Extent(part, first, last) for part in self.parts for first, last in part.visible]
+        self.all.sort(key=lambda extent: extent.first)
+        self.with_records = [extent for extent in self.all if extent.part.record_count]
         """The extents whose parts contain records."""
-        following: int | None = None
-        for stretch in reversed(self.marked):  # offsets of a truncated part may have been reused by later parts
-            part = stretch.part
-            stretch.valid_mark = part.last_mark if following is None else min(part.last_mark, following - 1)
-            if stretch.first == part.first_index:  # the first offset is known only at the start of a part
-                following = part.first_mark if following is None else min(part.first_mark, following)
+        next_offset: int | None = None
+        for extent in reversed(
+            self.with_records
+        ):  # offsets of a truncated part may have been reused by later parts
+            part = extent.part
+            extent.max_offset = part.last_offset if next_offset is None else min(part.last_offset, next_offset - 1)
+            if extent.first == part.first_index:  # the first offset is known only at the start of a part
+                next_offset = part.first_offset if next_offset is None else min(part.first_offset, next_offset)
 
     @property
-    def last(self) -> Stretch | None:
+    def last(self) -> Extent | None:
         return self.all[-1] if self.all else None
 
-    def of_index(self, index: int) -> Stretch | None:
+    def find_index(self, index: int) -> Extent | None:
         """Return the extent containing `index`, or else the next extent."""
-        at = bisect_left(self.all, index, key=lambda stretch: stretch.last)
+        at = bisect_left(self.all, index, key=lambda extent: extent.last)
         return self.all[at] if at < len(self.all) else None
 
-    def of_mark(self, mark: int, behind: int) -> Stretch | None:
+    def find_offset(self, offset: int, after_index: int) -> Extent | None:
         """Return the first extent after `after_index` that may contain `offset` or a later offset."""
-        marked = self.marked
-        for at in range(bisect_left(marked, mark, key=lambda stretch: stretch.valid_mark), len(marked)):
-            if marked[at].first > behind:
-                return marked[at]
+        extents = self.with_records
+        for at in range(bisect_left(extents, offset, key=lambda extent: extent.max_offset), len(extents)):
+            if extents[at].first > after_index:
+                return extents[at]
         return None

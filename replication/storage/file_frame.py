@@ -22,7 +22,7 @@ HEADER_BYTES = _HEADER.size + _CRC.size
 CONTENT_START = HEADER_BYTES
 
 
-class Unreadable(Exception):
+class UnreadableDirectory(Exception):
     """A file's directory cannot be read: both copies are damaged."""
 
 
@@ -82,7 +82,7 @@ def read_directory(file: File, magic: bytes) -> tuple[DirectoryHeader, memoryvie
             directory = _read(file, header.size_bytes, position)
             if len(directory) == header.size_bytes and crc32c(directory, header.seed) == header.crc:
                 return header, memoryview(directory)
-    raise Unreadable("both copies of the header or directory are damaged")
+    raise UnreadableDirectory("both copies of the header or directory are damaged")
 
 
 def _size(file: File) -> int:

@@ -17,11 +17,11 @@ from replication.storage.wal_format import SECTOR_BYTES
 
 NAME = "life"
 MAGIC = b"PLAITLIF"
-_LIFE = Struct("<8sQ")
+_RECORD = Struct("<8sQ")
 _CRC = Struct("<I")
 
 
-def begin_life(disk: Disk, log_file: int) -> tuple[int, int]:
+def next_incarnation(disk: Disk, log_file: int) -> tuple[int, int]:
     """Durably increment the incarnation (blocking). Return the new number and the previous one, or 0 if unknown.
 
     `log_file` is the number of this process's first WAL file, which must be durable. It also serves as the
@@ -38,17 +38,17 @@ def begin_life(disk: Disk, log_file: int) -> tuple[int, int]:
             return log_file, 0
         disk.sync_folder("")
     try:
-        former = max(_read(file, 0), _read(file, SECTOR_BYTES))
-        life = former + 1 if former else log_file
+        previous = max(_read(file, 0), _read(file, SECTOR_BYTES))
+        incarnation = previous + 1 if previous else log_file
         for position in (0, SECTOR_BYTES):
-            file.pwrite([_encode(life)], position)
+            file.pwrite([_encode(incarnation)], position)
             file.sync()
     finally:
         file.close()
-    return life, former
+    return incarnation, previous
 
 
-def read_life(disk: Disk) -> int:
+def read_incarnation(disk: Disk) -> int:
     """Return how often the directory was opened, or 0 if unknown (blocking). Raises OSError."""
     if NAME not in disk.list(""):
         return 0
@@ -56,17 +56,20 @@ def read_life(disk: Disk) -> int:
         return max(_read(file, 0), _read(file, SECTOR_BYTES))
 
 
-def _encode(life: int) -> bytes:
-    body = _LIFE.pack(MAGIC, life)
+def _encode(incarnation: int) -> bytes:
+    body = _RECORD.pack(MAGIC, incarnation)
     return body + _CRC.pack(crc32c(body))
 
 
 def _read(file: File, position: int) -> int:
     try:
-        data = file.pread(_LIFE.size + _CRC.size, position)
+        data = file.pread(_RECORD.size + _CRC.size, position)
     except OSError:  # treat a read error like corruption and use the other copy
         return 0
-    if len(data) < _LIFE.size + _CRC.size or crc32c(data[: _LIFE.size]) != _CRC.unpack_from(data, _LIFE.size)[0]:
+    if (
+        len(data) < _RECORD.size + _CRC.size
+        or crc32c(data[: _RECORD.size]) != _CRC.unpack_from(data, _RECORD.size)[0]
+    ):
         return 0
-    magic, life = _LIFE.unpack_from(data)
-    return int(life) if magic == MAGIC else 0
+    magic, incarnation = _RECORD.unpack_from(data)
+    return int(incarnation) if magic == MAGIC else 0

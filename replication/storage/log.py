@@ -17,13 +17,13 @@ from plait.wire.errors import StorageDamaged
 from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Range
 from replication.runtime.environment import Buffer
 from replication.storage.damage import Damage, DamageKind, kind_of
-from replication.storage.entry_batch import Run, encoded
-from replication.storage.extents import Stretch, Stretches
-from replication.storage.ranges import range_of, touches
+from replication.storage.entry_batch import EntryBatch, encode_entry_batch
+from replication.storage.extents import Extent, Extents
+from replication.storage.ranges import overlaps, range_of
 from replication.storage.segment_files import SegmentFiles
-from replication.storage.segment_reader import Rotten
+from replication.storage.segment_reader import CorruptEntries
 from replication.storage.segments import Part, file_name
-from replication.storage.snapshots import Cut, SnapshotFiles, SnapshotRow
+from replication.storage.snapshots import SnapshotFiles, SnapshotRow, TruncatedRange
 from replication.storage.snapshots import file_name as snapshot_name
 from replication.storage.tail import Tail
 from replication.storage.wal import Append, Done, Wal
@@ -32,19 +32,19 @@ from replication.storage.wal_format import (
     HARD_STATE,
     TRUNCATE,
     HardState,
-    encode_note,
+    encode_control_record,
 )
 
 if TYPE_CHECKING:
-    from replication.storage.snapshot_install import Install, Installs
+    from replication.storage.snapshot_install import InstallCoordinator, SnapshotInstall
 
-__all__ = ["GroupLog", "HardState", "LogStatistics", "Source"]
+__all__ = ["CheckpointSource", "GroupLog", "HardState", "LogStatistics"]
 
 REPLAY_BYTES = 256 * 1024
 """Payload bytes per read when scanning the log."""
 
 
-class Source(Protocol):
+class CheckpointSource(Protocol):
     """Provides the checkpoints used to compact a log."""
 
     def checkpoint(self) -> Checkpoint | None:
@@ -59,9 +59,9 @@ class LogStatistics:
     memory_entries: int
     segments: int
     segment_bytes: int
-    first_mark: int
+    first_offset: int
     """The first stored offset, or the next offset if the log has no records."""
-    last_mark: int
+    last_offset: int
 
 
 class GroupLog:
@@ -73,7 +73,7 @@ class GroupLog:
         wal: Wal,
         segments: SegmentFiles,
         snapshots: SnapshotFiles,
-        installs: Installs,
+        installs: InstallCoordinator,
         touch: Touch,
     ) -> None:
         self.group = group
@@ -82,7 +82,7 @@ class GroupLog:
         self.snapshot_term = 0
         self.last_index = 0
         self.last_term = 0
-        self.last_mark = 0
+        self.last_offset = 0
         """The highest offset that any entry has covered."""
         self.damages: list[Damage] = []
         self.on_damage: Callable[[Damage], None] | None = None
@@ -93,21 +93,21 @@ class GroupLog:
         self.repaired: tuple[int, ...] = ()
         """Unreadable segment files whose data a snapshot install has restored for this group."""
         self.tail = Tail()
-        self.stretches = Stretches()
+        self.extents = Extents()
         """Locations of the entries stored in segments."""
-        self.cuts: list[Cut] = []
+        self.truncated_ranges: list[TruncatedRange] = []
         self.live: Sequence[Range] | None = None
         """The offsets last reported as still needed. None means all offsets."""
         self.live_version = 0
         """Counts the calls of `retain`."""
-        self.source: Source | None = None
-        self.condense: Condense | None = None
+        self.source: CheckpointSource | None = None
+        self.compact_entry: CompactEntry | None = None
         """Removes dead records from an entry covered by the snapshot, keeping its index and offsets. Runs in a
         thread.
         """
-        self.held = 0
+        self.pins = 0
         """Number of snapshot transfers reading this log. While nonzero, no new snapshot is taken."""
-        self.install: Install | None = None
+        self.install: SnapshotInstall | None = None
         """The snapshot install in progress, if any."""
         self._installs = installs
         self._wal = wal
@@ -115,9 +115,11 @@ class GroupLog:
         self._snapshots = snapshots
         self._touch = touch
         self._touched = 0
-        self.truncations = 0
+        self.truncation_count = 0
         """Counts truncations and installs, so that a read can detect that its result is stale."""
-        self._newest: Run | None = None  # the last batch, cached for replication until the WAL writer takes it
+        self._newest: EntryBatch | None = (
+            None  # the last batch, cached for replication until the WAL writer takes it
+        )
 
     # ---- state
 
@@ -144,7 +146,7 @@ class GroupLog:
     @property
     def parts(self) -> list[Part]:
         """The log's segment parts, in index order."""
-        return self.stretches.parts
+        return self.extents.parts
 
     def term_at(self, index: int) -> int | None:
         """Return the term at `index`, or None if it is before the snapshot, past the end or lost to damage."""
@@ -160,20 +162,20 @@ class GroupLog:
         entry = self.tail.find(index)
         if entry is not None:
             return entry.term
-        stretch = self.stretches.of_index(index)
-        return stretch.part.term_at(index) if stretch is not None and stretch.first <= index else None
+        extent = self.extents.find_index(index)
+        return extent.part.term_at(index) if extent is not None and extent.first <= index else None
 
     def statistics(self) -> LogStatistics:
-        first_mark = next((part.first_mark for part in self.parts if part.marks), None)
-        if first_mark is None:
-            first_mark = self.tail.first_mark()
+        first_offset = next((part.first_offset for part in self.parts if part.record_count), None)
+        if first_offset is None:
+            first_offset = self.tail.first_offset()
         return LogStatistics(
             memory_bytes=self.tail.size_bytes,
             memory_entries=self.tail.entries,
             segments=len(self.parts),
             segment_bytes=sum(part.size_bytes for part in self.parts),
-            first_mark=self.last_mark + 1 if first_mark is None else first_mark,
-            last_mark=self.last_mark,
+            first_offset=self.last_offset + 1 if first_offset is None else first_offset,
+            last_offset=self.last_offset,
         )
 
     # ---- writing
@@ -186,18 +188,18 @@ class GroupLog:
         """
         table: list[bytes] = []
         if hard_state is not None:
-            table.append(encode_note(HARD_STATE, self.group, hard_state.vote, hard_state.term))
+            table.append(encode_control_record(HARD_STATE, self.group, hard_state.vote, hard_state.term))
             self.hard_state = hard_state
         payloads: Sequence[Buffer] = ()
         payload_bytes = last_index = 0
         if entries:
             assert self.install is None or not self.install.committing, "the log is being replaced"
-            found = encoded(self.group, entries)
+            found = encode_entry_batch(self.group, entries)
             table.append(found.records)
             payloads, payload_bytes = found.payloads, found.payload_bytes
             last_index = self._extend(entries)
             self.tail.append(entries)
-            self._newest = entries if type(entries) is Run else None
+            self._newest = entries if type(entries) is EntryBatch else None
         records = len(entries) + (hard_state is not None)
         self._wal.append(Append(self, table, records, payloads, payload_bytes, last_index, done))
 
@@ -208,19 +210,19 @@ class GroupLog:
         )
         assert self.install is None or not self.install.committing, "the log is being replaced"
         self._wal.clip(self, index)
-        self.forget_after(index, self._wal.number - 1)
-        self._wal.append(Append(self, [encode_note(TRUNCATE, self.group, index)], 1, done=done))
+        self.discard_after(index, self._wal.number - 1)
+        self._wal.append(Append(self, [encode_control_record(TRUNCATE, self.group, index)], 1, done=done))
 
-    def placed(self, number: int, last_index: int) -> None:
+    def assign_file(self, number: int, last_index: int) -> None:
         """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
         if number != self._touched:
             self._touched = number
             self._touch(number, self)
         if last_index:
             self._newest = None
-            self.tail.placed(number, last_index)
+            self.tail.assign_file(number, last_index)
 
-    def attach(self, source: Source) -> None:
+    def attach(self, source: CheckpointSource) -> None:
         """Set the source of this log's checkpoints."""
         self.source = source
 
@@ -244,7 +246,7 @@ class GroupLog:
         fits = self._newest is not None and self._newest.payload_bytes <= max_bytes
         if not entries or entries[0].index != first_index or not fits:
             entries = self.tail.from_index(first_index, max_bytes)
-        return self._sound(entries) or None if entries and self.damages else entries
+        return self._intact_prefix(entries) or None if entries and self.damages else entries
 
     async def read(self, first_index: int, max_bytes: int) -> list[Entry]:
         """Read entries like `cached`, falling back to disk. Return [] if there are none. Raises StorageDamaged."""
@@ -253,62 +255,62 @@ class GroupLog:
             if entries is not None:
                 return entries
             self._check_index(first_index)
-            stretch = self.stretches.of_index(first_index)
-            if stretch is None or stretch.first > first_index:
-                return self._nothing(first_index)
-            truncations = self.truncations
+            extent = self.extents.find_index(first_index)
+            if extent is None or extent.first > first_index:
+                return self._empty_or_raise(first_index)
+            truncations = self.truncation_count
             try:
-                entries = await self._segments.read_index(stretch.part, first_index, max_bytes)
-            except Rotten as error:
-                if truncations != self.truncations:
+                entries = await self._segments.read_index(extent.part, first_index, max_bytes)
+            except CorruptEntries as error:
+                if truncations != self.truncation_count:
                     continue  # the corrupt entries may have been truncated
-                if error.first_index > stretch.last:
-                    return self._nothing(first_index)  # another part has replaced the corrupt entries
-                raise self._rotten(stretch, error).error(self.group)
-            if truncations == self.truncations:
-                entries = _without_gaps(entries, first_index, stretch.last)
-                return self._sound(entries) or self._nothing(first_index)
+                if error.first_index > extent.last:
+                    return self._empty_or_raise(first_index)  # another part has replaced the corrupt entries
+                raise self._record_corruption(extent, error).error(self.group)
+            if truncations == self.truncation_count:
+                entries = _without_gaps(entries, first_index, extent.last)
+                return self._intact_prefix(entries) or self._empty_or_raise(first_index)
 
-    def cached_marks(self, mark: int, max_bytes: int) -> list[Entry] | None:
+    def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
         """Return the entries with records at or after `offset`, or None if they are not in memory.
 
         The result holds about `max_bytes` of payload, and is empty only if there is no such entry.
         """
-        marked = self.stretches.marked
-        if self.damages or (marked and marked[-1].valid_mark >= mark):
+        extents = self.extents.with_records
+        if self.damages or (extents and extents[-1].max_offset >= offset):
             return None
-        return self.tail.from_mark(mark, max_bytes)
+        return self.tail.from_offset(offset, max_bytes)
 
-    async def read_marks(self, mark: int, max_bytes: int) -> list[Entry]:
+    async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         """Read entries like `cached_from_offset`, falling back to disk.
 
         Raises StorageDamaged, or the error from `fail_over`.
         """
         try:
-            return await self._find_marks(mark, max_bytes)
+            return await self._find_from_offset(offset, max_bytes)
         except StorageDamaged:
             if self.fail_over is not None:
                 await self.fail_over()
             raise
 
-    async def _find_marks(self, mark: int, max_bytes: int) -> list[Entry]:
-        behind = 0
+    async def _find_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
+        after_index = 0
         while True:
-            stretch = self.stretches.of_mark(mark, behind)
-            if stretch is None:
-                self._check_marks()
-                return self.tail.from_mark(mark, max_bytes)
-            truncations = self.truncations
-            entries = await self._read_marks(stretch, mark, max_bytes)
-            if truncations != self.truncations:
+            extent = self.extents.find_offset(offset, after_index)
+            if extent is None:
+                self._check_hidden_damage()
+                return self.tail.from_offset(offset, max_bytes)
+            truncations = self.truncation_count
+            entries = await self._read_extent(extent, offset, max_bytes)
+            if truncations != self.truncation_count:
                 continue
-            self._check_marks()
+            self._check_hidden_damage()
             if entries:
                 return entries
-            behind = stretch.last
+            after_index = extent.last
 
-    async def live_piece(
-        self, mark: int, max_bytes: int, skip: Sequence[Range] = ()
+    async def read_live_chunk(
+        self, offset: int, max_bytes: int, skip: Sequence[Range] = ()
     ) -> tuple[list[Entry], int | None]:
         """Read one chunk of the live entries covered by the snapshot, starting at `offset`.
 
@@ -316,19 +318,19 @@ class GroupLog:
         the sorted ranges `skip` are omitted. Raises StorageDamaged.
         """
         while True:
-            stretch = self.stretches.of_mark(mark, 0)
-            if stretch is None:
-                self._check_marks()
-                return self._wanted(self.tail.from_mark(mark, max_bytes), None, skip)
-            if stretch.first > self.snapshot_index:
+            extent = self.extents.find_offset(offset, 0)
+            if extent is None:
+                self._check_hidden_damage()
+                return self._select_live(self.tail.from_offset(offset, max_bytes), None, skip)
+            if extent.first > self.snapshot_index:
                 return [], None
-            if _inside(skip, stretch):
-                return [], stretch.valid_mark + 1
-            truncations = self.truncations
-            read = await self._read_marks(stretch, mark, max_bytes)
-            if truncations == self.truncations:
-                self._check_marks()
-                return self._wanted(read, stretch.valid_mark + 1, skip)
+            if _inside(skip, extent):
+                return [], extent.max_offset + 1
+            truncations = self.truncation_count
+            read = await self._read_extent(extent, offset, max_bytes)
+            if truncations == self.truncation_count:
+                self._check_hidden_damage()
+                return self._select_live(read, extent.max_offset + 1, skip)
 
     async def memberships(self) -> list[Entry]:
         """Return the undamaged membership entries after the snapshot in index order."""
@@ -344,7 +346,7 @@ class GroupLog:
             index = entries[-1].index + 1 if entries else self._first_in_memory()
             await trio.lowlevel.checkpoint()
         for entry in self.tail.memberships(index):
-            found += self._sound([entry])
+            found += self._intact_prefix([entry])
         return found
 
     async def load_snapshot(self) -> tuple[int, int, bytes] | None:
@@ -358,7 +360,7 @@ class GroupLog:
             return row.index, row.term, state
         if row is not self.snapshot_row:  # a flush replaced it meanwhile
             return await self.load_snapshot()
-        raise self._found(self.rotten_snapshot(), 0).error(self.group)
+        raise self._persist_damage(self.snapshot_damage(), 0).error(self.group)
 
     async def read_snapshot(self, position: int, max_bytes: int) -> tuple[SnapshotRow, bytes] | None:
         """Return the snapshot's metadata and a chunk of its state, without verifying the checksum.
@@ -369,10 +371,10 @@ class GroupLog:
         row = self.snapshot_row
         if row is None or not row.has_state:
             return None
-        piece = await self._snapshots.read_piece(row, position, max_bytes)
-        return (row, piece) if piece is not None and row is self.snapshot_row else None
+        chunk = await self._snapshots.read_chunk(row, position, max_bytes)
+        return (row, chunk) if chunk is not None and row is self.snapshot_row else None
 
-    def begin_install(self, index: int, term: int, agreed_index: int) -> Install:
+    def begin_install(self, index: int, term: int, agreed_index: int) -> SnapshotInstall:
         """Start or resume replacing the log up to `index` with a snapshot from the leader.
 
         The log is known to match the leader's up to `agreed_index`. Raises InstallRefused.
@@ -388,7 +390,7 @@ class GroupLog:
 
     # ---- used by the flusher and the segment cleaner
 
-    def damaged(self, damage: Damage) -> Damage:
+    def record_damage(self, damage: Damage) -> Damage:
         """Record and return `damage`, or return the known damage that already covers it."""
         for known in self.damages:
             if known.covers(damage):
@@ -398,7 +400,7 @@ class GroupLog:
             self.on_damage(damage)
         return damage
 
-    def rotten_snapshot(self) -> Damage:
+    def snapshot_damage(self) -> Damage:
         """Build the Damage for an unreadable snapshot state."""
         row = self.snapshot_row
         assert row is not None, "the log has no snapshot"
@@ -407,29 +409,29 @@ class GroupLog:
 
     def last_before(self, through: int) -> tuple[int, int]:
         """Return the (index, term) at which the log ends as of WAL file `through`."""
-        index = (self.tail.first_behind(through) or self.last_index + 1) - 1
+        index = (self.tail.first_index_after(through) or self.last_index + 1) - 1
         return index, self.term_at(index) or 0
 
-    def rotten(self, stretch: Stretch, error: Rotten) -> None:
+    def report_corruption(self, extent: Extent, error: CorruptEntries) -> None:
         """Record corruption found in an extent, if the entries still belong to the log."""
-        index = max(error.first_index, stretch.first)
-        now = self.stretches.of_index(index)
-        if now is not None and now.part is stretch.part and now.first <= index:
-            self._rotten(now, error)
+        index = max(error.first_index, extent.first)
+        now = self.extents.find_index(index)
+        if now is not None and now.part is extent.part and now.first <= index:
+            self._record_corruption(now, error)
 
     def install_parts(self, parts: Iterable[Part]) -> None:
         """Add segment parts to the log, hiding any truncated entries in them."""
         found = list(parts)
         for part in found:
-            for cut in self.cuts:
+            for cut in self.truncated_ranges:
                 if part.origin <= cut.through:
                     part.hide(cut.index + 1, cut.last)
         self._segments.changed = True
-        self.stretches = Stretches([*self.parts, *found])
+        self.extents = Extents([*self.parts, *found])
 
     def replace_parts(self, old: Sequence[Part], new: Sequence[Part]) -> None:
         """Replace segment parts that were rewritten or are no longer needed."""
-        self.stretches = Stretches(part for part in self.parts if not any(part is gone for gone in old))
+        self.extents = Extents(part for part in self.parts if not any(part is removed for removed in old))
         self.install_parts(new)
 
     def install_snapshot(self, row: SnapshotRow) -> None:
@@ -437,22 +439,22 @@ class GroupLog:
         self.snapshot_index, self.snapshot_term = row.index, row.term
         self._segments.changed = True
 
-    def replaced(
-        self, row: SnapshotRow, damages: Sequence[Damage], parts: Sequence[Part], *, keeps_rest: bool
+    def switch_to_snapshot(
+        self, row: SnapshotRow, damages: Sequence[Damage], parts: Sequence[Part], *, keeps_suffix: bool
     ) -> None:
         """Switch to a received snapshot once it and its segment `parts` are durable.
 
         `row` gives the new end of the log and the truncations of older parts. If `keeps_suffix` is set, local
         entries after the snapshot are kept.
         """
-        if not keeps_rest:
-            self.tail.replaced(row.index)
-        self.truncations += 1
+        if not keeps_suffix:
+            self.tail.reset(row.index)
+        self.truncation_count += 1
         self._newest = None
-        self.cuts = list(row.cuts)
+        self.truncated_ranges = list(row.truncated_ranges)
         self.install_parts([*self._take_parts(), *parts])
         self.last_index, self.last_term = row.last_index, row.last_term
-        self.last_mark = row.last_mark
+        self.last_offset = row.last_offset
         self.damages = list(damages)
         self.repaired = row.repaired
         self.install = None
@@ -462,54 +464,56 @@ class GroupLog:
         """The metadata of this group's newest snapshot."""
         return self._snapshots.newest.get(self.group)
 
-    def forget_after(self, index: int, through: int) -> None:
+    def discard_after(self, index: int, through: int) -> None:
         """Drop the entries after `index` from memory and hide them in segments from flushes up to `through`."""
         term = self.term_at(index) or 0
-        self.truncations += 1
+        self.truncation_count += 1
         self._newest = None
         self.tail.truncate_after(index)
-        self.cuts = [cut for cut in self.cuts if cut.through > through or cut.index < index]
-        self.cuts.append(Cut(through, index))  # supersedes the truncations removed above
+        self.truncated_ranges = [
+            cut for cut in self.truncated_ranges if cut.through > through or cut.index < index
+        ]
+        self.truncated_ranges.append(TruncatedRange(through, index))  # supersedes the truncations removed above
         self.install_parts(self._take_parts())
         self.last_index, self.last_term = index, term
-        left = [damage for damage in self.damages if damage.first_index <= index]
-        self.damages = [damage if damage.lost else damage.until(index) for damage in left]
+        remaining = [damage for damage in self.damages if damage.first_index <= index]
+        self.damages = [damage if damage.lost else damage.until(index) for damage in remaining]
 
     def _take_parts(self) -> list[Part]:
-        parts, self.stretches = self.parts, Stretches()
+        parts, self.extents = self.parts, Extents()
         return parts
 
     # ---- helpers
 
     def _extend(self, entries: Sequence[Entry]) -> int:
-        index, last_mark = self.last_index, self.last_mark
+        index, last_offset = self.last_index, self.last_offset
         for entry in entries:  # inlines `advance_offset`, because a call per entry would double the cost
             index += 1
             assert entry.index == index, "entries are appended without gaps"
-            mark = entry.mark + (entry.span or 1) - 1
-            if mark > last_mark:
-                last_mark = mark
-        self.last_mark = last_mark
+            offset = entry.base_offset + (entry.record_count or 1) - 1
+            if offset > last_offset:
+                last_offset = offset
+        self.last_offset = last_offset
         self.last_index, self.last_term = index, entries[-1].term
         return index
 
-    def note_mark(self, entry: Entry) -> None:
+    def advance_offset(self, entry: Entry) -> None:
         """Advance `last_offset` to cover `entry`."""
-        self.last_mark = max(self.last_mark, entry.mark + (entry.span or 1) - 1)
+        self.last_offset = max(self.last_offset, entry.base_offset + (entry.record_count or 1) - 1)
 
-    async def _read_marks(self, stretch: Stretch, mark: int, max_bytes: int) -> list[Entry]:
+    async def _read_extent(self, extent: Extent, offset: int, max_bytes: int) -> list[Entry]:
         """Read an extent from `offset`. The caller must discard the result if the log was truncated meanwhile."""
-        truncations = self.truncations
+        truncations = self.truncation_count
         try:
-            entries = await self._segments.read_mark(stretch.part, mark, max_bytes, stretch.first)
-        except Rotten as error:
-            if truncations != self.truncations or error.first_index > stretch.last:
+            entries = await self._segments.read_offset(extent.part, offset, max_bytes, extent.first)
+        except CorruptEntries as error:
+            if truncations != self.truncation_count or error.first_index > extent.last:
                 return []  # the corrupt entries were truncated or replaced
-            raise self._rotten(stretch, error).error(self.group)
-        return [entry for entry in entries if entry.index <= stretch.last]
+            raise self._record_corruption(extent, error).error(self.group)
+        return [entry for entry in entries if entry.index <= extent.last]
 
-    def _wanted(
-        self, entries: Sequence[Entry], following: int | None, skip: Sequence[Range]
+    def _select_live(
+        self, entries: Sequence[Entry], next_offset: int | None, skip: Sequence[Range]
     ) -> tuple[list[Entry], int | None]:
         """Select the live entries that the snapshot covers and that are not in `skip`.
 
@@ -517,15 +521,18 @@ class GroupLog:
         """
         if entries:
             last = entries[-1]
-            following = last.mark + last.span if last.index <= self.snapshot_index else None
+            next_offset = last.base_offset + last.record_count if last.index <= self.snapshot_index else None
         wanted = [
             entry
             for entry in entries
             if entry.index <= self.snapshot_index
-            and (self.live is None or touches(self.live, entry.mark, entry.mark + entry.span - 1))
+            and (
+                self.live is None
+                or overlaps(self.live, entry.base_offset, entry.base_offset + entry.record_count - 1)
+            )
             and range_of(skip, entry.index) is None
         ]
-        return wanted, following
+        return wanted, next_offset
 
     def _first_in_memory(self) -> int:
         """Return the index from which all entries are in memory."""
@@ -537,19 +544,19 @@ class GroupLog:
             first = chunk.first_index
         return first
 
-    def _rotten(self, stretch: Stretch, error: Rotten) -> Damage:
-        number = stretch.part.number
-        first = min(max(error.first_index, stretch.first), stretch.last)
-        last = max(min(error.last_index, stretch.last), first)
-        damage = Damage(file_name(number), error.position, error.what, first, last, lost=False, hidden=False)
-        return self._found(damage, number)
+    def _record_corruption(self, extent: Extent, error: CorruptEntries) -> Damage:
+        number = extent.part.number
+        first = min(max(error.first_index, extent.first), extent.last)
+        last = max(min(error.last_index, extent.last), first)
+        damage = Damage(file_name(number), error.position, error.reason, first, last, lost=False, hidden=False)
+        return self._persist_damage(damage, number)
 
-    def _found(self, damage: Damage, segment: int) -> Damage:
+    def _persist_damage(self, damage: Damage, segment: int) -> Damage:
         """Record damage found at run time, and write it to the WAL so that it is known after a restart."""
-        known = self.damaged(damage)
+        known = self.record_damage(damage)
         if known is damage and not self.deleted:
-            note = encode_note(DAMAGE, self.group, damage.first_index, damage.last_index, segment)
-            self._wal.append(Append(self, [note], 1))
+            record = encode_control_record(DAMAGE, self.group, damage.first_index, damage.last_index, segment)
+            self._wal.append(Append(self, [record], 1))
         return known
 
     def _check_index(self, index: int) -> None:
@@ -557,7 +564,7 @@ class GroupLog:
             if damage.first_index <= index <= damage.last_index:
                 raise damage.error(self.group)
 
-    def _sound(self, entries: list[Entry]) -> list[Entry]:
+    def _intact_prefix(self, entries: list[Entry]) -> list[Entry]:
         """Return the entries before the first damaged one."""
         for damage in self.damages:
             at = max(damage.first_index - entries[0].index, 0) if entries else 0
@@ -565,29 +572,29 @@ class GroupLog:
                 entries = entries[:at]
         return entries
 
-    def _check_marks(self) -> None:
+    def _check_hidden_damage(self) -> None:
         """Raise StorageDamaged if a read by offset could silently skip damaged entries."""
         for damage in self.damages:
             if damage.hidden:
                 raise damage.error(self.group)
 
-    def _nothing(self, index: int) -> list[Entry]:
+    def _empty_or_raise(self, index: int) -> list[Entry]:
         """Return [] for an index that was compacted or is past the end. Otherwise raise StorageDamaged."""
         if self.snapshot_index < index <= self.last_index:
-            raise self._nowhere(index).error(self.group)
+            raise self._record_missing(index).error(self.group)
         return []
 
-    def _nowhere(self, index: int) -> Damage:
+    def _record_missing(self, index: int) -> Damage:
         damage = Damage("segments", 0, f"entry {index} is missing", index, index, lost=False)
-        return self._found(damage, 0)
+        return self._persist_damage(damage, 0)
 
 
-def _inside(skip: Sequence[Range], stretch: Stretch) -> bool:
-    found = range_of(skip, stretch.first)
-    return found is not None and found[1] >= stretch.last
+def _inside(skip: Sequence[Range], extent: Extent) -> bool:
+    found = range_of(skip, extent.first)
+    return found is not None and found[1] >= extent.last
 
 
-Condense = Callable[[Entry, Sequence[Range]], Entry]
+CompactEntry = Callable[[Entry, Sequence[Range]], Entry]
 """Takes an entry and its log's live offsets, and returns the entry without its dead records."""
 Touch = Callable[[int, GroupLog], None]
 """Called with a WAL file number and a log when the log first writes to that file."""

@@ -9,7 +9,7 @@ from replication.storage.segment_files import SegmentFiles
 from replication.storage.segments import Part, file_name
 from replication.storage.snapshots import SnapshotFiles, SnapshotRow
 from replication.storage.snapshots import file_name as snapshot_name
-from replication.storage.wal_format import DAMAGE, HARD_STATE, TRUNCATE, HardState, Note
+from replication.storage.wal_format import DAMAGE, HARD_STATE, TRUNCATE, ControlRecord, HardState
 
 FOUND_BEFORE = "found by a former process"
 THE_SNAPSHOT = "the snapshot"
@@ -20,10 +20,10 @@ def restore_row(log: GroupLog, row: SnapshotRow) -> None:
     log.hard_state = row.hard_state
     log.deleted = row.deleted
     log.snapshot_index, log.snapshot_term = row.index, row.term
-    log.last_index, log.last_term, log.last_mark = row.index, row.term, row.last_mark
+    log.last_index, log.last_term, log.last_offset = row.index, row.term, row.last_offset
     if row.last_index > row.index:
         log.last_index, log.last_term = row.last_index, row.last_term
-    log.cuts = list(row.cuts)
+    log.truncated_ranges = list(row.truncated_ranges)
     log.damages += row.damages
     log.repaired = row.repaired
 
@@ -31,10 +31,10 @@ def restore_row(log: GroupLog, row: SnapshotRow) -> None:
 def restore_parts(log: GroupLog, parts: list[Part]) -> None:
     """Add the segment parts found on disk to a log."""
     log.install_parts(parts)
-    last = log.stretches.last
+    last = log.extents.last
     if last is not None and last.last > log.last_index:
         log.last_index, log.last_term = last.last, last.part.term_at(last.last)
-    log.last_mark = max([log.last_mark, *(part.last_mark for part in log.parts)])
+    log.last_offset = max([log.last_offset, *(part.last_offset for part in log.parts)])
 
 
 def restore_entries(log: GroupLog, number: int, entries: list[Entry]) -> Range | None:
@@ -46,44 +46,44 @@ def restore_entries(log: GroupLog, number: int, entries: list[Entry]) -> Range |
             if at > start:
                 log.tail.restore(number, entries[start:at])
             if entry.index <= log.last_index:
-                log.forget_after(entry.index - 1, number - 1)
+                log.discard_after(entry.index - 1, number - 1)
             else:
                 missing = log.last_index + 1, entry.index - 1
             start = at
         log.last_index, log.last_term = entry.index, entry.term
-        log.note_mark(entry)
+        log.advance_offset(entry)
     log.tail.restore(number, entries[start:])
     return missing
 
 
-def restore_rotten(log: GroupLog, number: int, index: int, term: int, mark: int) -> Range | None:
+def restore_corrupt_entry(log: GroupLog, number: int, index: int, term: int, offset: int) -> Range | None:
     """Advance the log past an entry with a corrupt payload. Return the index range missing before it, if any."""
     if index <= log.last_index:
-        log.forget_after(index - 1, number - 1)
+        log.discard_after(index - 1, number - 1)
     missing = (log.last_index + 1, index - 1) if index > log.last_index + 1 else None
     log.last_index, log.last_term = index, term
-    log.last_mark = max(log.last_mark, mark)
+    log.last_offset = max(log.last_offset, offset)
     return missing
 
 
-def restore_note(log: GroupLog, number: int, note: Note) -> None:
+def restore_control_record(log: GroupLog, number: int, record: ControlRecord) -> None:
     """Replay a hard state, truncation or damage record from WAL file `number`."""
-    if note.type == HARD_STATE:
-        log.hard_state = HardState(note.term, note.index)
-    elif note.type == TRUNCATE:
-        log.forget_after(note.index, number - 1)
-    elif note.type == DAMAGE:
-        file = file_name(note.mark) if note.mark else "segments" if note.index else THE_SNAPSHOT
-        hidden = bool(note.index and not note.mark)
-        log.damaged(Damage(file, 0, FOUND_BEFORE, note.index, note.term, lost=False, hidden=hidden))
+    if record.type == HARD_STATE:
+        log.hard_state = HardState(record.term, record.index)
+    elif record.type == TRUNCATE:
+        log.discard_after(record.index, number - 1)
+    elif record.type == DAMAGE:
+        file = file_name(record.segment) if record.segment else "segments" if record.index else THE_SNAPSHOT
+        hidden = bool(record.index and not record.segment)
+        log.record_damage(Damage(file, 0, FOUND_BEFORE, record.index, record.term, lost=False, hidden=hidden))
 
 
-def missing(log: GroupLog) -> list[Range]:
+def missing_ranges(log: GroupLog) -> list[Range]:
     """Return the index ranges after the snapshot that are neither in segments nor in memory."""
-    held = [(stretch.first, stretch.last) for stretch in log.stretches.all]
-    held += [(chunk.first_index, chunk.last_index) for chunk in log.tail.chunks]
+    stored = [(extent.first, extent.last) for extent in log.extents.all]
+    stored += [(chunk.first_index, chunk.last_index) for chunk in log.tail.chunks]
     index, found = log.snapshot_index + 1, list[Range]()
-    for first, last in [*held, (log.last_index + 1, log.last_index)]:
+    for first, last in [*stored, (log.last_index + 1, log.last_index)]:
         if first > index:
             found.append((index, first - 1))
         index = max(index, last + 1)
@@ -100,8 +100,8 @@ def still_damaged(log: GroupLog, damage: Damage, segments: SegmentFiles, snapsho
             return True  # a later flush replaced the damaged state with an empty one
         return snapshots.read_state(row) is None
     first, last = damage.first_index, damage.last_index
-    for stretch in log.stretches.all:
-        low, high = max(stretch.first, first), min(stretch.last, last)
-        if low <= high and not segments.reads_whole(stretch.part, low, high):
+    for extent in log.extents.all:
+        low, high = max(extent.first, first), min(extent.last, last)
+        if low <= high and not segments.is_readable(extent.part, low, high):
             return True
     return False

@@ -8,9 +8,9 @@ from replication.runtime.environment import Disk
 from replication.storage import segments, snapshots, wal
 from replication.storage.damage import incomplete, newer_format
 from replication.storage.file_frame import HEADER_BYTES
-from replication.storage.incarnation import read_life
+from replication.storage.incarnation import read_incarnation
 from replication.storage.manifest import Manifest, read_manifest
-from replication.storage.recovery import AGAIN, ASIDE, file_numbers
+from replication.storage.recovery import DAMAGED_SUFFIX, RELINK_SUFFIX, file_numbers
 from replication.storage.wal_format import FILE_HEADER_PLACES, FILE_MAGIC, FORMAT_VERSION
 
 
@@ -24,11 +24,17 @@ def check_directory(disk: Disk) -> Manifest | None:
     _check_format(disk, segments.FOLDER, ".seg", segments.MAGIC)
     manifest = read_manifest(disk)
     newest = max(file_numbers(disk, wal.FOLDER, ".wal"), default=0)
-    present = {n for end in ("", AGAIN, ASIDE) for n in file_numbers(disk, snapshots.FOLDER, ".snap" + end)}
+    present = {
+        n
+        for end in ("", RELINK_SUFFIX, DAMAGED_SUFFIX)
+        for n in file_numbers(disk, snapshots.FOLDER, ".snap" + end)
+    }
     expected = manifest.wal_number if manifest else 0
-    if life := read_life(disk):  # an operator accepts a loss by deleting both `life` and the manifest
+    if incarnation := read_incarnation(
+        disk
+    ):  # an operator accepts a loss by deleting both `life` and the manifest
         # Every start begins a WAL file, and snapshot file N is written after WAL file N + 1 is begun.
-        expected = max(expected, life, max(present, default=0) + 1)
+        expected = max(expected, incarnation, max(present, default=0) + 1)
     if newest < expected:
         raise incomplete(wal.file_name(expected), "is missing")
     if manifest is None or manifest.wal_number < newest:

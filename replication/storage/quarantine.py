@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from replication.runtime.environment import Disk
 from replication.storage.log import GroupLog
-from replication.storage.recovery import ASIDE
+from replication.storage.recovery import DAMAGED_SUFFIX
 from replication.storage.snapshots import SnapshotFiles
 
 
@@ -27,7 +27,7 @@ class UnreadableFile:
     """The segment file number, or 0 for a snapshot file."""
 
 
-class Evidence:
+class Quarantine:
     """The unreadable files of a node."""
 
     def __init__(self, snapshot_files: SnapshotFiles) -> None:
@@ -35,9 +35,11 @@ class Evidence:
         self._since = 0
         self.files: list[UnreadableFile] = []
 
-    def found(self, segments: Mapping[int, str], snapshots: Mapping[int, str], logs: Iterable[GroupLog]) -> None:
+    def register(
+        self, segments: Mapping[int, str], snapshots: Mapping[int, str], logs: Iterable[GroupLog]
+    ) -> None:
         """Register the unreadable files found by recovery and determine which logs they affect."""
-        self._since = self._snapshot_files.covered
+        self._since = self._snapshot_files.flushed_through
         self.files = [UnreadableFile(name, {}, segment=number) for number, name in segments.items()]
         self.files += [UnreadableFile(name, {}, number) for number, name in snapshots.items()]
         by_name = {file.name: file for file in self.files}
@@ -46,12 +48,12 @@ class Evidence:
                 if damage.file in by_name:
                     by_name[damage.file].groups[log.group] = None
 
-    def settled(self, logs: Mapping[int, GroupLog]) -> list[UnreadableFile]:
+    def unneeded(self, logs: Mapping[int, GroupLog]) -> list[UnreadableFile]:
         """Return the unreadable files that none of `logs` depends on any more."""
         return [file for file in self.files if not self._needed(file, logs)]
 
     def _needed(self, file: UnreadableFile, logs: Mapping[int, GroupLog]) -> bool:
-        if file.snapshot and file.snapshot >= self._snapshot_files.covered:
+        if file.snapshot and file.snapshot >= self._snapshot_files.flushed_through:
             return True  # the file's number still records how much of the WAL was flushed
         return any(self._needs(logs.get(group), file) for group in file.groups)
 
@@ -66,7 +68,7 @@ class Evidence:
     def set_aside(self, disk: Disk, files: Iterable[UnreadableFile]) -> None:
         """Rename files so that recovery ignores them (blocking). Raises OSError."""
         for file in files:
-            disk.rename(file.name, file.name + ASIDE)
+            disk.rename(file.name, file.name + DAMAGED_SUFFIX)
             disk.sync_folder(file.name.rpartition("/")[0])
 
     def forget(self, files: Iterable[UnreadableFile]) -> None:
@@ -75,4 +77,4 @@ class Evidence:
             self.files.remove(file)
             if file.snapshot:
                 self._snapshot_files.unreadable.pop(file.snapshot, None)
-                self._snapshot_files.forgotten([file.snapshot])
+                self._snapshot_files.unregister([file.snapshot])

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from replication.machine.interface import Range
 
 
-def touches(ranges: Sequence[Range], first: int, last: int) -> bool:
+def overlaps(ranges: Sequence[Range], first: int, last: int) -> bool:
     """Return whether any range overlaps [first, last]."""
     at = bisect_right(ranges, last, key=lambda item: item[0]) - 1
     return at >= 0 and ranges[at][1] >= first
@@ -27,16 +27,16 @@ def count_within(ranges: Sequence[Range], first: int, last: int) -> int:
 
 def without(ranges: Iterable[Range], first: int, last: int) -> list[Range]:
     """Return the ranges with [first, last] removed."""
-    left: list[Range] = []
+    remaining: list[Range] = []
     for low, high in ranges:
         if high < first or low > last:
-            left.append((low, high))
+            remaining.append((low, high))
             continue
         if low < first:
-            left.append((low, first - 1))
+            remaining.append((low, first - 1))
         if high > last:
-            left.append((last + 1, high))
-    return left
+            remaining.append((last + 1, high))
+    return remaining
 
 
 def within(ranges: Iterable[Range], first: int, last: int) -> list[Range]:

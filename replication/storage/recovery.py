@@ -23,18 +23,18 @@ from replication.storage.wal_format import (
     ECHO_BLOCKS,
     FIRST_BLOCK,
     SECTOR_BYTES,
+    ControlRecord,
     Echo,
     FileHeader,
-    Note,
     decode_file_header,
+    encode_control_record,
     encode_entries,
-    encode_note,
 )
 from replication.storage.wal_scan import BadPayload, Block, Scan, scan_file
 
-ASIDE = ".damaged"
+DAMAGED_SUFFIX = ".damaged"
 """Suffix of a damaged file kept for inspection. Its number is never reused."""
-AGAIN = ".again"
+RELINK_SUFFIX = ".again"
 """Temporary suffix used while a file is renamed away and back."""
 SPARE_BYTES_KEPT = 1 << 20
 """Maximum unused bytes of a WAL file buffer that recovered payloads may keep in memory."""
@@ -51,20 +51,20 @@ class LogFile:
 
 
 @dataclass(slots=True)
-class Found:
+class RecoveredFiles:
     """The result of reading a data directory."""
 
     files: list[LogFile] = field(default_factory=list)
     """The non-empty WAL files that have not been flushed, oldest first."""
-    continues: FileHeader = field(default_factory=lambda: FileHeader(1, 0, 0, 0, 0))
+    next_header: FileHeader = field(default_factory=lambda: FileHeader(1, 0, 0, 0, 0))
     """The header for the next WAL file."""
     lost: list[tuple[int, Damage]] = field(default_factory=list)
     """Damage that may affect any group, each with the number of the WAL file that it follows."""
     lost_segments: list[tuple[int, Damage]] = field(default_factory=list)
     """Segment files with an unreadable directory, as (number, damage)."""
-    last: Block | None = None
+    last_block: Block | None = None
     """The final WAL block. It may not be durable, so it is left out of `files` and copied to the next file."""
-    cuts: list[tuple[int, int]] = field(default_factory=list)
+    to_truncate: list[tuple[int, int]] = field(default_factory=list)
     """The (number, size) of WAL files to truncate once the next file is durable."""
     torn_file: str | None = None
     """The WAL file that ended in a torn, unacknowledged write, if any."""
@@ -74,13 +74,13 @@ class Found:
     @property
     def echo(self) -> Echo:
         """The groups in the most recent blocks, to be echoed by the next file's first block."""
-        if self.last is not None:
-            return self.last.echo
+        if self.last_block is not None:
+            return self.last_block.echo
         named: list[tuple[int, ...] | None] = []
         for file in reversed(self.files):
             for item in reversed(file.scan.items):
                 if isinstance(item, Block):
-                    named.append(item.named())
+                    named.append(item.echo_groups())
                 else:
                     named += [None] * min(item.last_seq - item.first_seq + 1, ECHO_BLOCKS)
                 if len(named) >= ECHO_BLOCKS:
@@ -89,12 +89,14 @@ class Found:
 
     def first_block(self) -> FirstBlock | None:
         """Encode the final recovered block for rewriting at the start of the next WAL file."""
-        if self.last is None:
+        if self.last_block is None:
             return None
-        block = FirstBlock(self.last.named() or ())
-        for item in self.last.items:
-            if isinstance(item, Note):
-                block.table.append(encode_note(item.type, item.group, item.index, item.term, item.mark))
+        block = FirstBlock(self.last_block.echo_groups() or ())
+        for item in self.last_block.items:
+            if isinstance(item, ControlRecord):
+                block.table.append(
+                    encode_control_record(item.type, item.group, item.index, item.term, item.segment)
+                )
                 block.records += 1
             else:
                 assert not isinstance(item, BadPayload), "the last block must be intact"
@@ -105,7 +107,7 @@ class Found:
 
 def read_disk(
     disk: Disk, snapshot_files: SnapshotFiles, segment_files: SegmentFiles, manifest: Manifest | None
-) -> Found:
+) -> RecoveredFiles:
     """Read everything that opening needs (blocking). Raises OSError, or StorageFailed if the WAL's end is lost."""
     for folder in (wal.FOLDER, SEGMENT_FOLDER, SNAPSHOT_FOLDER):
         disk.make_folder(folder)
@@ -114,48 +116,48 @@ def read_disk(
         for name in disk.list(folder):
             if name.endswith(".tmp"):
                 disk.unlink(f"{folder}/{name}")
-            elif name.endswith(AGAIN):
-                disk.rename(f"{folder}/{name}", f"{folder}/{name.removesuffix(AGAIN)}")
+            elif name.endswith(RELINK_SUFFIX):
+                disk.rename(f"{folder}/{name}", f"{folder}/{name.removesuffix(RELINK_SUFFIX)}")
         disk.sync_folder(folder)  # make the previous process's directory changes durable
     numbers = file_numbers(disk, SNAPSHOT_FOLDER, ".snap")
     for number in numbers:
         snapshot_files.load(number)
     if numbers:
-        _name_again(disk, SNAPSHOT_FOLDER, [snapshots.file_name(numbers[-1])])
-    found = _read_log(disk, snapshot_files)
+        _relink(disk, SNAPSHOT_FOLDER, [snapshots.file_name(numbers[-1])])
+    result = _read_log(disk, snapshot_files)
     if manifest is not None:
-        last_seq = found.last.seq if found.last is not None else found.continues.previous_seq
+        last_seq = result.last_block.seq if result.last_block is not None else result.next_header.previous_seq
         if last_seq < manifest.synced_seq:
             problem = f"ends at block {last_seq}, but block {manifest.synced_seq} was synced"
             raise incomplete(wal.file_name(manifest.wal_number), problem)
         _mark_missing_segments(disk, manifest)
-    _read_segments(disk, segment_files, snapshot_files.covered, found)
-    return found
+    _read_segments(disk, segment_files, snapshot_files.flushed_through, result)
+    return result
 
 
-def finish_disk(disk: Disk, found: Found) -> None:
+def truncate_wal_tail(disk: Disk, result: RecoveredFiles) -> None:
     """Truncate data past the end of the WAL and delete empty files (blocking).
 
     The next WAL file, whose header records that end, must already be durable.
     """
-    for number, end in found.cuts:
+    for number, end in result.to_truncate:
         file = disk.open(wal.file_name(number))
         file.truncate(end)
         file.sync()
         file.close()
-    for number in found.empty:
+    for number in result.empty:
         disk.unlink(wal.file_name(number))
 
 
-def _name_again(disk: Disk, folder: str, names: list[str]) -> None:
+def _relink(disk: Disk, folder: str, names: list[str]) -> None:
     """Make directory entries durable by renaming each file away and back, then syncing the folder.
 
     After a failed directory sync, an entry can be visible but not on disk, and a later sync does not write it.
     Call this before deleting data that these files supersede.
     """
     for name in names:
-        disk.rename(name, name + AGAIN)
-        disk.rename(name + AGAIN, name)
+        disk.rename(name, name + RELINK_SUFFIX)
+        disk.rename(name + RELINK_SUFFIX, name)
     disk.sync_folder(folder)
 
 
@@ -165,90 +167,90 @@ def file_numbers(disk: Disk, folder: str, suffix: str) -> list[int]:
     return sorted(int(name) for name in names if name.isdigit())
 
 
-def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> Found:
-    covered = snapshot_files.covered
+def _read_log(disk: Disk, snapshot_files: SnapshotFiles) -> RecoveredFiles:
+    covered = snapshot_files.flushed_through
     numbers = file_numbers(disk, wal.FOLDER, ".wal")
     for number in numbers:
         if number <= covered:
-            set_aside(disk, number, keep=bool(snapshot_files.unreadable))
+            remove_wal_file(disk, number, keep=bool(snapshot_files.unreadable))
     numbers = [number for number in numbers if number > covered]
-    found = Found(continues=FileHeader(max([covered, *numbers]) + 1, 0, 0, 0, 0))
-    chain = _chain([_LogContent(disk, number) for number in numbers], covered, found)
+    result = RecoveredFiles(next_header=FileHeader(max([covered, *numbers]) + 1, 0, 0, 0, 0))
+    chain = _chain([_LogContent(disk, number) for number in numbers], covered, result)
     if chain and chain[-1].header is None:
         raise incomplete(chain[-1].name, "has no readable header")
     for at, content in enumerate(chain):
-        _take_file(content, chain[at + 1] if at + 1 < len(chain) else None, found)
-    return found
+        _scan_wal_file(content, chain[at + 1] if at + 1 < len(chain) else None, result)
+    return result
 
 
-def _chain(contents: list[_LogContent], covered: int, found: Found) -> list[_LogContent]:
+def _chain(contents: list[_LogContent], covered: int, result: RecoveredFiles) -> list[_LogContent]:
     """Follow the headers' back links and return the files that form the WAL, oldest first.
 
     A file that the links skip was empty when its successor was created and has not been deleted yet.
     """
     chain: list[_LogContent] = []
-    due: int | None = None
+    expected: int | None = None
     for content in reversed(contents):
-        if due is not None and content.number > due:
-            found.empty.append(content.number)
+        if expected is not None and content.number > expected:
+            result.empty.append(content.number)
             continue
-        if due is not None and content.number < due:
-            _report_missing(chain[-1], found)
+        if expected is not None and content.number < expected:
+            _report_missing(chain[-1], result)
         chain.append(content)
-        due = content.header.previous_number if content.header is not None else None
-    if due is not None and due > covered and due != chain[-1].number:
-        _report_missing(chain[-1], found)
+        expected = content.header.previous_number if content.header is not None else None
+    if expected is not None and expected > covered and expected != chain[-1].number:
+        _report_missing(chain[-1], result)
     return chain[::-1]
 
 
-def _report_missing(content: _LogContent, found: Found) -> None:
+def _report_missing(content: _LogContent, result: RecoveredFiles) -> None:
     assert content.header is not None, "the header names the missing file"
     damage = Damage(wal.file_name(content.header.previous_number), 0, "a write-ahead log file is missing")
-    found.lost.append((content.number - 1, damage))
+    result.lost.append((content.number - 1, damage))
 
 
-def _take_file(content: _LogContent, successor: _LogContent | None, found: Found) -> None:
+def _scan_wal_file(content: _LogContent, successor: _LogContent | None, result: RecoveredFiles) -> None:
     """Scan one WAL file and add its blocks and end position to the recovery result."""
-    after = found.continues
+    after = result.next_header
     header = content.header
     if header is None:
         damage = Damage(content.name, 0, "the header of a write-ahead log file is damaged")
-        found.lost.append((content.number, damage))
+        result.lost.append((content.number, damage))
         scan = Scan(end=content.size_bytes, last_seq=after.previous_seq + content.size_bytes // SECTOR_BYTES)
     else:
         scan = scan_file(content.data, header, successor.header if successor else None, content.unreadable)
         if successor is None and content.size_bytes - scan.end > SPARE_BYTES_KEPT and not content.unreadable:
             # Payloads are views of the read buffer. Copy the used prefix so that the rest can be freed.
-            whole, torn = scan_file(memoryview(bytes(content.data[: scan.end])), header, None), scan.torn
-            assert whole.end == scan.end, "the rescan must end at the same position"
-            scan = whole
+            rescanned, torn = scan_file(memoryview(bytes(content.data[: scan.end])), header, None), scan.torn
+            assert rescanned.end == scan.end, "the rescan must end at the same position"
+            scan = rescanned
             scan.torn = torn
         if scan.torn and successor is not None:
-            found.lost.append((content.number, Damage(content.name, scan.end, LOST)))
+            result.lost.append((content.number, Damage(content.name, scan.end, LOST)))
         elif scan.torn:
-            found.torn_file = content.name
+            result.torn_file = content.name
     last = scan.items[-1] if scan.items and successor is None else None
     if isinstance(last, Block):
         scan.items.pop()
         scan.end, scan.last_seq = last.position, last.seq - 1
-        found.last = last
+        result.last_block = last
     if not scan.items and header is not None:
-        found.empty.append(content.number)
+        result.empty.append(content.number)
         previous = header.previous_number, header.previous_seq, header.previous_end
     else:
         damaged = header is None or (scan.torn and successor is not None)
-        found.files.append(LogFile(content.number, scan, damaged))
+        result.files.append(LogFile(content.number, scan, damaged))
         previous = content.number, scan.last_seq, scan.end
         if successor is None and scan.end < content.size_bytes:
-            found.cuts.append((content.number, scan.end))
-    found.continues = FileHeader(after.number, 0, *previous)
+            result.to_truncate.append((content.number, scan.end))
+    result.next_header = FileHeader(after.number, 0, *previous)
 
 
-def set_aside(disk: Disk, number: int, *, keep: bool) -> None:
+def remove_wal_file(disk: Disk, number: int, *, keep: bool) -> None:
     """Delete a flushed WAL file, or rename it for inspection if `keep` is set (blocking)."""
     name = wal.file_name(number)
     if keep:
-        disk.rename(name, name + ASIDE)
+        disk.rename(name, name + DAMAGED_SUFFIX)
     else:
         disk.unlink(name)
 
@@ -287,23 +289,26 @@ def _read_all(file: File, size_bytes: int, unreadable: list[Range]) -> bytes:
 
 def _mark_missing_segments(disk: Disk, manifest: Manifest) -> None:
     """Create an empty file for each missing segment, which is then reported and repaired as an unreadable one."""
-    present = {*file_numbers(disk, SEGMENT_FOLDER, ".seg"), *file_numbers(disk, SEGMENT_FOLDER, ".seg" + ASIDE)}
+    present = {
+        *file_numbers(disk, SEGMENT_FOLDER, ".seg"),
+        *file_numbers(disk, SEGMENT_FOLDER, ".seg" + DAMAGED_SUFFIX),
+    }
     for number in manifest.segments:
         if number not in present:
             disk.create(segment_name(number)).close()
             disk.sync_folder(SEGMENT_FOLDER)
 
 
-def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, found: Found) -> None:
-    unflushed = {file.number for file in found.files}
-    segment_files.last_number = max(file_numbers(disk, SEGMENT_FOLDER, ".seg" + ASIDE), default=0)
+def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, result: RecoveredFiles) -> None:
+    unflushed = {file.number for file in result.files}
+    segment_files.last_number = max(file_numbers(disk, SEGMENT_FOLDER, ".seg" + DAMAGED_SUFFIX), default=0)
     orphans: list[int] = []
     for number in file_numbers(disk, SEGMENT_FOLDER, ".seg"):
         file = segment_files.load(number)
         if file is None:
-            what = "a segment file is missing or unreadable"
-            damage = Damage(segment_name(number), 0, what, lost=False, segment=number)
-            found.lost_segments.append((number, damage))
+            reason = "a segment file is missing or unreadable"
+            damage = Damage(segment_name(number), 0, reason, lost=False, segment=number)
+            result.lost_segments.append((number, damage))
             continue
         origin = max((part.origin for part in file.parts), default=0)
         if origin <= covered:
@@ -311,8 +316,8 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, found:
         if origin in unflushed:  # left by an interrupted flush; the WAL still has the data
             orphans.append(number)
         else:
-            found.lost.append((0, Damage(segment_name(number), 0, f"snapshot file {origin} is missing")))
-    _name_again(disk, SEGMENT_FOLDER, [segment_name(number) for number in _rewritten(segment_files)])
+            result.lost.append((0, Damage(segment_name(number), 0, f"snapshot file {origin} is missing")))
+    _relink(disk, SEGMENT_FOLDER, [segment_name(number) for number in _rewritten(segment_files)])
     for number in orphans:
         del segment_files.files[number]
         disk.unlink(segment_name(number))
@@ -323,10 +328,10 @@ def _read_segments(disk: Disk, segment_files: SegmentFiles, covered: int, found:
 def _rewritten(segment_files: SegmentFiles) -> list[int]:
     """Return the segment files with rewritten parts whose originals still exist."""
     seen: dict[tuple[int, int, int], None] = {}
-    found: dict[int, None] = {}
+    result: dict[int, None] = {}
     for number, file in segment_files.files.items():
         for part in file.parts:
             if part.key in seen:
-                found[number] = None
+                result[number] = None
             seen[part.key] = None
-    return list(found)
+    return list(result)

@@ -15,20 +15,20 @@ from dataclasses import dataclass
 from functools import partial
 
 from replication.machine.interface import Entry, Range
-from replication.machine.time_slice import Turns
+from replication.machine.time_slice import TimeSlice
 from replication.runtime.environment import Environment
-from replication.storage.disk_space import Space
-from replication.storage.extents import Stretch
-from replication.storage.flush import needed
-from replication.storage.log import Condense, GroupLog
-from replication.storage.ranges import count_within, touches
+from replication.storage.disk_space import DiskSpace
+from replication.storage.extents import Extent
+from replication.storage.flush import is_needed
+from replication.storage.log import CompactEntry, GroupLog
+from replication.storage.ranges import count_within, overlaps
 from replication.storage.segment_files import SegmentFiles
-from replication.storage.segment_reader import Rotten
+from replication.storage.segment_reader import CorruptEntries
 from replication.storage.segment_writer import NewSegment
 from replication.storage.segments import Part
 from replication.storage.settings import StorageSettings
 
-LANE = "compaction"
+THREAD_QUEUE = "compaction"
 READ_BYTES = 512 * 1024
 """Bytes per read during compaction."""
 COMPACT_FILES_MAX = 64
@@ -48,7 +48,7 @@ SURVEY_RANGES = 1_000
 
 
 @dataclass(slots=True)
-class Compaction:
+class CompactionStats:
     """Segment compaction metrics."""
 
     removed: int = 0
@@ -63,11 +63,11 @@ class Compaction:
     """Estimated segment bytes that are still needed."""
 
 
-class NoRoom(Exception):
+class OutOfSpace(Exception):
     """The compaction output exceeded its share of the free disk space."""
 
 
-class Janitor:
+class SegmentCleaner:
     """Deletes and compacts segment files. The store calls `clean` periodically."""
 
     def __init__(
@@ -75,7 +75,7 @@ class Janitor:
         environment: Environment,
         settings: StorageSettings,
         segment_files: SegmentFiles,
-        space: Space,
+        space: DiskSpace,
         logs: Callable[[], list[GroupLog]],
         fail: Callable[[OSError], Exception],
         save_manifest: Callable[[], Awaitable[None]],
@@ -88,10 +88,10 @@ class Janitor:
         self._fail = fail
         self._save_manifest = save_manifest
         self._damaged: dict[int, None] = {}  # corrupt files, kept unchanged for inspection
-        self._needs: dict[int, int] = {}  # by file: output size at which compaction ran out of space
-        self.compaction = Compaction()
+        self._needed_bytes: dict[int, int] = {}  # by file: output size at which compaction ran out of space
+        self.compaction = CompactionStats()
 
-    async def tidy(self) -> None:
+    async def clean(self) -> None:
         """Run one pass of deletion and compaction. Raises StorageFailed."""
         if not self._files.changed and not self._files.retired:
             return
@@ -117,7 +117,7 @@ class Janitor:
     async def _survey(self) -> dict[int, int]:
         """Drop dead parts, retire unused files and return the estimated live bytes of each remaining file."""
         live_bytes: dict[int, int] = {}
-        turns = Turns(self._environment.clock)
+        time_slice = TimeSlice(self._environment.clock)
         # Ignore files from a concurrent flush, whose parts are not attached to their logs yet.
         seen = self._files.files.keys() - self._files.fresh.keys()
         for log in self._logs():
@@ -126,7 +126,7 @@ class Janitor:
                 log.replace_parts(dead, ())
             for number, size_bytes in await self._estimates(log):
                 live_bytes[number] = live_bytes.get(number, 0) + size_bytes
-            await turns.pause()
+            await time_slice.maybe_yield()
         for number in sorted(seen):
             if number in self._files.files and number not in live_bytes:
                 self._files.retire(number)
@@ -139,17 +139,17 @@ class Janitor:
         count = partial(_estimates, log.parts, log.live, log.snapshot_index, damaged=bool(log.damages))
         if log.live is None or len(log.live) < SURVEY_RANGES:
             return count()
-        return await self._environment.tasks.offload(LANE, count)
+        return await self._environment.tasks.offload(THREAD_QUEUE, count)
 
     def _choose(self, live_bytes: Mapping[int, int]) -> list[int]:
         """Choose the files to merge in the next compaction."""
         candidates: list[int] = []
         small: list[int] = []
-        room = self._room()
+        budget_bytes = self._space_budget()
         for number, file in self._files.files.items():
             if number not in live_bytes or number in self._damaged or number in self._files.fresh:
                 continue
-            if self._needs.get(number, 0) > room:
+            if self._needed_bytes.get(number, 0) > budget_bytes:
                 continue
             if file.size_bytes < SMALL_FILE_BYTES:
                 small.append(number)
@@ -158,27 +158,27 @@ class Janitor:
         if len(small) >= SMALL_FILES_MAX:
             candidates += small
         chosen: list[int] = []
-        left, unread = COMPACT_BYTES_MAX, COMPACT_READ_BYTES_MAX
+        remaining, unread = COMPACT_BYTES_MAX, COMPACT_READ_BYTES_MAX
         for number in candidates[:COMPACT_FILES_MAX]:
-            if live_bytes[number] > room:
+            if live_bytes[number] > budget_bytes:
                 continue
-            left -= live_bytes[number]
+            remaining -= live_bytes[number]
             unread -= self._files.files[number].size_bytes
-            if chosen and (left < 0 or unread < 0):
+            if chosen and (remaining < 0 or unread < 0):
                 break
-            room -= live_bytes[number]
+            budget_bytes -= live_bytes[number]
             chosen.append(number)
         return chosen
 
-    def _room(self) -> int:
+    def _space_budget(self) -> int:
         """Return the output size limit. Input files are deleted only after the output is durable."""
         return self._space.free_bytes * COMPACT_SPACE_PERCENT // 100
 
     # ---- rewriting
 
     async def _rewrite(self, numbers: Sequence[int]) -> None:
-        new = NewSegment(self._environment, self._settings, self._files, LANE)
-        self._looked_ns = self._environment.clock.monotonic_ns()
+        new = NewSegment(self._environment, self._settings, self._files, THREAD_QUEUE)
+        self._polled_ns = self._environment.clock.monotonic_ns()
         replaced: list[tuple[GroupLog, Part]] = []
         try:
             for log in self._logs():
@@ -186,11 +186,11 @@ class Janitor:
                     await self._copy(log, part, new)
                     replaced.append((log, part))
             number = await new.commit([])
-        except Rotten:
+        except CorruptEntries:
             await new.abandon()
             return
-        except NoRoom:
-            self._needs.update(dict.fromkeys(numbers, new.size_bytes))
+        except OutOfSpace:
+            self._needed_bytes.update(dict.fromkeys(numbers, new.size_bytes))
             await new.abandon()
             return
         except OSError:
@@ -201,7 +201,7 @@ class Janitor:
         self._replace(replaced, new.parts)
         for number in numbers:
             self._files.retire(number)
-            self._needs.pop(number, None)
+            self._needed_bytes.pop(number, None)
         self.compaction.rewritten += len(numbers)
         self.compaction.written_bytes += new.size_bytes
         self._files.changed = True
@@ -211,43 +211,43 @@ class Janitor:
 
         Raises OutOfSpace, or CorruptEntries, which excludes the file from further compaction.
         """
-        for first, last in list(part.shown):
+        for first, last in list(part.visible):
             index = first
             while index <= last:
                 try:
                     entries = await self._files.read_index(part, index, READ_BYTES)
-                except Rotten as error:
+                except CorruptEntries as error:
                     if error.first_index > last:
                         break  # another part has replaced the corrupt entries
-                    log.rotten(Stretch(part, first, last), error)
+                    log.report_corruption(Extent(part, first, last), error)
                     self._damaged[part.number] = None
                     raise
-                await self._pace(sum(len(entry.payload) for entry in entries))
+                await self._throttle(sum(len(entry.payload) for entry in entries))
                 kept = [entry for entry in entries if entry.index <= last]
                 if not kept:
                     break
                 index = entries[-1].index + 1
-                add = partial(_add, new, part, kept, log.snapshot_index, log.live, log.condense)
-                await self._environment.tasks.offload(LANE, add)
-                if new.size_bytes > self._room():
-                    raise NoRoom
+                add = partial(_add, new, part, kept, log.snapshot_index, log.live, log.compact_entry)
+                await self._environment.tasks.offload(THREAD_QUEUE, add)
+                if new.size_bytes > self._space_budget():
+                    raise OutOfSpace
 
-    async def _pace(self, size_bytes: int) -> None:
+    async def _throttle(self, size_bytes: int) -> None:
         """Sleep to enforce the compaction rate limit, and periodically refresh the free disk space."""
         self.compaction.read_bytes += size_bytes
         clock, settings = self._environment.clock, self._settings
         now_ns = clock.monotonic_ns()
         await clock.sleep_until(now_ns + size_bytes * 1_000_000_000 // settings.compact_bytes_per_s)
-        if now_ns - self._looked_ns > settings.janitor_interval_ms * 1_000_000:
-            self._looked_ns = now_ns
-            await self._environment.tasks.offload("wal-files", self._space.look)
+        if now_ns - self._polled_ns > settings.janitor_interval_ms * 1_000_000:
+            self._polled_ns = now_ns
+            await self._environment.tasks.offload("wal-files", self._space.poll)
 
     def _replace(self, replaced: Sequence[tuple[GroupLog, Part]], parts: Sequence[Part]) -> None:
         """Switch the logs to their rewritten parts."""
-        made = {part.key: part for part in parts}
+        by_key = {part.key: part for part in parts}
         for log, old in replaced:
             if any(part is old for part in log.parts):  # the part may have been dropped during the rewrite
-                new = made.get(old.key)
+                new = by_key.get(old.key)
                 log.replace_parts([old], [new] if new is not None else [])
 
 
@@ -257,25 +257,29 @@ def _add(
     entries: Sequence[Entry],
     keep_above: int,
     live: Sequence[Range] | None,
-    condense: Condense | None,
+    compact_entry: CompactEntry | None,
 ) -> None:
-    kept = [entry for entry in entries if needed(entry, keep_above, live)]
-    dead_marks = 0
+    kept = [entry for entry in entries if is_needed(entry, keep_above, live)]
+    dead_records = 0
     for at, entry in enumerate(kept):
         if live is None or entry.index > keep_above:
             break
-        dead = entry.span - count_within(live, entry.mark, entry.mark + entry.span - 1)
-        if dead and condense is not None:
-            kept[at] = condense(entry, live)
-        dead_marks += dead
-    new.add(part.group, part.origin, kept, part.piece, dead_marks)
+        dead = entry.record_count - count_within(
+            live, entry.base_offset, entry.base_offset + entry.record_count - 1
+        )
+        if dead and compact_entry is not None:
+            kept[at] = compact_entry(entry, live)
+        dead_records += dead
+    new.add(part.group, part.origin, kept, part.sequence, dead_records)
 
 
 def is_dead(log: GroupLog, part: Part) -> bool:
     """Return whether none of the part's entries is needed any more."""
-    if part.valid_last > log.snapshot_index or log.damages:
+    if part.last_visible_index > log.snapshot_index or log.damages:
         return False
-    return not part.marks or (log.live is not None and not touches(log.live, part.first_mark, part.last_mark))
+    return not part.record_count or (
+        log.live is not None and not overlaps(log.live, part.first_offset, part.last_offset)
+    )
 
 
 def _estimates(
@@ -285,9 +289,9 @@ def _estimates(
     found: list[tuple[int, int]] = []
     for part in parts:
         size_bytes = part.size_bytes
-        if live is not None and part.valid_last <= snapshot_index and not damaged:
-            left = min(count_within(live, part.first_mark, part.last_mark), part.marks)
-            size_bytes = size_bytes * left // max(part.marks, 1)
+        if live is not None and part.last_visible_index <= snapshot_index and not damaged:
+            remaining = min(count_within(live, part.first_offset, part.last_offset), part.record_count)
+            size_bytes = size_bytes * remaining // max(part.record_count, 1)
         found.append((part.number, size_bytes))
     return found
 
@@ -322,17 +326,17 @@ class Scrubber:
         log = self._logs.get(group)
         index = 0
         while log is not None:
-            stretch = log.stretches.of_index(index + 1)
-            if stretch is None:
+            extent = log.extents.find_index(index + 1)
+            if extent is None:
                 return
-            index = max(index + 1, stretch.first)
+            index = max(index + 1, extent.first)
             try:
-                entries = await self._files.read_index(stretch.part, index, SCRUB_READ_BYTES)
-                index = min(entries[-1].index if entries else stretch.last, stretch.last)
-            except Rotten as error:
-                if error.first_index <= stretch.last:
-                    log.rotten(stretch, error)
-                entries, index = [], min(error.last_index, stretch.last)
+                entries = await self._files.read_index(extent.part, index, SCRUB_READ_BYTES)
+                index = min(entries[-1].index if entries else extent.last, extent.last)
+            except CorruptEntries as error:
+                if error.first_index <= extent.last:
+                    log.report_corruption(extent, error)
+                entries, index = [], min(error.last_index, extent.last)
             entries_bytes = sum(len(entry.payload) for entry in entries)
             self.bytes_read += entries_bytes
             pause_ns = max(entries_bytes, 1) * 1_000_000_000 // self._bytes_per_s

@@ -12,8 +12,8 @@ from functools import partial
 from plait.wire.errors import NotFound
 from replication.machine.interface import Entry
 from replication.runtime.environment import Environment, File
-from replication.storage.file_frame import Unreadable, read_directory, seed_of
-from replication.storage.segment_reader import PartReader, Rotten
+from replication.storage.file_frame import UnreadableDirectory, read_directory, seed_of
+from replication.storage.segment_reader import CorruptEntries, PartReader
 from replication.storage.segments import (
     FOLDER,
     MAGIC,
@@ -31,7 +31,7 @@ INDEX_POINTS_MAX = 100_000
 """Maximum sparse index points cached in memory, at 24 bytes each."""
 CHECK_BYTES = 1 << 20
 """Bytes per read when rechecking recorded damage."""
-LANE = "segments"
+THREAD_QUEUE = "segments"
 
 
 class SegmentFile:
@@ -76,7 +76,7 @@ class SegmentFiles:
         file = self._disk.open(file_name(number))
         try:
             header, directory = read_directory(file, MAGIC)
-        except Unreadable:
+        except UnreadableDirectory:
             return None
         finally:
             file.close()
@@ -105,12 +105,12 @@ class SegmentFiles:
         """Read a part's entries from `first_index`, in a thread. Raises CorruptEntries."""
         return await self._read(part, partial(PartReader.from_index, first_index=first_index, max_bytes=max_bytes))
 
-    async def read_mark(self, part: Part, mark: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
+    async def read_offset(self, part: Part, offset: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
         """Read a part's entries from `offset`, in a thread. Raises CorruptEntries."""
-        read = partial(PartReader.from_mark, mark=mark, max_bytes=max_bytes, first_index=first_index)
+        read = partial(PartReader.from_offset, offset=offset, max_bytes=max_bytes, first_index=first_index)
         return await self._read(part, read)
 
-    def reads_whole(self, part: Part, first_index: int, last_index: int) -> bool:
+    def is_readable(self, part: Part, first_index: int, last_index: int) -> bool:
         """Return whether all entries in the index range are readable (blocking; for recovery only)."""
         file = self.files[part.number]
         index = first_index
@@ -118,7 +118,7 @@ class SegmentFiles:
             try:
                 read = partial(PartReader.from_index, first_index=index, max_bytes=CHECK_BYTES)
                 entries = self._read_part(file, part, read)
-            except Rotten as error:
+            except CorruptEntries as error:
                 return error.first_index > last_index
             if not entries:
                 break
@@ -131,16 +131,16 @@ class SegmentFiles:
 
     async def remove_retired(self, numbers: Collection[int]) -> int:
         """Delete these retired files, except those being read; return how many were deleted. Raises OSError."""
-        gone = [number for number, file in self.retired.items() if number in numbers and not file.pins]
-        if gone:
-            await self._tasks.offload(LANE, partial(self._remove, gone))
-            for number in gone:
+        removed = [number for number, file in self.retired.items() if number in numbers and not file.pins]
+        if removed:
+            await self._tasks.offload(THREAD_QUEUE, partial(self._remove, removed))
+            for number in removed:
                 del self.retired[number]
-        return len(gone)
+        return len(removed)
 
     async def close(self) -> None:
         """Close all cached file handles."""
-        await self._tasks.offload(LANE, self._close_all)
+        await self._tasks.offload(THREAD_QUEUE, self._close_all)
 
     # ---- on the thread queue
 
@@ -150,7 +150,7 @@ class SegmentFiles:
             raise NotFound("the Raft group and its files were deleted; nothing was read")
         file.pins += 1
         try:
-            return await self._tasks.offload(LANE, partial(self._read_part, file, part, read))
+            return await self._tasks.offload(THREAD_QUEUE, partial(self._read_part, file, part, read))
         finally:
             file.pins -= 1
 
@@ -159,7 +159,7 @@ class SegmentFiles:
             handle = self._handle(file.number)
             points = self._index(handle, file, part)
         except OSError as error:
-            raise Rotten(part.position, f"the disk refuses: {error}", part.first_index, part.last_index)
+            raise CorruptEntries(part.position, f"the disk refuses: {error}", part.first_index, part.last_index)
         entries: list[Entry] = read(PartReader(handle, file.salt_seed, part, points))
         return entries
 
@@ -188,8 +188,8 @@ class SegmentFiles:
         return points
 
     def _remove(self, numbers: list[int]) -> None:
-        gone = set(numbers)
-        for key in [key for key in self._indexes if key[0] in gone]:
+        removed = set(numbers)
+        for key in [key for key in self._indexes if key[0] in removed]:
             self._points -= len(self._indexes.pop(key))
         for number in numbers:
             handle = self._open.pop(number, None)

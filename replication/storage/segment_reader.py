@@ -14,13 +14,13 @@ READ_BYTES_MAX = 1 << 20
 """Maximum read-ahead size. A larger entry is still read in one call."""
 
 
-class Rotten(Exception):
+class CorruptEntries(Exception):
     """Entries `first_index` to `last_index` are corrupt or unreadable."""
 
-    def __init__(self, position: int, what: str, first_index: int, last_index: int) -> None:
-        super().__init__(what)
+    def __init__(self, position: int, reason: str, first_index: int, last_index: int) -> None:
+        super().__init__(reason)
         self.position = position
-        self.what = what
+        self.reason = reason
         self.first_index = first_index
         self.last_index = last_index
 
@@ -35,7 +35,7 @@ class PartReader:
         self._points = points
         self._window = memoryview(b"")
         self._window_start = 0
-        self._ahead = READ_BYTES_MIN
+        self._read_ahead_bytes = READ_BYTES_MIN
 
     def from_index(self, first_index: int, max_bytes: int) -> list[Entry]:
         """Read about `max_bytes` of entries from `first_index`, and at least one if any exists.
@@ -44,71 +44,75 @@ class PartReader:
         """
         return self._collect(self._points.before_index(first_index), max_bytes, first_index, None)
 
-    def from_mark(self, mark: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
+    def from_offset(self, offset: int, max_bytes: int, first_index: int = 0) -> list[Entry]:
         """Read the entries with records at or after `offset`, with the same limits as `from_index`.
 
         Entries before `first_index` are skipped, which lets the caller avoid a damaged range.
         """
         points = self._points
-        position = max(points.before_mark(mark), points.before_index(first_index))
-        return self._collect(position, max_bytes, first_index, mark)
+        position = max(points.before_offset(offset), points.before_index(first_index))
+        return self._collect(position, max_bytes, first_index, offset)
 
-    def _collect(self, position: int, max_bytes: int, first_index: int, mark: int | None) -> list[Entry]:
-        self._ahead = min(max(max_bytes, READ_BYTES_MIN), READ_BYTES_MAX)
-        found: list[Entry] = []
-        seen = self._index_before(position)
+    def _collect(self, position: int, max_bytes: int, first_index: int, offset: int | None) -> list[Entry]:
+        self._read_ahead_bytes = min(max(max_bytes, READ_BYTES_MIN), READ_BYTES_MAX)
+        entries: list[Entry] = []
+        previous_index = self._index_before(position)
         end = self._part.end
         try:
             while position < end and max_bytes > 0:
-                row = self._row(position, seen)
-                kind, span, _, index, term, entry_mark, length, payload_crc = row
-                if index >= first_index and (mark is None or (span and entry_mark + span > mark)):
+                row = self._row(position, previous_index)
+                kind, record_count, _, index, term, base_offset, length, payload_crc = row
+                if index >= first_index and (
+                    offset is None or (record_count and base_offset + record_count > offset)
+                ):
                     payload = self._bytes(position + RECORD_BYTES, length, index - 1)
                     if crc32c(payload) != payload_crc:
-                        raise Rotten(position, f"the payload of entry {index} has rotted", index, index)
-                    found.append(Entry(index, term, kind, entry_mark, span, payload))
+                        raise CorruptEntries(position, f"the payload of entry {index} has rotted", index, index)
+                    entries.append(Entry(index, term, kind, base_offset, record_count, payload))
                     max_bytes -= length
                 position += RECORD_BYTES + length
-                seen = index
-        except Rotten:
-            if not found:
+                previous_index = index
+        except CorruptEntries:
+            if not entries:
                 raise
-        return found
+        return entries
 
-    def _row(self, position: int, seen: int) -> EntryRow:
-        row = decode_entry(self._bytes(position, RECORD_BYTES, seen), 0, self._seed)
-        if row is None or row[2] != self._part.group or row[3] <= seen:
-            raise self._rot(position, "an entry is damaged", seen)
+    def _row(self, position: int, previous_index: int) -> EntryRow:
+        row = decode_entry(self._bytes(position, RECORD_BYTES, previous_index), 0, self._seed)
+        if row is None or row[2] != self._part.group or row[3] <= previous_index:
+            raise self._corruption(position, "an entry is damaged", previous_index)
         return row
 
-    def _bytes(self, position: int, size_bytes: int, seen: int) -> memoryview:
+    def _bytes(self, position: int, size_bytes: int, previous_index: int) -> memoryview:
         """Return bytes of the file through the read-ahead buffer."""
         at = position - self._window_start
         if not 0 <= at <= len(self._window) - size_bytes:
-            self._fill(position, size_bytes, seen)
+            self._fill(position, size_bytes, previous_index)
             at = 0
         return self._window[at : at + size_bytes]
 
-    def _fill(self, position: int, size_bytes: int, seen: int) -> None:
-        size = max(min(self._ahead, self._part.end - position), size_bytes)
+    def _fill(self, position: int, size_bytes: int, previous_index: int) -> None:
+        size = max(min(self._read_ahead_bytes, self._part.end - position), size_bytes)
         while True:
             try:
                 self._window = memoryview(self._file.pread(size, position))
                 break
             except OSError as error:
                 if size == size_bytes:
-                    raise self._rot(position, f"the disk refuses to read ({error})", seen)
+                    raise self._corruption(position, f"the disk refuses to read ({error})", previous_index)
             # A bad sector lies ahead. Use small reads so that the entries before it can be served.
-            self._ahead = SECTOR_BYTES
+            self._read_ahead_bytes = SECTOR_BYTES
             size = size_bytes if size <= SECTOR_BYTES else max(SECTOR_BYTES, size_bytes)
         self._window_start = position
         if len(self._window) < size_bytes:
-            raise self._rot(position, "the file is cut short", seen)
+            raise self._corruption(position, "the file is cut short", previous_index)
 
-    def _rot(self, position: int, what: str, seen: int) -> Rotten:
+    def _corruption(self, position: int, reason: str, previous_index: int) -> CorruptEntries:
         """Build the error for the entries after `previous_index`, up to the next sparse index point."""
         last = self._points.last_index_around(position)
-        return Rotten(position, what, seen + 1, max(last or self._part.last_index, seen + 1))
+        return CorruptEntries(
+            position, reason, previous_index + 1, max(last or self._part.last_index, previous_index + 1)
+        )
 
     def _index_before(self, position: int) -> int:
         """Return the log index just before the sparse index point at `position`."""

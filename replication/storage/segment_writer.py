@@ -17,7 +17,7 @@ class NewSegment:
     """A segment being written. Its temporary file is created with the first entry."""
 
     def __init__(
-        self, environment: Environment, settings: StorageSettings, segment_files: SegmentFiles, lane: str
+        self, environment: Environment, settings: StorageSettings, segment_files: SegmentFiles, thread_queue: str
     ) -> None:
         """Allocate a file number on the event loop. Blocking work later runs on `thread_queue`."""
         self.salt = environment.random.getrandbits(64)
@@ -25,7 +25,7 @@ class NewSegment:
         self.parts: list[Part] = []
         self._environment = environment
         self._settings = settings
-        self._lane = lane
+        self._thread_queue = thread_queue
         self._file: File | None = None
         self._writer: SegmentWriter | None = None
         self._part: tuple[int, int, int] | None = None
@@ -35,7 +35,9 @@ class NewSegment:
         """Size of the file so far."""
         return self._writer.size_bytes if self._writer is not None else 0
 
-    def add(self, group: int, origin: int, entries: Sequence[Entry], piece: int = 0, dead_marks: int = 0) -> None:
+    def add(
+        self, group: int, origin: int, entries: Sequence[Entry], sequence: int = 0, dead_records: int = 0
+    ) -> None:
         """Write entries as in `SegmentWriter.add` (blocking). Raises OSError.
 
         Calls with the same group, origin and sequence number must be consecutive.
@@ -45,15 +47,15 @@ class NewSegment:
         if self._writer is None:
             self._file = self._environment.disk.create(self._name)
             self._writer = SegmentWriter(self._file, self.number, self.salt, self._settings.segment_index_bytes)
-        if self._part != (group, origin, piece):
-            self._part = group, origin, piece
-            self._writer.begin(group, origin, piece)
-        self._writer.add(entries, dead_marks)
+        if self._part != (group, origin, sequence):
+            self._part = group, origin, sequence
+            self._writer.begin(group, origin, sequence)
+        self._writer.add(entries, dead_records)
 
-    def save(self) -> None:
+    def sync(self) -> None:
         """Sync the temporary file (blocking). Raises OSError."""
         if self._writer is not None:
-            self._writer.save()
+            self._writer.sync()
 
     async def commit(self, written: list[int], origin: int | None = None) -> int | None:
         """Make the segment durable and return its number, or None if it is empty. Raises OSError.
@@ -63,12 +65,12 @@ class NewSegment:
         """
         if self._writer is None:
             return None
-        await self._environment.tasks.offload(self._lane, partial(self._finish, written, origin))
+        await self._environment.tasks.offload(self._thread_queue, partial(self._finish, written, origin))
         return self.number
 
     async def abandon(self) -> None:
         """Delete the temporary file, after any write in progress."""
-        await self._environment.tasks.offload(self._lane, self._discard)
+        await self._environment.tasks.offload(self._thread_queue, self._discard)
 
     @property
     def _name(self) -> str:

@@ -37,28 +37,28 @@ POINT_BYTES = _POINT.size
 class SparseIndex:
     """Maps the log index and next offset of sampled entries to their file positions."""
 
-    __slots__ = ("indexes", "marks", "positions")
+    __slots__ = ("indexes", "offsets", "positions")
 
     def __init__(self) -> None:
         self.indexes = array("q")
-        self.marks = array("q")
+        self.offsets = array("q")
         self.positions = array("q")
 
     def __len__(self) -> int:
         return len(self.positions)
 
-    def add(self, index: int, mark: int, position: int) -> None:
+    def add(self, index: int, offset: int, position: int) -> None:
         self.indexes.append(index)
-        self.marks.append(mark)
+        self.offsets.append(offset)
         self.positions.append(position)
 
     def before_index(self, index: int) -> int:
         """Return the file position from which to scan for `index`."""
         return self.positions[max(bisect_right(self.indexes, index) - 1, 0)]
 
-    def before_mark(self, mark: int) -> int:
+    def before_offset(self, offset: int) -> int:
         """Return the file position from which to scan for `offset`."""
-        return self.positions[max(bisect_right(self.marks, mark) - 1, 0)]
+        return self.positions[max(bisect_right(self.offsets, offset) - 1, 0)]
 
     def last_index_around(self, position: int) -> int | None:
         """Return the last log index before the index point after `position`, or None if there is no such point."""
@@ -75,12 +75,12 @@ class Part:
     """Number of the last WAL file in the flush that created this part. Compaction preserves it."""
     first_index: int
     last_index: int
-    first_mark: int = 0
-    last_mark: int = -1
+    first_offset: int = 0
+    last_offset: int = -1
     entries: int = 0
-    piece: int = 0
+    sequence: int = 0
     """Distinguishes parts with the same group and origin, which a snapshot install can create."""
-    marks: int = 0
+    record_count: int = 0
     """Number of records that were live when the part was written."""
     position: int = 0
     size_bytes: int = 0
@@ -92,22 +92,22 @@ class Part:
     """(first index, term) for each change of the term."""
     number: int = 0
     """Number of the segment file."""
-    shown: list[Range] = field(default_factory=list)
+    visible: list[Range] = field(default_factory=list)
     """The index ranges that still belong to the log. Other entries were truncated or replaced."""
 
     @property
     def key(self) -> tuple[int, int, int]:
         """The part's identity, which compaction preserves."""
-        return self.group, self.origin, self.piece
+        return self.group, self.origin, self.sequence
 
     @property
-    def valid_last(self) -> int:
+    def last_visible_index(self) -> int:
         """The last index that still belongs to the log, or 0 if none does."""
-        return self.shown[-1][1] if self.shown else 0
+        return self.visible[-1][1] if self.visible else 0
 
     def hide(self, first_index: int, last_index: int) -> None:
         """Exclude an index range from the log without changing the file."""
-        self.shown = without(self.shown, first_index, last_index)
+        self.visible = without(self.visible, first_index, last_index)
 
     @property
     def end(self) -> int:
@@ -132,15 +132,17 @@ class SegmentWriter:
         self._buffers: list[Buffer] = []
         self._parts: list[Part] = []
         self._points: list[SparseIndex] = []
-        self._unmarked = 0  # trailing index points whose offset is not known yet
+        self._pending_points = 0  # trailing index points whose offset is not known yet
 
-    def begin(self, group: int, origin: int, piece: int = 0) -> None:
+    def begin(self, group: int, origin: int, sequence: int = 0) -> None:
         """Start a new part for `group`."""
         self._end_part()
-        self._parts.append(Part(group, origin, 0, 0, piece=piece, position=self._position, number=self._number))
+        self._parts.append(
+            Part(group, origin, 0, 0, sequence=sequence, position=self._position, number=self._number)
+        )
         self._points.append(SparseIndex())
 
-    def add(self, entries: Sequence[Entry], dead_marks: int = 0) -> None:
+    def add(self, entries: Sequence[Entry], dead_records: int = 0) -> None:
         """Append entries in index order.
 
         `dead_records` counts their records that are no longer needed. Each entry with records must have a live
@@ -150,14 +152,14 @@ class SegmentWriter:
         for entry in entries:
             if not points or self._position - points.positions[-1] >= self._index_bytes:
                 points.add(entry.index, 0, self._position)
-                self._unmarked += 1
-            if entry.span:
-                if self._unmarked:
-                    self._mark_points(entry.mark)
-                if not part.marks:
-                    part.first_mark = entry.mark
-                part.last_mark = entry.mark + entry.span - 1
-                part.marks += entry.span
+                self._pending_points += 1
+            if entry.record_count:
+                if self._pending_points:
+                    self._set_point_offsets(entry.base_offset)
+                if not part.record_count:
+                    part.first_offset = entry.base_offset
+                part.last_offset = entry.base_offset + entry.record_count - 1
+                part.record_count += entry.record_count
             if not part.terms or part.terms[-1][1] != entry.term:
                 part.terms.append((entry.index, entry.term))
             self._buffers.append(encode_entry(part.group, entry, seed))
@@ -169,14 +171,14 @@ class SegmentWriter:
             part.first_index = part.first_index or entries[0].index
             part.last_index = entries[-1].index
             part.entries += len(entries)
-            part.marks -= dead_marks
+            part.record_count -= dead_records
 
     @property
     def size_bytes(self) -> int:
         """Size of the file so far."""
         return self._position
 
-    def save(self) -> None:
+    def sync(self) -> None:
         """Write and sync the entries added so far."""
         self._flush()
         self._file.sync()
@@ -196,19 +198,19 @@ class SegmentWriter:
     def _end_part(self) -> None:
         if self._parts:
             part = self._parts[-1]
-            self._mark_points(part.last_mark + 1)
+            self._set_point_offsets(part.last_offset + 1)
             part.size_bytes = self._position - part.position
-            part.shown = [(part.first_index, part.last_index)]
+            part.visible = [(part.first_index, part.last_index)]
 
-    def _mark_points(self, mark: int) -> None:
+    def _set_point_offsets(self, offset: int) -> None:
         points = self._points[-1]
-        for at in range(len(points) - self._unmarked, len(points)):
-            points.marks[at] = mark
-        self._unmarked = 0
+        for at in range(len(points) - self._pending_points, len(points)):
+            points.offsets[at] = offset
+        self._pending_points = 0
 
     def _write_points(self) -> None:
         for part, points in zip(self._parts, self._points, strict=True):
-            encoded = b"".join(map(_POINT.pack, points.indexes, points.marks, points.positions))
+            encoded = b"".join(map(_POINT.pack, points.indexes, points.offsets, points.positions))
             part.index_position, part.index_points = self._position, len(points)
             part.index_crc = crc32c(encoded, self._seed)
             self._buffers.append(encoded)
@@ -231,11 +233,11 @@ def encode_part(part: Part) -> bytes:
         part.origin,
         part.first_index,
         part.last_index,
-        part.first_mark,
-        part.last_mark,
+        part.first_offset,
+        part.last_offset,
         part.entries,
-        part.piece,
-        part.marks,
+        part.sequence,
+        part.record_count,
         part.position,
         part.size_bytes,
         part.index_position,
@@ -257,7 +259,7 @@ def decode_parts(directory: memoryview, rows: int, number: int) -> list[Part]:
         at += len(terms) * _TERM.size
         part = Part(*row[:14])
         part.terms = [(int(index), int(term)) for index, term in terms]
-        part.number, part.shown = number, [(part.first_index, part.last_index)]
+        part.number, part.visible = number, [(part.first_index, part.last_index)]
         parts.append(part)
     return parts
 
@@ -266,10 +268,10 @@ def decode_points(data: Buffer, part: Part, seed: int) -> SparseIndex:
     """Decode a part's sparse index. If it is corrupt, return a one-point index, which is slower but correct."""
     points = SparseIndex()
     if len(data) != part.index_points * POINT_BYTES or crc32c(data, seed) != part.index_crc:
-        points.add(part.first_index, part.first_mark, part.position)
+        points.add(part.first_index, part.first_offset, part.position)
         return points
-    for index, mark, position in _POINT.iter_unpack(data):
-        points.add(index, mark, position)
+    for index, offset, position in _POINT.iter_unpack(data):
+        points.add(index, offset, position)
     return points
 
 

@@ -22,29 +22,31 @@ from replication.machine.interface import Entry, Range
 from replication.runtime.environment import Environment
 from replication.storage.damage import INDEX_UNKNOWN, Damage, InstallRefused, StorageFailed
 from replication.storage.log import GroupLog
-from replication.storage.ranges import range_of, touches, within, without
+from replication.storage.ranges import overlaps, range_of, within, without
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.segment_writer import NewSegment
 from replication.storage.segments import Part
 from replication.storage.settings import StorageSettings
-from replication.storage.snapshots import Cut, SnapshotRow
+from replication.storage.snapshots import SnapshotRow, TruncatedRange
 from replication.storage.wal import Append, Wal
-from replication.storage.wal_format import TOUCH, encode_note
+from replication.storage.wal_format import TOUCH, encode_control_record
 
-LANE = "install"
+THREAD_QUEUE = "install"
 STAGE_FILE_BYTES = 64 << 20
 """Size at which a new staging file is started, because compaction works on whole files."""
-STAGE_PIECE_BYTES = 1 << 20
+STAGE_CHUNK_BYTES = 1 << 20
 """Payload bytes written per thread call. Kept small because encoding holds the GIL."""
 
 
-class Install:
+class SnapshotInstall:
     """One snapshot install in progress, created by `GroupLog.begin_install`.
 
     Calls must not overlap. During `commit`, the log must not be truncated and may append only hard states.
     """
 
-    def __init__(self, desk: Installs, log: GroupLog, index: int, term: int, agreed_index: int) -> None:
+    def __init__(
+        self, coordinator: InstallCoordinator, log: GroupLog, index: int, term: int, agreed_index: int
+    ) -> None:
         self.index = index
         self.term = term
         self.files: list[NewSegment] = []
@@ -56,31 +58,31 @@ class Install:
         """Payload bytes staged so far."""
         self.last_staged = 0
         """Index of the last entry that was staged."""
-        self.next_mark: int | None = None
+        self.next_offset: int | None = None
         """The offset after the last staged entry, or None if nothing is staged."""
         self.broken = False
         """Whether the staged files are unusable, for example after a disk error."""
         self.in_flush = False
         """Whether a flush is writing this install. If so, only that flush may reject it."""
-        self._desk = desk
+        self._coordinator = coordinator
         self._log = log
         self._agreed_index = agreed_index
-        self._known = tuple(log.damages)
-        self._repaired = [damage.segment for damage in self._known if damage.segment]
-        self._limit = self._kept_until()
+        self._known_damage = tuple(log.damages)
+        self._repaired = [damage.segment for damage in self._known_damage if damage.segment]
+        self._limit = self._matching_index()
         self.present = self._present()
         """Index ranges whose live entries are intact locally and need not be fetched."""
-        self._firsts: list[int] = []  # first index of each staged part
-        self._last_mark = 0
+        self._part_starts: list[int] = []  # first index of each staged part
+        self._last_offset = 0
         self._number: int | None = None  # the WAL file whose flush commits this install
         self._ended = trio.Event()
         self._error: Exception | None = None
-        self._then: Callable[[], None] = lambda: None
+        self._on_installed: Callable[[], None] = lambda: None
 
     # ---- local entries
 
     @property
-    def keeps_rest(self) -> bool:
+    def keeps_suffix(self) -> bool:
         """Whether the log contains the snapshot's last entry, so that later entries are kept."""
         return self._limit == self.index
 
@@ -88,7 +90,7 @@ class Install:
         """Return whether the entry at `index` is already staged or need not be fetched."""
         return index <= self.last_staged or range_of(self.present, index) is not None
 
-    def _kept_until(self) -> int:
+    def _matching_index(self) -> int:
         """Return the index up to which the local log matches the leader's."""
         log = self._log
         if log.damage_kind == "lost":
@@ -98,7 +100,7 @@ class Install:
 
     def _present(self) -> list[Range]:
         found: list[Range] = [(1, self._limit)] if self._limit else []
-        for damage in self._known:
+        for damage in self._known_damage:
             found = without(found, damage.first_index, damage.last_index)
         return found
 
@@ -110,18 +112,18 @@ class Install:
         Raises StorageFailed, InstallRefused or StorageFull. After StorageFull, the caller must call `abandon`.
         """
         fresh = [entry for entry in entries if not self.has(entry.index)]
-        piece: list[Entry] = []
+        chunk: list[Entry] = []
         size_bytes = 0
         for entry in fresh:
             if entry.index > self.index:
                 raise InstallRefused(f"entry {entry.index} is after the snapshot at {self.index}")
-            piece.append(entry)
+            chunk.append(entry)
             size_bytes += len(entry.payload)
-            if size_bytes >= STAGE_PIECE_BYTES:
-                await self._stage(piece, size_bytes)
-                piece, size_bytes = [], 0
-        if piece:
-            await self._stage(piece, size_bytes)
+            if size_bytes >= STAGE_CHUNK_BYTES:
+                await self._stage(chunk, size_bytes)
+                chunk, size_bytes = [], 0
+        if chunk:
+            await self._stage(chunk, size_bytes)
 
     async def _stage(self, entries: list[Entry], size_bytes: int) -> None:
         self._check()  # `abandon` would not delete files created after it ran
@@ -129,11 +131,11 @@ class Install:
         if self.files and self.files[-1].size_bytes >= STAGE_FILE_BYTES:
             full = self.files[-1]
         if not self.files or full is not None:
-            self.files.append(self._desk.new_file())
+            self.files.append(self._coordinator.new_file())
         runs = self._runs(entries, begin=full is not None)
         await self._offload(partial(_write, full, self.files[-1], self._log.group, runs))
         self.last_staged = entries[-1].index
-        self.next_mark = max(entry.mark + entry.span for entry in entries)
+        self.next_offset = max(entry.base_offset + entry.record_count for entry in entries)
         self.staged_bytes += size_bytes
 
     def _runs(self, entries: list[Entry], *, begin: bool) -> list[tuple[int, list[Entry]]]:
@@ -141,10 +143,10 @@ class Install:
         runs: list[tuple[int, list[Entry]]] = []
         last = self.last_staged
         for entry in entries:
-            if begin or not self._firsts or touches(self.present, last + 1, entry.index - 1):
-                self._firsts.append(entry.index)
+            if begin or not self._part_starts or overlaps(self.present, last + 1, entry.index - 1):
+                self._part_starts.append(entry.index)
                 begin = False
-            number = 2 * len(self._firsts) - 1
+            number = 2 * len(self._part_starts) - 1
             if not runs or runs[-1][0] != number:
                 runs.append((number, []))
             runs[-1][1].append(entry)
@@ -154,11 +156,11 @@ class Install:
     async def _offload(self, work: Callable[[], None]) -> None:
         try:
             with trio.CancelScope(shield=True):  # cancellation would leave the staged contents unknown
-                await self._desk.offload(work)
+                await self._coordinator.offload(work)
         except OSError as error:
             self.broken = True
             if error.errno != errno.ENOSPC:
-                raise self._desk.fail(error)
+                raise self._coordinator.fail(error)
             raise StorageFull("not enough disk space to receive the snapshot; nothing was changed")
 
     async def abandon(self) -> None:
@@ -168,13 +170,13 @@ class Install:
             self._log.install = None
         self.broken = True
         files, self.files = self.files, []
-        if self._desk.failed is not None:
+        if self._coordinator.failed is not None:
             return  # recovery deletes the files
         try:
             for file in files:
                 await file.abandon()
         except OSError as error:
-            raise self._desk.fail(error)
+            raise self._coordinator.fail(error)
 
     # ---- commit
 
@@ -182,8 +184,8 @@ class Install:
         self,
         state: bytes,
         live: Sequence[Range] | None,
-        last_mark: int,
-        then: Callable[[], None] = lambda: None,
+        last_offset: int,
+        on_installed: Callable[[], None] = lambda: None,
     ) -> None:
         """Durably replace the log up to the snapshot's index. Waits for a flush and cannot be cancelled.
 
@@ -194,13 +196,13 @@ class Install:
         outcome is unknown until recovery.
         """
         self._check()
-        self.state, self.live, self._last_mark, self._then = state, live, last_mark, then
+        self.state, self.live, self._last_offset, self._on_installed = state, live, last_offset, on_installed
         with trio.CancelScope(shield=True):
             try:
-                await self._offload(partial(_save, self.files[-1:]))
+                await self._offload(partial(_sync, self.files[-1:]))
                 self._check()
                 self.committing = True
-                self._desk.submit(self._log, self)
+                self._coordinator.submit(self._log, self)
                 await self._ended.wait()
                 if self._error is not None:
                     raise self._error
@@ -214,10 +216,10 @@ class Install:
             raise InstallRefused(f"group {self._log.group} was deleted")
         if self.broken or self._log.install is not self:
             raise InstallRefused("this install was abandoned")
-        if self._desk.failed is not None:
-            raise self._desk.failed
+        if self._coordinator.failed is not None:
+            raise self._coordinator.failed
 
-    def written(self, number: int) -> None:
+    def on_written(self, number: int) -> None:
         """Record the WAL file whose flush will commit this install."""
         self._number = number
 
@@ -226,7 +228,7 @@ class Install:
         if self._ended.is_set() or self._number is None or self._number > through:
             return False
         if self.index < self._log.snapshot_index:
-            self._desk.leave(self)
+            self._coordinator.remove(self)
             self.end(InstallRefused(f"the log already has a newer snapshot at {self._log.snapshot_index}"))
             return False
         return True
@@ -236,91 +238,91 @@ class Install:
         self._error = error
         self._ended.set()
 
-    def captured(self, through: int) -> list[Entry]:
+    def surviving_entries(self, through: int) -> list[Entry]:
         """Return the entries in WAL files up to `through` that survive the install."""
-        entries = self._log.tail.captured(through)
-        kept = [*self.present, (self.index + 1, INDEX_UNKNOWN)] if self.keeps_rest else self.present
+        entries = self._log.tail.entries_through(through)
+        kept = [*self.present, (self.index + 1, INDEX_UNKNOWN)] if self.keeps_suffix else self.present
         found: list[Entry] = []
         for first, last in kept:
             start = bisect_left(entries, first, key=lambda entry: entry.index)
             found += entries[start : bisect_right(entries, last, key=lambda entry: entry.index)]
         return found
 
-    def piece_of(self, entry: Entry) -> int:
+    def sequence_of(self, entry: Entry) -> int:
         """Return the part number for a surviving local entry. Local parts are even and staged parts are odd."""
-        return 2 * bisect_right(self._firsts, entry.index)
+        return 2 * bisect_right(self._part_starts, entry.index)
 
     def row(self, through: int) -> SnapshotRow:
         """Build the group's row for snapshot file `through`, handing the install over to the flush."""
         self.in_flush = True
         log = self._log
-        last, mark = (self.index, self.term), self._last_mark
-        if self.keeps_rest:
-            last, mark = log.last_before(through), max(mark, log.last_mark)
+        last, offset = (self.index, self.term), self._last_offset
+        if self.keeps_suffix:
+            last, offset = log.last_before(through), max(offset, log.last_offset)
         return SnapshotRow(
             log.group,
             log.hard_state,
             has_state=True,
             index=self.index,
             term=self.term,
-            last_mark=mark,
+            last_offset=offset,
             last_index=last[0],
             last_term=last[1],
-            cuts=self._cuts(through - 1),
+            truncated_ranges=self._truncated_ranges(through - 1),
             damages=self._damages_left(),
             repaired=tuple(sorted({*log.repaired, *self._repaired})),
         )
 
-    def take_effect(self, row: SnapshotRow, parts: Sequence[Part]) -> None:
+    def apply(self, row: SnapshotRow, parts: Sequence[Part]) -> None:
         """Switch the log to the snapshot once the snapshot file is durable."""
-        self._log.replaced(row, self._damages_left(), parts, keeps_rest=self.keeps_rest)
+        self._log.switch_to_snapshot(row, self._damages_left(), parts, keeps_suffix=self.keeps_suffix)
 
-    def taken_effect(self) -> None:
+    def complete(self) -> None:
         """Report success after the log has been fully updated."""
-        self._desk.leave(self)
+        self._coordinator.remove(self)
         self.end(None)
-        self._then()
+        self._on_installed()
 
-    def _cuts(self, through: int) -> tuple[Cut, ...]:
+    def _truncated_ranges(self, through: int) -> tuple[TruncatedRange, ...]:
         """Return the truncations that hide replaced entries in older segments."""
-        cuts = list(self._log.cuts)
-        if not self.keeps_rest:
+        cuts = list(self._log.truncated_ranges)
+        if not self.keeps_suffix:
             cuts = [cut for cut in cuts if cut.through > through or cut.index < self._limit]
-            cuts.append(Cut(through, self._limit))
-        holes = within(((damage.first_index, damage.last_index) for damage in self._known), 1, self._limit)
-        return (*cuts, *(Cut(through, first - 1, last) for first, last in holes))
+            cuts.append(TruncatedRange(through, self._limit))
+        holes = within(((damage.first_index, damage.last_index) for damage in self._known_damage), 1, self._limit)
+        return (*cuts, *(TruncatedRange(through, first - 1, last) for first, last in holes))
 
     def _damages_left(self) -> tuple[Damage, ...]:
         """Return the damage that remains: ranges after the snapshot, and any found since the install began."""
-        left: list[Damage] = []
+        remaining: list[Damage] = []
         for damage in self._log.damages:
-            if damage not in self._known:
-                if self.keeps_rest or damage.first_index <= self._limit:
-                    left.append(damage)
-            elif self.keeps_rest and damage.last_index > self.index:
-                left.append(damage.behind(self.index))
-        return tuple(left)
+            if damage not in self._known_damage:
+                if self.keeps_suffix or damage.first_index <= self._limit:
+                    remaining.append(damage)
+            elif self.keeps_suffix and damage.last_index > self.index:
+                remaining.append(damage.after(self.index))
+        return tuple(remaining)
 
-    def continues(self, former: Install) -> bool:
+    def can_resume(self, previous: SnapshotInstall) -> bool:
         """Return whether this install can reuse the files staged by an earlier attempt."""
-        if former.broken or former.committing or former.last_staged > self.index:
+        if previous.broken or previous.committing or previous.last_staged > self.index:
             return False
-        end = former.last_staged
-        return within(former.present, 1, end) == within(self.present, 1, end)
+        end = previous.last_staged
+        return within(previous.present, 1, end) == within(self.present, 1, end)
 
-    def inherit(self, former: Install) -> None:
+    def resume(self, previous: SnapshotInstall) -> None:
         """Take over the files staged by an earlier attempt."""
-        self.files, former.files = former.files, []
-        self.staged_bytes, self.last_staged, self.next_mark = (
-            former.staged_bytes,
-            former.last_staged,
-            former.next_mark,
+        self.files, previous.files = previous.files, []
+        self.staged_bytes, self.last_staged, self.next_offset = (
+            previous.staged_bytes,
+            previous.last_staged,
+            previous.next_offset,
         )
-        self._firsts = former._firsts
-        former.broken = True
+        self._part_starts = previous._part_starts
+        previous.broken = True
 
 
-class Installs:
+class InstallCoordinator:
     """Coordinates a node's snapshot installs and forced snapshots with WAL flushes."""
 
     def __init__(
@@ -330,20 +332,20 @@ class Installs:
         self._settings = settings
         self._segment_files = segment_files
         self._wal = wal
-        self._waiting: list[Install] = []
+        self._waiting: list[SnapshotInstall] = []
         self._flushes: list[tuple[int, trio.Event]] = []
-        self._over = False
-        wal.on_no_room = self.no_room
+        self._stopped = False
+        wal.on_disk_full = self.on_disk_full
 
     @property
     def failed(self) -> StorageFailed | None:
         """The error that stopped the WAL, if any."""
         return self._wal.failed
 
-    def begin(self, log: GroupLog, index: int, term: int, agreed_index: int) -> Install:
+    def begin(self, log: GroupLog, index: int, term: int, agreed_index: int) -> SnapshotInstall:
         """Start an install, reusing an earlier attempt's staged files if possible. Raises InstallRefused."""
-        former = log.install
-        if former is not None and former.committing:
+        previous = log.install
+        if previous is not None and previous.committing:
             raise InstallRefused("another snapshot is being installed")
         if index < log.snapshot_index or (index == log.snapshot_index and log.damage is None):
             raise InstallRefused(f"the log has a snapshot at {log.snapshot_index}, which is not before {index}")
@@ -352,12 +354,12 @@ class Installs:
             raise InstallRefused(
                 f"damage prevents checking whether the entries after {index} match the leader's log"
             )
-        install = log.install = Install(self, log, index, term, agreed_index)
-        if former is not None:
-            if install.continues(former):
-                install.inherit(former)
+        install = log.install = SnapshotInstall(self, log, index, term, agreed_index)
+        if previous is not None:
+            if install.can_resume(previous):
+                install.resume(previous)
             else:
-                self._environment.tasks.spawn("install/abandon", former.abandon)
+                self._environment.tasks.spawn("install/abandon", previous.abandon)
         return install
 
     def forget(self, log: GroupLog) -> None:
@@ -372,60 +374,62 @@ class Installs:
         await synced.wait()
         if self._wal.failed is not None:
             raise self._wal.failed
-        if self._wal.no_room:
-            raise _full()
+        if self._wal.disk_full:
+            raise _disk_full_error()
 
-    def submit(self, log: GroupLog, install: Install) -> None:
+    def submit(self, log: GroupLog, install: SnapshotInstall) -> None:
         """Queue an install and trigger the flush that commits it."""
         self._waiting.append(install)
-        self._close_file(log, install.written, lambda: self._refuse(self._wal.failed or _full(), [install]))
+        self._close_file(
+            log, install.on_written, lambda: self._reject(self._wal.failed or _disk_full_error(), [install])
+        )
 
-    def leave(self, install: Install) -> None:
+    def remove(self, install: SnapshotInstall) -> None:
         """Remove a finished or rejected install from the queue."""
         self._waiting.remove(install)
 
-    def _close_file(self, log: GroupLog, written: Callable[[int], None], refuse: Callable[[], None]) -> None:
+    def _close_file(self, log: GroupLog, written: Callable[[int], None], reject: Callable[[], None]) -> None:
         """Sync the log's pending appends, pass the WAL file's number to `written`, then rotate the file."""
 
         def done(error: Exception | None) -> None:
-            if error is not None or self._over:
-                refuse()
+            if error is not None or self._stopped:
+                reject()
                 return
             number = self._wal.number
             written(number)
             self._wal.rotate(number)
 
-        if self._wal.no_room or self._over:
-            refuse()
+        if self._wal.disk_full or self._stopped:
+            reject()
             return
-        self._wal.append(Append(log, [encode_note(TOUCH, log.group)], 1, done=done))
+        self._wal.append(Append(log, [encode_control_record(TOUCH, log.group)], 1, done=done))
 
-    def flushed(self, through: int) -> None:
+    def on_flushed(self, through: int) -> None:
         """Wake the callers waiting for the flush of WAL files up to `through`."""
         for install in [install for install in self._waiting if install.due(through)]:
-            self.leave(install)
+            self.remove(install)
             install.end(InstallRefused("the group was deleted"))
         for number, synced in [item for item in self._flushes if item[0] <= through]:
             self._flushes.remove((number, synced))
             synced.set()
 
-    def no_room(self) -> None:
+    def on_disk_full(self) -> None:
         """Reject the queued installs that are not being flushed, because the disk is full."""
-        self._refuse(_full(), [install for install in self._waiting if not install.in_flush])
+        self._reject(_disk_full_error(), [install for install in self._waiting if not install.in_flush])
 
     def flush_failed(self) -> None:
         """Reject all queued installs after a flush ran out of disk space."""
-        self._refuse(_full(), self._waiting)
+        self._reject(_disk_full_error(), self._waiting)
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Reject all queued and future installs because the flusher has stopped."""
-        self._over = True
-        self._refuse(self._wal.failed or StorageFailed("the store was closed"), self._waiting)
+        self._stopped = True
+        self._reject(self._wal.failed or StorageFailed("the store was closed"), self._waiting)
 
-    def _refuse(self, error: Exception, installs: Sequence[Install]) -> None:
+    def _reject(self, error: Exception, installs: Sequence[SnapshotInstall]) -> None:
         """Fail the given installs, skipping any already rejected, and wake all callers waiting for a flush."""
         for install in [install for install in installs if install in self._waiting]:
-            self.leave(install)
+            self.remove(install)
             install.end(error)
         flushes, self._flushes = self._flushes, []
         for _, synced in flushes:
@@ -433,28 +437,28 @@ class Installs:
 
     def new_file(self) -> NewSegment:
         """Create a segment for staging entries."""
-        return NewSegment(self._environment, self._settings, self._segment_files, LANE)
+        return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
 
     async def offload(self, work: Callable[[], None]) -> None:
         """Run blocking work on the install thread queue."""
-        await self._environment.tasks.offload(LANE, work)
+        await self._environment.tasks.offload(THREAD_QUEUE, work)
 
     def fail(self, error: OSError) -> StorageFailed:
         """Report a fatal disk error and return the exception to raise."""
         return self._wal.fail(error)
 
 
-def _full() -> StorageFull:
+def _disk_full_error() -> StorageFull:
     return StorageFull("not enough disk space to install or take a snapshot; nothing was changed")
 
 
 def _write(full: NewSegment | None, new: NewSegment, group: int, runs: list[tuple[int, list[Entry]]]) -> None:
     if full is not None:
-        full.save()
-    for piece, entries in runs:
-        new.add(group, 0, entries, piece)
+        full.sync()
+    for sequence, entries in runs:
+        new.add(group, 0, entries, sequence)
 
 
-def _save(files: Sequence[NewSegment]) -> None:
+def _sync(files: Sequence[NewSegment]) -> None:
     for file in files:
-        file.save()
+        file.sync()

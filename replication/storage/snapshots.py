@@ -21,7 +21,7 @@ from struct import Struct
 from replication.runtime.crc import crc32c
 from replication.runtime.environment import Buffer, Environment, File
 from replication.storage.damage import INDEX_UNKNOWN, Damage
-from replication.storage.file_frame import CONTENT_START, Unreadable, read_directory, write_directory
+from replication.storage.file_frame import CONTENT_START, UnreadableDirectory, read_directory, write_directory
 from replication.storage.wal_format import HardState
 
 FOLDER = "snapshots"
@@ -37,20 +37,20 @@ READ_TRIES = 2
 
 DELETED = 1
 HAS_STATE = 2
-KNOWS_LAST = 4
+HAS_EXTENSION = 4
 DAMAGE_LOST = 1
 DAMAGE_HIDDEN = 2
 
 _ROW = Struct("<QIQQQQqQQIII")
 _OLD_CUT = Struct("<QQ")
-_MORE = Struct("<QQIII")
+_EXTENSION = Struct("<QQIII")
 _CUT = Struct("<QQQ")
 _NUMBER = Struct("<Q")
 _DAMAGE = Struct("<QQQQQIII")
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class TruncatedRange:
     """Hides truncated or replaced indexes (index, last] in segments from flushes up to `through`."""
 
     through: int
@@ -68,11 +68,11 @@ class SnapshotRow:
     has_state: bool = False
     index: int = 0
     term: int = 0
-    last_mark: int = 0
+    last_offset: int = 0
     last_index: int = 0
     """The log's last index as of the flush, or 0 if unknown."""
     last_term: int = 0
-    cuts: tuple[Cut, ...] = ()
+    truncated_ranges: tuple[TruncatedRange, ...] = ()
     damages: tuple[Damage, ...] = ()
     """Known damage, stored so that it survives restarts."""
     repaired: tuple[int, ...] = ()
@@ -86,9 +86,9 @@ class SnapshotRow:
     @property
     def size_bytes(self) -> int:
         """Approximate size on disk, including the state."""
-        more = len(self.cuts) * _CUT.size + len(self.damages) * 2 * _DAMAGE.size
+        more = len(self.truncated_ranges) * _CUT.size + len(self.damages) * 2 * _DAMAGE.size
         more += len(self.repaired) * _NUMBER.size
-        return self.state_bytes + 2 * (_ROW.size + _MORE.size + more)
+        return self.state_bytes + 2 * (_ROW.size + _EXTENSION.size + more)
 
 
 class SnapshotFiles:
@@ -107,7 +107,7 @@ class SnapshotFiles:
         """Files that the last flush made obsolete. They may not be deleted yet."""
 
     @property
-    def covered(self) -> int:
+    def flushed_through(self) -> int:
         """Write-ahead log files up to this number are not needed any more."""
         return max(self.files, default=0)
 
@@ -117,32 +117,34 @@ class SnapshotFiles:
         try:
             header, directory = read_directory(file, MAGIC)
             size_bytes = file.size()
-        except Unreadable:
-            self._take(number, [], 0)  # the file's number still records how much of the WAL was flushed
+        except UnreadableDirectory:
+            self._add_rows(number, [], 0)  # the file's number still records how much of the WAL was flushed
             self.unreadable[number] = None
             return
         finally:
             file.close()
-        self._take(number, decode_rows(directory, header.rows, number), size_bytes)
+        self._add_rows(number, decode_rows(directory, header.rows, number), size_bytes)
 
     async def read(self, row: SnapshotRow) -> bytes | None:
         """Read a group's state in a thread. Return None if it is damaged."""
         return await self._tasks.offload("segments", partial(self.read_state, row))
 
-    def carried(self) -> tuple[list[SnapshotRow], list[int]]:
+    def plan_carry_over(self) -> tuple[list[SnapshotRow], list[int]]:
         """Return the rows to copy into the next snapshot file, and the old files that this makes obsolete."""
         rows: list[SnapshotRow] = []
         files: list[int] = []
-        left = 0 if self.unreadable else CARRY_BYTES_MAX  # a copied row would look newer than the unreadable file
+        remaining = (
+            0 if self.unreadable else CARRY_BYTES_MAX
+        )  # a copied row would look newer than the unreadable file
         for number, found in self.files.items():
             if number in self.unreadable:
                 continue
-            counting = [row for row in found.values() if self.newest[row.group] is row]
-            size_bytes = sum(row.size_bytes for row in counting)
+            current = [row for row in found.values() if self.newest[row.group] is row]
+            size_bytes = sum(row.size_bytes for row in current)
             share = size_bytes * 100 < CARRY_BELOW_PERCENT * self.sizes[number]
-            if size_bytes <= left and (share or size_bytes < CARRY_BELOW_BYTES):
-                left -= size_bytes
-                rows += counting
+            if size_bytes <= remaining and (share or size_bytes < CARRY_BELOW_BYTES):
+                remaining -= size_bytes
+                rows += current
                 files.append(number)
         return rows, files
 
@@ -169,11 +171,11 @@ class SnapshotFiles:
             raise OSError(errno.EIO, f"the rename of {name} may not be durable: {error}")
         return written
 
-    def added(self, number: int, rows: list[SnapshotRow]) -> None:
+    def register(self, number: int, rows: list[SnapshotRow]) -> None:
         """Register a new, durable snapshot file."""
-        self._take(number, rows, sum(row.size_bytes for row in rows))
+        self._add_rows(number, rows, sum(row.size_bytes for row in rows))
 
-    def forgotten(self, numbers: Sequence[int]) -> None:
+    def unregister(self, numbers: Sequence[int]) -> None:
         """Drop the metadata of removed files."""
         for number in numbers:
             for row in self.files.pop(number).values():
@@ -187,7 +189,7 @@ class SnapshotFiles:
             self._disk.unlink(file_name(number))
         self._disk.sync_folder(FOLDER)
 
-    def _take(self, number: int, rows: list[SnapshotRow], size_bytes: int) -> None:
+    def _add_rows(self, number: int, rows: list[SnapshotRow], size_bytes: int) -> None:
         self.files[number] = {row.group: row for row in rows}
         self.newest.update(self.files[number])
         self.sizes[number] = size_bytes
@@ -202,7 +204,7 @@ class SnapshotFiles:
             return state if len(state) == row.state_bytes and crc32c(state) == row.state_crc else None
         return None
 
-    async def read_piece(self, row: SnapshotRow, position: int, size_bytes: int) -> bytes | None:
+    async def read_chunk(self, row: SnapshotRow, position: int, size_bytes: int) -> bytes | None:
         """Read a chunk of a group's state without verifying it. Return None on a disk error."""
         size_bytes = max(min(size_bytes, row.state_bytes - position), 0)
         try:
@@ -242,33 +244,33 @@ def encode_row(row: SnapshotRow) -> bytes:
     """Encode a group's directory row."""
     fixed = _ROW.pack(
         row.group,
-        (DELETED if row.deleted else 0) | (HAS_STATE if row.has_state else 0) | KNOWS_LAST,
+        (DELETED if row.deleted else 0) | (HAS_STATE if row.has_state else 0) | HAS_EXTENSION,
         row.hard_state.term,
         row.hard_state.vote,
         row.index,
         row.term,
-        row.last_mark,
+        row.last_offset,
         row.state_position,
         row.state_bytes,
         row.state_crc,
         0,
         0,
     )
-    counts = len(row.cuts), len(row.damages), len(row.repaired)
-    more = _MORE.pack(row.last_index, row.last_term, *counts)
-    cuts = (_CUT.pack(cut.through, cut.index, cut.last) for cut in row.cuts)
+    counts = len(row.truncated_ranges), len(row.damages), len(row.repaired)
+    more = _EXTENSION.pack(row.last_index, row.last_term, *counts)
+    cuts = (_CUT.pack(cut.through, cut.index, cut.last) for cut in row.truncated_ranges)
     repaired = map(_NUMBER.pack, row.repaired)
     return b"".join((fixed, more, *cuts, *map(_encode_damage, row.damages), *repaired))
 
 
 def _encode_damage(damage: Damage) -> bytes:
     flags = (DAMAGE_LOST if damage.lost else 0) | (DAMAGE_HIDDEN if damage.hidden else 0)
-    file, what = damage.file.encode(), damage.what.encode()
+    file, reason = damage.file.encode(), damage.reason.encode()
     ends = damage.first_index, damage.last_index
     return (
-        _DAMAGE.pack(*ends, damage.position, damage.term, damage.segment, flags, len(file), len(what))
+        _DAMAGE.pack(*ends, damage.position, damage.term, damage.segment, flags, len(file), len(reason))
         + file
-        + what
+        + reason
     )
 
 
@@ -284,7 +286,7 @@ def decode_rows(directory: memoryview, count: int, number: int) -> list[Snapshot
 
 def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRow, int]:
     """Decode one row and return it with the position of the next."""
-    group, flags, term, vote, index, snapshot_term, mark, position, size, crc, cuts, damage = _ROW.unpack_from(
+    group, flags, term, vote, index, snapshot_term, offset, position, size, crc, cuts, damage = _ROW.unpack_from(
         directory, at
     )
     row = SnapshotRow(
@@ -294,27 +296,31 @@ def _decode_row(directory: memoryview, at: int, number: int) -> tuple[SnapshotRo
         bool(flags & HAS_STATE),
         index,
         snapshot_term,
-        mark,
+        offset,
         state_position=position,
         state_bytes=size,
         state_crc=crc,
         number=number,
     )
     at += _ROW.size
-    row.cuts = tuple(Cut(*_OLD_CUT.unpack_from(directory, at + n * _OLD_CUT.size)) for n in range(cuts))
+    row.truncated_ranges = tuple(
+        TruncatedRange(*_OLD_CUT.unpack_from(directory, at + n * _OLD_CUT.size)) for n in range(cuts)
+    )
     at += cuts * _OLD_CUT.size
     if damage:
-        what = bytes(directory[at : at + damage]).decode()
-        row.damages = (Damage(file_name(number), 0, what),)
+        reason = bytes(directory[at : at + damage]).decode()
+        row.damages = (Damage(file_name(number), 0, reason),)
         at += damage
-    return (row, _decode_more(row, directory, at)) if flags & KNOWS_LAST else (row, at)
+    return (row, _decode_extension(row, directory, at)) if flags & HAS_EXTENSION else (row, at)
 
 
-def _decode_more(row: SnapshotRow, directory: memoryview, at: int) -> int:
+def _decode_extension(row: SnapshotRow, directory: memoryview, at: int) -> int:
     """Decode a row's extension fields and return the position of the next row."""
-    row.last_index, row.last_term, cuts, damages, repaired = _MORE.unpack_from(directory, at)
-    at += _MORE.size
-    row.cuts = tuple(Cut(*_CUT.unpack_from(directory, at + n * _CUT.size)) for n in range(cuts))
+    row.last_index, row.last_term, cuts, damages, repaired = _EXTENSION.unpack_from(directory, at)
+    at += _EXTENSION.size
+    row.truncated_ranges = tuple(
+        TruncatedRange(*_CUT.unpack_from(directory, at + n * _CUT.size)) for n in range(cuts)
+    )
     at += cuts * _CUT.size
     found: list[Damage] = []
     for _ in range(damages):
@@ -322,9 +328,9 @@ def _decode_more(row: SnapshotRow, directory: memoryview, at: int) -> int:
         at += _DAMAGE.size
         texts = bytes(directory[at : at + file_bytes + what_bytes])
         at += len(texts)
-        file, what = texts[:file_bytes].decode(), texts[file_bytes:].decode()
+        file, reason = texts[:file_bytes].decode(), texts[file_bytes:].decode()
         lost, hidden = bool(flags & DAMAGE_LOST), bool(flags & DAMAGE_HIDDEN)
-        found.append(Damage(file, position, what, first, last, lost, hidden, term, segment))
+        found.append(Damage(file, position, reason, first, last, lost, hidden, term, segment))
     row.damages = tuple(found)
     row.repaired = tuple(_NUMBER.unpack_from(directory, at + n * _NUMBER.size)[0] for n in range(repaired))
     at += repaired * _NUMBER.size

@@ -19,30 +19,30 @@ import trio
 from replication.runtime.environment import Environment
 from replication.storage import snapshots
 from replication.storage.damage import Damage, StorageFailed, StorageLocked
-from replication.storage.disk_space import Pressure, Space
+from replication.storage.disk_space import DiskSpace, Pressure
 from replication.storage.flush import Flusher
-from replication.storage.incarnation import begin_life
+from replication.storage.incarnation import next_incarnation
 from replication.storage.log import GroupLog
 from replication.storage.log_builder import still_damaged
 from replication.storage.manifest import Manifest, ManifestWriter
 from replication.storage.preflight import check_directory
-from replication.storage.quarantine import Evidence
+from replication.storage.quarantine import Quarantine
 from replication.storage.rebuild import LogBuilder
-from replication.storage.recovery import Found, finish_disk, read_disk
-from replication.storage.segment_cleaner import Compaction, Janitor, Scrubber
+from replication.storage.recovery import RecoveredFiles, read_disk, truncate_wal_tail
+from replication.storage.segment_cleaner import CompactionStats, Scrubber, SegmentCleaner
 from replication.storage.segment_files import SegmentFiles
 from replication.storage.settings import StorageSettings
-from replication.storage.snapshot_install import Installs
+from replication.storage.snapshot_install import InstallCoordinator
 from replication.storage.snapshots import SnapshotFiles
 from replication.storage.wal import Append, Done, Wal
-from replication.storage.wal_format import CREATE, DELETE, encode_note
+from replication.storage.wal_format import CREATE, DELETE, encode_control_record
 
 __all__ = ["Pressure", "StorageFailed", "StorageLocked", "StorageSettings", "StorageStatistics", "Store"]
 
 _logger = structlog.get_logger("plait.storage")
 
 LOCK = "lock"
-RECOVERED_REST_MS = 2_000
+RECOVERY_FLUSH_DELAY_MS = 2_000
 """Delay before flushing a large recovered WAL, so that groups can attach and provide checkpoints."""
 
 
@@ -67,21 +67,21 @@ class StorageStatistics:
 
 
 @dataclass(frozen=True, slots=True)
-class StorageFigures:
+class StorageMetrics:
     """Storage metrics that can be collected in constant time."""
 
     free_bytes: int
     wal_syncs: int
     wal_bytes: int
     wal_sync_ns: int
-    wal_sync_under_way_ns: int
+    wal_sync_in_flight_ns: int
     """Duration so far of the WAL sync in flight, or 0 if there is none."""
     wal_slow_syncs: int
     wal_files_waiting: int
     flushes: int
     segment_files: int
     snapshot_files: int
-    compaction: Compaction
+    compaction: CompactionStats
 
 
 class Store:
@@ -92,20 +92,20 @@ class Store:
         self._settings = settings
         self._segment_files = SegmentFiles(environment)
         self._snapshot_files = SnapshotFiles(environment)
-        self._evidence = Evidence(self._snapshot_files)
+        self._quarantine = Quarantine(self._snapshot_files)
         self._manifest = ManifestWriter(environment, self._current_manifest)
         self._logs: dict[int, GroupLog] = {}
         self._running = self._closed = False
         self._stopped = trio.Event()
-        self._dying: dict[int, GroupLog] = {}  # deletion not durable yet, so a crash may undo it
+        self._deleting: dict[int, GroupLog] = {}  # deletion not durable yet, so a crash may undo it
         self._deleted: dict[int, None] = {}
         self._touched: dict[int, dict[int, GroupLog]] = {}
         self._recovered: dict[int, None] = {}
-        self.life = 0
+        self.incarnation = 0
         """Increases each time the directory is opened, starting at 1."""
         self.empty_at_open = False
         """Whether the directory was empty with no sign of data loss, so the node never voted or acknowledged."""
-        self.forgot: Damage | None = None
+        self.unattributed_loss: Damage | None = None
         """Set if records of unknown groups were lost, in which case whole groups may be missing."""
 
     @classmethod
@@ -122,10 +122,10 @@ class Store:
         except BlockingIOError:
             raise StorageLocked("another process has this data directory open; nothing was read")
         try:
-            found = await offload("wal", store._read_disk)
-            store._build(found)
-            await store._wal.start(found.first_block(), found.echo)
-            await offload("wal", partial(store._finish, found))
+            recovered = await offload("wal", store._read_disk)
+            store._build(recovered)
+            await store._wal.start(recovered.first_block(), recovered.echo)
+            await offload("wal", partial(store._finish, recovered))
             await store._manifest.save()
         except StorageFailed:
             environment.disk.unlock(LOCK)
@@ -133,17 +133,17 @@ class Store:
         except OSError as error:
             environment.disk.unlock(LOCK)
             raise StorageFailed(f"the data directory cannot be opened: {error}") from error
-        store._report(found)
+        store._report(recovered)
         return store
 
-    def _read_disk(self) -> Found:
+    def _read_disk(self) -> RecoveredFiles:
         manifest = check_directory(self._environment.disk)
-        self._space = Space(self._environment.disk, self._settings)
-        self._space.look()
+        self._space = DiskSpace(self._environment.disk, self._settings)
+        self._space.poll()
         return read_disk(self._environment.disk, self._snapshot_files, self._segment_files, manifest)
 
     def _current_manifest(self) -> Manifest:
-        unreadable = {file.segment for file in self._evidence.files if file.segment}
+        unreadable = {file.segment for file in self._quarantine.files if file.segment}
         return Manifest(
             self._wal.number,
             self._wal.allocated_bytes,
@@ -152,12 +152,17 @@ class Store:
             sorted((self._segment_files.files.keys() - self._segment_files.fresh.keys()) | unreadable),
         )
 
-    def _build(self, found: Found) -> None:
+    def _build(self, recovered: RecoveredFiles) -> None:
         environment, settings = self._environment, self._settings
         self._wal = Wal(
-            environment, settings, found.continues, self._on_full, self._space.free, self._manifest.save
+            environment,
+            settings,
+            recovered.next_header,
+            self._on_full,
+            self._space.release_ballast,
+            self._manifest.save,
         )
-        self._installs = Installs(environment, settings, self._segment_files, self._wal)
+        self._installs = InstallCoordinator(environment, settings, self._segment_files, self._wal)
         self._flusher = Flusher(
             environment,
             settings,
@@ -166,18 +171,18 @@ class Store:
             self._snapshot_files,
             self._installs,
             self._touched,
-            self._space.free,
+            self._space.release_ballast,
             self._manifest.save,
         )
         files = self._segment_files
-        self._janitor = Janitor(
+        self._cleaner = SegmentCleaner(
             environment, settings, files, self._space, self._with_data, self._wal.fail, self._manifest.save
         )
         self._scrubber = Scrubber(environment, settings, self._segment_files, self._logs)
 
-    def _finish(self, found: Found) -> None:
-        finish_disk(self._environment.disk, found)
-        builder = LogBuilder(found, self._snapshot_files, self._segment_files, self._new_log)
+    def _finish(self, recovered: RecoveredFiles) -> None:
+        truncate_wal_tail(self._environment.disk, recovered)
+        builder = LogBuilder(recovered, self._snapshot_files, self._segment_files, self._new_log)
         builder.build()
         for log in builder.logs.values():  # earlier read errors may have been transient
             files = self._segment_files, self._snapshot_files
@@ -185,21 +190,21 @@ class Store:
         self._logs.update(builder.logs)
         self._deleted.update(builder.deleted)
         self._touched.update(builder.touched)
-        self._flusher.full = [file.number for file in found.files]
-        self._flusher.damaged = {file.number: None for file in found.files if file.damaged}
+        self._flusher.full = [file.number for file in recovered.files]
+        self._flusher.damaged = {file.number: None for file in recovered.files if file.damaged}
         self._recovered = dict.fromkeys(self._flusher.full)
-        self.forgot = builder.forgot
+        self.unattributed_loss = builder.unattributed_loss
         unreadable = {number: snapshots.file_name(number) for number in self._snapshot_files.unreadable}
-        lost_segments = {number: damage.file for number, damage in found.lost_segments}
-        self._evidence.found(lost_segments, unreadable, builder.logs.values())
-        nothing = not (builder.logs or builder.deleted or builder.forgot or self._segment_files.files)
-        self.life, known = begin_life(self._environment.disk, self._wal.number)
-        self.empty_at_open = nothing and known < self._wal.number
+        lost_segments = {number: damage.file for number, damage in recovered.lost_segments}
+        self._quarantine.register(lost_segments, unreadable, builder.logs.values())
+        empty = not (builder.logs or builder.deleted or builder.unattributed_loss or self._segment_files.files)
+        self.incarnation, known = next_incarnation(self._environment.disk, self._wal.number)
+        self.empty_at_open = empty and known < self._wal.number
 
-    def _report(self, found: Found) -> None:
+    def _report(self, recovered: RecoveredFiles) -> None:
         """Log the torn writes and damage that recovery found."""
-        if found.torn_file is not None:
-            _logger.warning("a torn write at the end of the log was cut off", file=found.torn_file)
+        if recovered.torn_file is not None:
+            _logger.warning("a torn write at the end of the log was cut off", file=recovered.torn_file)
         for log in self._logs.values():
             if log.damage is not None:
                 _logger.error("storage is damaged", group=log.group, damage=str(log.damage))
@@ -222,7 +227,7 @@ class Store:
         assert group not in self._logs, "the group already exists"
         assert group not in self._deleted, "the id of a deleted group is never used again"
         log = self._logs[group] = self._new_log(group)
-        self._wal.append(Append(log, [encode_note(CREATE, group)], 1))
+        self._wal.append(Append(log, [encode_control_record(CREATE, group)], 1))
         return log
 
     def delete(self, group: int, done: Done) -> None:
@@ -230,18 +235,18 @@ class Store:
 
         `done` is called when the deletion is durable or has failed.
         """
-        log = self._dying[group] = self._logs.pop(group)
+        log = self._deleting[group] = self._logs.pop(group)
         log.deleted = True
         self._deleted[group] = None
         self._installs.forget(log)
 
         def deleted(error: Exception | None) -> None:
             if error is None:
-                del self._dying[group]
+                del self._deleting[group]
                 self._segment_files.changed = True
             done(error)
 
-        self._wal.append(Append(log, [encode_note(DELETE, group)], 1, done=deleted, deletes=True))
+        self._wal.append(Append(log, [encode_control_record(DELETE, group)], 1, done=deleted, deletes=True))
 
     # ---- status
 
@@ -251,14 +256,14 @@ class Store:
 
         The store does not reject appends under pressure, so admission control must check this first.
         """
-        if self._wal.no_room or self._flusher.out_of_space:
+        if self._wal.disk_full or self._flusher.out_of_space:
             return "critical"
         if self._space.pressure != "none":
             return self._space.pressure
         waiting = sum(number not in self._recovered for number in self._flusher.full)
         return "busy" if waiting > self._settings.wal_files_waiting_max else "none"
 
-    def want_space(self, low_bytes: int, critical_bytes: int) -> None:
+    def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         """Set the free space thresholds for "low" and "critical" pressure, effective from the next check."""
         self._space.low_bytes, self._space.critical_bytes = low_bytes, critical_bytes
 
@@ -267,20 +272,20 @@ class Store:
         """The disk failure that stopped writes, or an empty string if healthy or closed cleanly."""
         return str(self._wal.failed) if self._wal.failed is not None and not self._wal.closed else ""
 
-    def figures(self, now_ns: int) -> StorageFigures:
+    def metrics(self, now_ns: int) -> StorageMetrics:
         wal = self._wal
-        return StorageFigures(
+        return StorageMetrics(
             free_bytes=self._space.free_bytes,
             wal_syncs=wal.blocks_written,
             wal_bytes=wal.bytes_written,
             wal_sync_ns=wal.sync_ns,
-            wal_sync_under_way_ns=now_ns - wal.sync_began_ns if wal.sync_began_ns else 0,
+            wal_sync_in_flight_ns=now_ns - wal.sync_began_ns if wal.sync_began_ns else 0,
             wal_slow_syncs=wal.slow_syncs,
             wal_files_waiting=len(self._flusher.full),
             flushes=self._flusher.flushes,
             segment_files=len(self._segment_files.files),
             snapshot_files=len(self._snapshot_files.files),
-            compaction=self._janitor.compaction,
+            compaction=self._cleaner.compaction,
         )
 
     def statistics(self) -> StorageStatistics:
@@ -297,8 +302,8 @@ class Store:
             flushes=self._flusher.flushes,
             segment_files=len(self._segment_files.files),
             segment_bytes=sum(file.size_bytes for file in self._segment_files.files.values()),
-            segment_files_removed=self._janitor.compaction.removed,
-            segment_files_rewritten=self._janitor.compaction.rewritten,
+            segment_files_removed=self._cleaner.compaction.removed,
+            segment_files_rewritten=self._cleaner.compaction.rewritten,
             snapshot_files=len(self._snapshot_files.files),
         )
 
@@ -311,7 +316,7 @@ class Store:
         self._running = True
         try:
             async with trio.open_nursery() as nursery:
-                for work in (self._wal.keep_spare, self._flusher.run, self._tidy, self._scrubber.run):
+                for work in (self._wal.keep_spare, self._flusher.run, self._maintain, self._scrubber.run):
                     nursery.start_soon(self._guarded, work)
                 await self._wal.run()
                 nursery.cancel_scope.cancel()
@@ -339,12 +344,12 @@ class Store:
 
     async def flush(self) -> None:
         """Flush all full log files, and return when none is left (for tests and tools)."""
-        self._flusher.now()
-        await self._flusher.rested.wait()
+        self._flusher.trigger()
+        await self._flusher.idle.wait()
 
-    async def tidy(self) -> None:
+    async def clean(self) -> None:
         """Run one segment cleaner pass now. Raises StorageFailed."""
-        await self._janitor.tidy()
+        await self._cleaner.clean()
 
     async def scrub(self, group: int) -> None:
         """Verify a group's segment data now and record any corruption as damage."""
@@ -360,32 +365,32 @@ class Store:
                 raise
             raise self._wal.failed
 
-    async def _tidy(self) -> None:
+    async def _maintain(self) -> None:
         clock = self._environment.clock
         if self._many_recovered():
-            await clock.sleep_until(clock.monotonic_ns() + RECOVERED_REST_MS * 1_000_000)
-            self._flusher.now()
+            await clock.sleep_until(clock.monotonic_ns() + RECOVERY_FLUSH_DELAY_MS * 1_000_000)
+            self._flusher.trigger()
         while True:
             await clock.sleep_until(clock.monotonic_ns() + self._settings.janitor_interval_ms * 1_000_000)
             try:
-                await self._environment.tasks.offload("wal-files", self._space.look)
+                await self._environment.tasks.offload("wal-files", self._space.poll)
                 await self._manifest.save()
             except OSError as error:
                 raise self._wal.fail(error)
-            await self._janitor.tidy()
+            await self._cleaner.clean()
             await self._set_aside()
 
     async def _set_aside(self) -> None:
         """Rename the unreadable files that no log depends on any more."""
         logs = {log.group: log for log in self._with_data()}
-        settled = self._evidence.settled(logs) if self._evidence.files else []
-        if settled:
-            work = partial(self._evidence.set_aside, self._environment.disk, settled)
+        unneeded = self._quarantine.unneeded(logs) if self._quarantine.files else []
+        if unneeded:
+            work = partial(self._quarantine.set_aside, self._environment.disk, unneeded)
             try:
                 await self._environment.tasks.offload("wal-files", work)
             except OSError as error:
                 raise self._wal.fail(error)
-            self._evidence.forget(settled)
+            self._quarantine.forget(unneeded)
 
     def _many_recovered(self) -> bool:
         entries = sum(log.tail.entries for log in self._logs.values())
@@ -396,7 +401,7 @@ class Store:
 
     def _with_data(self) -> list[GroupLog]:
         """Return the logs whose files must be kept, including those whose deletion is not durable yet."""
-        return [*self._logs.values(), *self._dying.values()]
+        return [*self._logs.values(), *self._deleting.values()]
 
     def _new_log(self, group: int) -> GroupLog:
         return GroupLog(group, self._wal, self._segment_files, self._snapshot_files, self._installs, self._touch)

@@ -13,21 +13,21 @@ from collections.abc import Sequence
 
 from replication.machine.interface import KIND_MEMBERSHIP, Entry
 
-NOT_PLACED = 0
+UNASSIGNED = 0
 """File number of a chunk that has not been assigned to a WAL file."""
 
 
 class Chunk:
     """Consecutive entries in one WAL file."""
 
-    __slots__ = ("ends", "entries", "first_index", "memberships", "number", "size_bytes", "spots")
+    __slots__ = ("entries", "first_index", "last_offsets", "memberships", "number", "positions", "size_bytes")
 
     def __init__(self, number: int, first_index: int) -> None:
         self.number = number
         self.first_index = first_index
         self.entries: list[Entry] = []
-        self.ends = array("q")  # last offset of each entry that has records
-        self.spots = array("Q")  # positions of those entries in `entries`
+        self.last_offsets = array("q")  # last offset of each entry that has records
+        self.positions = array("Q")  # positions of those entries in `entries`
         self.memberships: list[int] = []  # log indexes of membership entries
         self.size_bytes = 0
 
@@ -36,39 +36,39 @@ class Chunk:
         return self.first_index + len(self.entries) - 1
 
     def append(self, entries: Sequence[Entry]) -> None:
-        spot = len(self.entries)
+        position = len(self.entries)
         size_bytes = 0
         for entry in entries:
             size_bytes += len(entry.payload)
-            if entry.span:
-                self.ends.append(entry.mark + entry.span - 1)
-                self.spots.append(spot)
+            if entry.record_count:
+                self.last_offsets.append(entry.base_offset + entry.record_count - 1)
+                self.positions.append(position)
             elif entry.kind == KIND_MEMBERSHIP:
                 self.memberships.append(entry.index)
-            spot += 1
+            position += 1
         self.entries.extend(entries)
         self.size_bytes += size_bytes
 
-    def cut(self, keep: int) -> list[Entry]:
+    def split(self, keep: int) -> list[Entry]:
         """Keep the first `keep` entries, and remove and return the rest."""
-        gone = self.entries[keep:]
+        removed = self.entries[keep:]
         del self.entries[keep:]
-        spanned = bisect_left(self.spots, keep)
-        del self.ends[spanned:]
-        del self.spots[spanned:]
+        kept = bisect_left(self.positions, keep)
+        del self.last_offsets[kept:]
+        del self.positions[kept:]
         self.memberships = [index for index in self.memberships if index < self.first_index + keep]
-        self.size_bytes -= sum(len(entry.payload) for entry in gone)
-        return gone
+        self.size_bytes -= sum(len(entry.payload) for entry in removed)
+        return removed
 
 
 class Tail:
     """The unflushed entries of one group, in chunks from oldest to newest."""
 
-    __slots__ = ("chunks", "placed_index")
+    __slots__ = ("assigned_index", "chunks")
 
     def __init__(self) -> None:
         self.chunks: list[Chunk] = []
-        self.placed_index = 0
+        self.assigned_index = 0
         """The last index assigned to a WAL file. All later entries are in the last chunk."""
 
     @property
@@ -85,7 +85,7 @@ class Tail:
         """Append entries that are not assigned to a WAL file yet."""
         chunks = self.chunks
         if not chunks or chunks[-1].last_index + 1 != entries[0].index:
-            chunks.append(Chunk(NOT_PLACED, entries[0].index))
+            chunks.append(Chunk(UNASSIGNED, entries[0].index))
         chunks[-1].append(entries)
 
     def restore(self, number: int, entries: Sequence[Entry]) -> None:
@@ -94,65 +94,65 @@ class Tail:
         if not chunks or chunks[-1].number != number or chunks[-1].last_index + 1 != entries[0].index:
             chunks.append(Chunk(number, entries[0].index))
         chunks[-1].append(entries)
-        self.placed_index = entries[-1].index
+        self.assigned_index = entries[-1].index
 
-    def placed(self, number: int, last_index: int) -> None:
+    def assign_file(self, number: int, last_index: int) -> None:
         """Assign the unassigned entries up to `last_index` to WAL file `number`."""
-        if last_index <= self.placed_index or not self.chunks:
+        if last_index <= self.assigned_index or not self.chunks:
             return
         last = self.chunks[-1]
-        if last.number == NOT_PLACED:
+        if last.number == UNASSIGNED:
             last.number = number
         elif last.number != number:
-            keep = max(self.placed_index - last.first_index + 1, 0)
+            keep = max(self.assigned_index - last.first_index + 1, 0)
             rest = Chunk(number, last.first_index + keep)
-            rest.append(last.cut(keep))
+            rest.append(last.split(keep))
             if not last.entries:
                 self.chunks.pop()
             self.chunks.append(rest)
-        self.placed_index = last_index
+        self.assigned_index = last_index
 
     def truncate_after(self, index: int) -> None:
         while self.chunks and self.chunks[-1].last_index > index:
             keep = index - self.chunks[-1].first_index + 1
             if keep > 0:
-                self.chunks[-1].cut(keep)
+                self.chunks[-1].split(keep)
             else:
                 self.chunks.pop()
-        self.placed_index = min(self.placed_index, index)
+        self.assigned_index = min(self.assigned_index, index)
 
-    def replaced(self, index: int) -> None:
+    def reset(self, index: int) -> None:
         """Drop all entries because a snapshot at `index` has replaced them."""
         self.chunks = []
-        self.placed_index = index
+        self.assigned_index = index
 
-    def captured(self, through: int) -> list[Entry]:
+    def entries_through(self, through: int) -> list[Entry]:
         """Return a new list of the entries in WAL files up to `through`."""
-        found: list[Entry] = []
+        result: list[Entry] = []
         for chunk in self.chunks:
-            if chunk.number == NOT_PLACED or chunk.number > through:
+            if chunk.number == UNASSIGNED or chunk.number > through:
                 break
-            found += chunk.entries[: max(self.placed_index - chunk.first_index + 1, 0)]
-        return found
+            result += chunk.entries[: max(self.assigned_index - chunk.first_index + 1, 0)]
+        return result
 
-    def first_behind(self, through: int) -> int | None:
+    def first_index_after(self, through: int) -> int | None:
         """Return the first index that is unassigned or in a WAL file after `through`, or None."""
         for chunk in self.chunks:
-            if chunk.number == NOT_PLACED or chunk.number > through:
+            if chunk.number == UNASSIGNED or chunk.number > through:
                 return chunk.first_index
-            if chunk is self.chunks[-1] and chunk.last_index > self.placed_index:
-                return max(chunk.first_index, self.placed_index + 1)
+            if chunk is self.chunks[-1] and chunk.last_index > self.assigned_index:
+                return max(chunk.first_index, self.assigned_index + 1)
         return None
 
     def release(self, through: int) -> None:
         """Drop the entries in WAL files up to `through`, which have been flushed."""
         chunks = self.chunks
-        while chunks and NOT_PLACED != chunks[0].number <= through:
+        while chunks and UNASSIGNED != chunks[0].number <= through:
             first = chunks.pop(0)
-            if self.placed_index < first.last_index:  # the last chunk still has unassigned entries
-                keep = max(self.placed_index - first.first_index + 1, 0)
-                rest = Chunk(NOT_PLACED, first.first_index + keep)
-                rest.append(first.cut(keep))
+            if self.assigned_index < first.last_index:  # the last chunk still has unassigned entries
+                keep = max(self.assigned_index - first.first_index + 1, 0)
+                rest = Chunk(UNASSIGNED, first.first_index + keep)
+                rest.append(first.split(keep))
                 chunks.insert(0, rest)
                 break
 
@@ -174,7 +174,7 @@ class Tail:
 
     def from_index(self, first_index: int, max_bytes: int) -> list[Entry] | None:
         """Return about `max_bytes` of consecutive entries from `first_index`, or None if not in memory."""
-        found: list[Entry] = []
+        result: list[Entry] = []
         for chunk in self.chunks:
             if chunk.last_index < first_index:
                 continue
@@ -182,31 +182,31 @@ class Tail:
                 break
             for at in range(first_index - chunk.first_index, len(chunk.entries)):
                 entry = chunk.entries[at]
-                found.append(entry)
+                result.append(entry)
                 max_bytes -= len(entry.payload)
                 if max_bytes <= 0:
-                    return found
+                    return result
             first_index = chunk.last_index + 1
-        return found or None
+        return result or None
 
-    def first_mark(self) -> int | None:
+    def first_offset(self) -> int | None:
         """Return the first record offset in memory, or None if there are no records."""
         for chunk in self.chunks:
-            if chunk.spots:
-                return chunk.entries[chunk.spots[0]].mark
+            if chunk.positions:
+                return chunk.entries[chunk.positions[0]].base_offset
         return None
 
-    def from_mark(self, mark: int, max_bytes: int) -> list[Entry]:
+    def from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         """Return about `max_bytes` of entries with records at or after `offset`."""
-        found: list[Entry] = []
+        result: list[Entry] = []
         for chunk in self.chunks:
-            if not chunk.ends or chunk.ends[-1] < mark:
+            if not chunk.last_offsets or chunk.last_offsets[-1] < offset:
                 continue
-            entries, spots = chunk.entries, chunk.spots
-            for at in range(bisect_left(chunk.ends, mark), len(spots)):
-                entry = entries[spots[at]]
-                found.append(entry)
+            entries, positions = chunk.entries, chunk.positions
+            for at in range(bisect_left(chunk.last_offsets, offset), len(positions)):
+                entry = entries[positions[at]]
+                result.append(entry)
                 max_bytes -= len(entry.payload)
                 if max_bytes <= 0:
-                    return found
-        return found
+                    return result
+        return result

@@ -62,7 +62,7 @@ class Log(Protocol):
 
     group: int
 
-    def placed(self, number: int, last_index: int) -> None:
+    def assign_file(self, number: int, last_index: int) -> None:
         """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
 
 
@@ -118,7 +118,7 @@ class Wal:
         self,
         environment: Environment,
         settings: StorageSettings,
-        continues: FileHeader,
+        next_header: FileHeader,
         on_full: Callable[[int], None],
         free_space: Callable[[], bool],
         save_manifest: Callable[[], Awaitable[None]],
@@ -129,7 +129,7 @@ class Wal:
         """
         self._environment = environment
         self._settings = settings
-        self._next = continues
+        self._next = next_header
         self._echo: Echo = ()
         self._on_full = on_full
         self._free_space = free_space
@@ -143,20 +143,20 @@ class Wal:
         self._started = False
         self._sealed = True  # no block needs a seal yet
         self._file: File | None = None
-        self._header = continues
+        self._header = next_header
         self._seed = 0
         self._position = 0
         self._size_bytes = 0
         self._entries = 0
-        self._seq = continues.previous_seq
+        self._seq = next_header.previous_seq
         self._spare: tuple[File, str] | None = None
         self._spares = 0
         self._spare_taken = trio.Event()
         self._rotate_from = 0
-        self.on_no_room: Callable[[], None] = lambda: None
+        self.on_disk_full: Callable[[], None] = lambda: None
         """Called when the disk is too full to preallocate the next file."""
         self.failed: StorageFailed | None = None
-        self.no_room = False
+        self.disk_full = False
         """True while the disk is too full to preallocate the next file."""
         self.allocated_bytes = 0
         """Initial size of the current file."""
@@ -230,8 +230,8 @@ class Wal:
             return  # `close` ran before this task started
         self._started = True
         try:
-            while await self._rest():
-                batch = None if self._rotation_due() else self._take()
+            while await self._wait_for_work():
+                batch = None if self._rotation_due() else self._next_batch()
                 if batch is None:
                     self._on_full(await self._rotate())
                 else:
@@ -250,7 +250,7 @@ class Wal:
                 await self._prepare_spare()
                 self._wake.set()
             self._spare_taken = trio.Event()
-            if self.no_room:
+            if self.disk_full:
                 with trio.move_on_after(SPARE_RETRY_MS / 1e3):
                     await self._spare_taken.wait()
             else:
@@ -258,7 +258,7 @@ class Wal:
 
     # ---- the writer
 
-    async def _rest(self) -> bool:
+    async def _wait_for_work(self) -> bool:
         """Wait for work, writing a seal when idle. Return False once the WAL is closing and fully written."""
         while self.failed is None and not self._pending and not self._rotation_due():
             if self._closing:
@@ -282,12 +282,12 @@ class Wal:
         """Return whether a rotation was requested and a spare file is ready for it."""
         return self._rotate_from >= self.number and self._position > FIRST_BLOCK and self._spare is not None
 
-    def _take(self) -> list[Append] | None:
+    def _next_batch(self) -> list[Append] | None:
         """Dequeue at least one append for the next block, or return None if the file is full."""
         empty = self._position == FIRST_BLOCK
         if self._entries >= self._settings.wal_file_entries and not empty:
             return None
-        room = self._size_bytes - self._position - BLOCK_HEADER_BYTES - self._echo_bytes()
+        free_bytes = self._size_bytes - self._position - BLOCK_HEADER_BYTES - self._echo_bytes()
         pending = self._pending
         batch: list[Append] = []
         size_bytes = records = 0
@@ -295,9 +295,9 @@ class Wal:
             size_bytes += pending[0].size_bytes
             records += pending[0].records
             if batch:
-                if size_bytes > min(room, self._settings.wal_write_bytes) or records > WAL_BLOCK_RECORDS:
+                if size_bytes > min(free_bytes, self._settings.wal_write_bytes) or records > WAL_BLOCK_RECORDS:
                     break
-            elif size_bytes > room and not empty:
+            elif size_bytes > free_bytes and not empty:
                 return None
             batch.append(pending.popleft())
         return batch
@@ -306,7 +306,7 @@ class Wal:
         return sum(8 * (len(groups) + 1) for groups in self._echo if groups is not None)
 
     async def _write(self, batch: list[Append]) -> None:
-        groups = self._place(batch)
+        groups = self._assign_file(batch)
         table = [row for item in batch for row in item.table]
         payloads = [payload for item in batch for payload in item.payloads]
         try:
@@ -320,18 +320,18 @@ class Wal:
             if item.done is not None:
                 item.done(self.failed)  # a concurrent disk failure fails these appends too
 
-    def _place(self, batch: list[Append]) -> tuple[int, ...]:
+    def _assign_file(self, batch: list[Append]) -> tuple[int, ...]:
         """Assign the batch's entries to the current file and return the block's group ids for later echoes."""
         number = self._header.number
         groups: dict[int, None] = {}
         for item in batch:
             log = item.log
             if log is not None:
-                log.placed(number, item.last_index)
+                log.assign_file(number, item.last_index)
                 groups[log.group] = None
         if any(item.deletes for item in batch):
-            gone = {item.log.group for item in batch if item.deletes and item.log is not None}
-            return tuple(group | ECHO_DELETED if group in gone else group for group in groups)
+            removed = {item.log.group for item in batch if item.deletes and item.log is not None}
+            return tuple(group | ECHO_DELETED if group in removed else group for group in groups)
         return tuple(groups)
 
     async def _write_block(
@@ -353,10 +353,10 @@ class Wal:
         clock = self._environment.clock
         began_ns = self.sync_began_ns = clock.monotonic_ns()
         await self._environment.tasks.offload("wal", partial(_write_and_sync, self._file, parts, self._position))
-        self._synced(clock.monotonic_ns() - began_ns, header.end - self._position)
+        self._record_sync(clock.monotonic_ns() - began_ns, header.end - self._position)
         self._advance(header, groups)
 
-    def _synced(self, took_ns: int, size_bytes: int) -> None:
+    def _record_sync(self, took_ns: int, size_bytes: int) -> None:
         self.bytes_written += size_bytes
         self.blocks_written += 1
         self.sync_ns += took_ns
@@ -401,19 +401,19 @@ class Wal:
             await self._environment.tasks.offload("wal", old.close)
         return full
 
-    async def _open_next(self, least_bytes: int, first: FirstBlock | None) -> None:
+    async def _open_next(self, min_bytes: int, first: FirstBlock | None) -> None:
         """Start the next WAL file with a size of at least `min_bytes`."""
         salt = self._environment.random.getrandbits(64)
         after = self._next
         header = FileHeader(after.number, salt, after.previous_number, after.previous_seq, after.previous_end)
-        spare = self._spare if least_bytes <= self._settings.wal_file_bytes else None
+        spare = self._spare if min_bytes <= self._settings.wal_file_bytes else None
         if spare is not None:
             self._spare = None
             self._spare_taken.set()
         self._seed = header.seed
         self._position, self._entries = FIRST_BLOCK, 0
         parts = self._first_parts(first) if first is not None else []
-        start = partial(self._start_file, header, least_bytes, spare, parts)
+        start = partial(self._start_file, header, min_bytes, spare, parts)
         self._file, self._size_bytes = await self._environment.tasks.offload("wal", start)
         self._header, self.allocated_bytes = header, self._size_bytes
         # the header seals earlier blocks, and the rename proves that the first block is synced
@@ -438,13 +438,15 @@ class Wal:
         self._sealed = bool(header.flags & FLAG_SEAL)
 
     def _start_file(
-        self, header: FileHeader, least_bytes: int, spare: tuple[File, str] | None, parts: list[Buffer]
+        self, header: FileHeader, min_bytes: int, spare: tuple[File, str] | None, parts: list[Buffer]
     ) -> tuple[File, int]:
         """Write and sync a new file's header and first block, then rename the file durably (blocking)."""
         disk = self._environment.disk
-        file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", least_bytes)
-        for place in FILE_HEADER_PLACES:  # separate writes, so that one misdirected write cannot lose both copies
-            file.pwrite([encode_file_header(header)], place)
+        file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes)
+        for (
+            position
+        ) in FILE_HEADER_PLACES:  # separate writes, so that one misdirected write cannot lose both copies
+            file.pwrite([encode_file_header(header)], position)
         if parts:
             file.pwrite(parts, FIRST_BLOCK)
         file.sync()
@@ -452,10 +454,10 @@ class Wal:
         disk.sync_folder(FOLDER)
         return file, file.size()
 
-    def _create(self, name: str, least_bytes: int) -> tuple[File, str]:
+    def _create(self, name: str, min_bytes: int) -> tuple[File, str]:
         """Preallocate a WAL file. If the disk is full, delete the ballast, then try smaller sizes."""
-        usual_bytes = max(self._settings.wal_file_bytes, least_bytes)
-        small_bytes = min(max(SMALL_FILE_BYTES, least_bytes), usual_bytes)
+        usual_bytes = max(self._settings.wal_file_bytes, min_bytes)
+        small_bytes = min(max(SMALL_FILE_BYTES, min_bytes), usual_bytes)
         for size_bytes in (usual_bytes, usual_bytes, small_bytes):
             try:
                 return self._environment.disk.create(name, size_bytes), name
@@ -463,19 +465,19 @@ class Wal:
                 if error.errno != errno.ENOSPC:
                     raise
                 self._free_space()
-        return self._environment.disk.create(name, least_bytes), name
+        return self._environment.disk.create(name, min_bytes), name
 
     async def _prepare_spare(self) -> None:
         self._spares += 1
         name = f"{FOLDER}/spare-{self._spares:012d}.tmp"
         try:
             self._spare = await self._environment.tasks.offload("wal-files", partial(self._make_spare, name))
-            self.no_room = False
+            self.disk_full = False
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise self.fail(error)
-            self.no_room = True  # admission rejects new work; the writer tries again when it needs the file
-            self.on_no_room()
+            self.disk_full = True  # admission rejects new work; the writer tries again when it needs the file
+            self.on_disk_full()
 
     def _make_spare(self, name: str) -> tuple[File, str]:
         file = self._environment.disk.create(name, self._settings.wal_file_bytes)

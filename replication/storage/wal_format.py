@@ -119,7 +119,7 @@ class BlockHeader:
 
 
 @dataclass(slots=True)
-class Note:
+class ControlRecord:
     """A WAL record other than a log entry. The meaning of its fields depends on `type`."""
 
     type: int
@@ -128,7 +128,7 @@ class Note:
     """The vote (HARD_STATE), the last index kept (TRUNCATE) or the first damaged index (DAMAGE)."""
     term: int
     """The term (HARD_STATE) or the last damaged index (DAMAGE)."""
-    mark: int = 0
+    segment: int = 0
     """Number of the damaged segment file, or 0 if the damage is elsewhere."""
 
 
@@ -177,7 +177,16 @@ def encode_entries(group: int, entries: Iterable[Entry], table: list[bytes], pay
         payload = entry.payload
         length = len(payload)
         row = pack(
-            ENTRY, entry.kind, 0, entry.span, group, entry.index, entry.term, entry.mark, length, crc32c(payload)
+            ENTRY,
+            entry.kind,
+            0,
+            entry.record_count,
+            group,
+            entry.index,
+            entry.term,
+            entry.base_offset,
+            length,
+            crc32c(payload),
         )
         table.append(row)
         table.append(pack_crc(crc32c(row)))
@@ -191,7 +200,16 @@ def encode_entry(group: int, entry: Entry, seed: int) -> bytes:
     """Encode the header that precedes an entry's payload in a segment file."""
     payload = entry.payload
     row = _RECORD.pack(
-        ENTRY, entry.kind, 0, entry.span, group, entry.index, entry.term, entry.mark, len(payload), crc32c(payload)
+        ENTRY,
+        entry.kind,
+        0,
+        entry.record_count,
+        group,
+        entry.index,
+        entry.term,
+        entry.base_offset,
+        len(payload),
+        crc32c(payload),
     )
     return row + _CRC.pack(crc32c(row, seed))
 
@@ -204,17 +222,17 @@ def decode_entry(data: memoryview, at: int, seed: int) -> EntryRow | None:
     """Decode an entry header from a segment file, or return None if it is corrupt or incomplete."""
     if len(data) - at < RECORD_BYTES:
         return None
-    kind_of, kind, _, span, group, index, term, mark, length, payload_crc, crc = _RECORD_WITH_CRC.unpack_from(
-        data, at
+    record_type, kind, _, record_count, group, index, term, base_offset, length, payload_crc, crc = (
+        _RECORD_WITH_CRC.unpack_from(data, at)
     )
-    if crc32c(data[at : at + _RECORD.size], seed) != crc or kind_of != ENTRY:
+    if crc32c(data[at : at + _RECORD.size], seed) != crc or record_type != ENTRY:
         return None
-    return kind, span, group, index, term, mark, length, payload_crc
+    return kind, record_count, group, index, term, base_offset, length, payload_crc
 
 
-def encode_note(record_type: int, group: int, index: int = 0, term: int = 0, mark: int = 0) -> bytes:
+def encode_control_record(record_type: int, group: int, index: int = 0, term: int = 0, segment: int = 0) -> bytes:
     """Encode a WAL record without a payload. ControlRecord describes the fields."""
-    row = _RECORD.pack(record_type, 0, 0, 0, group, index, term, mark, 0, 0)
+    row = _RECORD.pack(record_type, 0, 0, 0, group, index, term, segment, 0, 0)
     return row + _CRC.pack(crc32c(row))
 
 
@@ -261,10 +279,12 @@ def decode_block_header(data: Buffer, position: int, seed: int) -> BlockHeader |
     view = memoryview(data)[position:end]
     if crc32c(view, seed) != _CRC.unpack_from(data, end)[0]:
         return None
-    _, version, flags, seq, durable, place, records, echo, size_bytes, table_crc = _BLOCK_HEADER.unpack(view)
-    if version != FORMAT_VERSION or place != position:
+    _, version, flags, seq, durable, stored_position, records, echo, size_bytes, table_crc = _BLOCK_HEADER.unpack(
+        view
+    )
+    if version != FORMAT_VERSION or stored_position != position:
         return None
-    return BlockHeader(flags, seq, durable, place, records, echo, size_bytes, table_crc)
+    return BlockHeader(flags, seq, durable, stored_position, records, echo, size_bytes, table_crc)
 
 
 def table_of(data: memoryview, header: BlockHeader, seed: int) -> memoryview | None:
@@ -299,7 +319,7 @@ def decode_rows(table: memoryview, count: int) -> list[Row]:
     return list(_RECORD_WITH_CRC.iter_unpack(table[: count * RECORD_BYTES]))
 
 
-def decode_rows_left(data: memoryview, header: BlockHeader) -> list[Row | None]:
+def salvage_rows(data: memoryview, header: BlockHeader) -> list[Row | None]:
     """Decode the records of a damaged table, with None for each corrupt record."""
     found: list[Row | None] = []
     start = header.position + BLOCK_HEADER_BYTES

@@ -23,14 +23,14 @@ from replication.storage.wal_format import (
     FIRST_BLOCK,
     SECTOR_BYTES,
     BlockHeader,
+    ControlRecord,
     Echo,
     FileHeader,
-    Note,
     Row,
     decode_block_header,
     decode_echo,
     decode_rows,
-    decode_rows_left,
+    salvage_rows,
     table_of,
 )
 
@@ -42,7 +42,7 @@ class BadPayload:
     group: int
     index: int
     term: int
-    mark: int
+    last_offset: int
     """The last offset that the entry covers."""
     position: int
 
@@ -53,7 +53,7 @@ class Block:
 
     position: int
     seq: int
-    items: list[tuple[int, list[Entry]] | Note | BadPayload]
+    items: list[tuple[int, list[Entry]] | ControlRecord | BadPayload]
     """(group, entries) pairs, control records and corrupt entries, in write order."""
     echo: Echo
     """Group ids of the previous blocks."""
@@ -65,19 +65,19 @@ class Block:
         return [item for item in self.items if isinstance(item, BadPayload)]
 
     @property
-    def whole(self) -> bool:
+    def intact(self) -> bool:
         return not self.lost_records and not self.bad_payloads
 
     def groups(self) -> tuple[int, ...]:
         """Return the distinct group ids in this block, in order."""
         return tuple(dict.fromkeys(item[0] if isinstance(item, tuple) else item.group for item in self.items))
 
-    def named(self) -> tuple[int, ...] | None:
+    def echo_groups(self) -> tuple[int, ...] | None:
         """Return this block's group ids in echo form, or None if some are unknown."""
         if self.lost_records:
             return None
-        gone = {item.group for item in self.items if isinstance(item, Note) and item.type == DELETE}
-        return tuple(group | ECHO_DELETED if group in gone else group for group in self.groups())
+        removed = {item.group for item in self.items if isinstance(item, ControlRecord) and item.type == DELETE}
+        return tuple(group | ECHO_DELETED if group in removed else group for group in self.groups())
 
 
 @dataclass(slots=True)
@@ -144,8 +144,8 @@ class _Scanner:
         if header.seq > expected:
             self._hole(header.seq - 1, position)
         block = self._block(header)
-        if not block.whole and not self._was_synced(header):
-            if self._refused(position, header.end):
+        if not block.intact and not self._was_synced(header):
+            if self._is_unreadable(position, header.end):
                 return self._lose_rest(expected)
             scan.torn = True
             return False
@@ -161,7 +161,7 @@ class _Scanner:
             return True
         if self._successor is not None:
             return False
-        if self._refused(position, position + SECTOR_BYTES):
+        if self._is_unreadable(position, position + SECTOR_BYTES):
             return self._lose_rest(expected)
         self._scan.torn = any(self._data[position : position + SECTOR_BYTES])
         return False
@@ -195,7 +195,7 @@ class _Scanner:
     def _header(self, position: int) -> BlockHeader | None:
         return decode_block_header(self._data, position, self._seed)
 
-    def _refused(self, first: int, end: int) -> bool:
+    def _is_unreadable(self, first: int, end: int) -> bool:
         return any(low < end and high >= first for low, high in self._unreadable)
 
     def _block(self, header: BlockHeader) -> Block:
@@ -205,7 +205,7 @@ class _Scanner:
         if table is not None:
             echo, rows, lost = decode_echo(table, header), decode_rows(table, header.records), 0
         else:
-            echo, rows = (), decode_rows_left(self._data, header)
+            echo, rows = (), salvage_rows(self._data, header)
             lost = rows.count(None)
         block = Block(header.position, header.seq, [], echo)
         start = header.position + BLOCK_HEADER_BYTES + header.table_bytes
@@ -229,20 +229,20 @@ def _read_payloads(
             position += end - position - sum(later[8] for later in rows[at:] if later is not None)
             of_group = -1
             continue
-        kind_of, kind, _, span, group, index, term, mark, length, payload_crc, _ = row
-        if kind_of != ENTRY:
-            items.append(Note(kind_of, group, index, term, mark))
+        record_type, kind, _, record_count, group, index, term, offset, length, payload_crc, _ = row
+        if record_type != ENTRY:
+            items.append(ControlRecord(record_type, group, index, term, offset))
             of_group = -1
             continue
         payload = data[position : position + length]
         if crc32c(payload) != payload_crc or len(payload) != length:
-            items.append(BadPayload(group, index, term, mark + max(span - 1, 0), position))
+            items.append(BadPayload(group, index, term, offset + max(record_count - 1, 0), position))
             of_group = -1
         else:
             if group != of_group:
                 run, of_group = [], group
                 items.append((group, run))
-            run.append(Entry(index, term, kind, mark, span, payload))
+            run.append(Entry(index, term, kind, offset, record_count, payload))
         position += length
 
 
@@ -251,4 +251,4 @@ def _bad_rest(rows: Sequence[Row | None], position: int, block: Block) -> None:
         if row is not None and row[0] == ENTRY:
             block.items.append(BadPayload(row[4], row[5], row[6], row[7] + max(row[3] - 1, 0), position))
         elif row is not None:
-            block.items.append(Note(row[0], row[4], row[5], row[6], row[7]))
+            block.items.append(ControlRecord(row[0], row[4], row[5], row[6], row[7]))

@@ -16,13 +16,13 @@ import structlog
 import trio
 
 import plait
-from node.groups.command_replica import CommandedReplica
+from node.groups.command_replica import CommandReplica
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
 from plait.client.client import Client
 from plait.config.settings import parse_address
 from plait.wire.errors import PlaitError
-from replication.machine.interface import finished, settled
+from replication.machine.interface import gather_steps, run_steps
 from replication.runtime.real import real_environment
 from replication.storage.settings import StorageSettings
 from replication.storage.store import LOCK
@@ -210,13 +210,13 @@ def _unequal(nodes: dict[str, Node]) -> Iterator[str]:
             if replica is None or replica.group is None or replica.group.core is None:
                 yield f"{numbers[number]} does not have group {group}"
                 continue
-            (state,) = finished(settled([replica.snapshot()]))
+            (state,) = run_steps(gather_steps([replica.snapshot()]))
             found[numbers[number]] = replica.group.applied_index, state
         if len(set(found.values())) > 1:
             yield f"group {group} differs: { ({name: end for name, (end, _) in found.items()}) }"
 
 
-def _replica(node: Node, group: int) -> Partition | CommandedReplica | None:
+def _replica(node: Node, group: int) -> Partition | CommandReplica | None:
     coordinator = node.replicas.coordinator(group)
     return node.replicas.partition_of(group) if coordinator is None else coordinator.replica
 

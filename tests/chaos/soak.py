@@ -172,7 +172,7 @@ class Soak:
                 await self._check(client)
             await trio.to_thread.run_sync(self._broker.stop)
         except BaseException:
-            print(self._broker.said(), file=sys.stderr)
+            print(self._broker.log_tail(), file=sys.stderr)
             raise
         finally:
             self._broker.kill()

@@ -18,7 +18,7 @@ from random import Random
 import trio
 
 from replication.peers.join import is_join, read_join
-from replication.peers.protocol import Hearing, Refusal, read_hello
+from replication.peers.protocol import HandshakeReader, Refusal, read_hello
 
 CHUNK_BYTES = 64 * 1024
 """Taken from a socket at once."""
@@ -158,7 +158,7 @@ class Wires:
 
 async def _first_word(stream: trio.SocketStream, who: Callable[[int, str], str]) -> tuple[str, bytes]:
     """Who dials, and the bytes that said so; b"": it said nothing. Raises Refusal."""
-    hearing = Hearing()
+    hearing = HandshakeReader()
     said = bytearray()
     source = ""
     while not source:
@@ -167,7 +167,7 @@ async def _first_word(stream: trio.SocketStream, who: Callable[[int, str], str])
             return "", b""
         said += data
         hearing.feed(data)
-        head = hearing.word()
+        head = hearing.next_message()
         if head is not None:
             source = who(0, read_join(head).peer) if is_join(head) else who(read_hello(head).identity.node_id, "")
     return source, bytes(said)

@@ -12,10 +12,10 @@ from cluster.model import commands
 from cluster.model.nodes import Node
 from cluster.transactions import commands as transaction_commands
 from cluster.transactions.table import Decision, Outcome
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import Pending, Rules
 from node.records.entries import Command
-from node.rpc.registry import QUESTIONS
+from node.rpc.registry import RPC_TYPES
 from plait.wire.frames import FrameReader
 from plait.wire.layouts import REQUESTS
 from replication.peers import codec, protocol
@@ -27,10 +27,10 @@ def field_orders() -> dict[str, list[str]]:
         "catalogue command": commands._KINDS,
         "group command": {tag: row[0] for tag, row in group_commands._KINDS.items()},
         "transaction command": {tag: row[0] for tag, row in transaction_commands._KINDS.items()},
-        "rpc": QUESTIONS,
+        "rpc": RPC_TYPES,
         "raft message": dict(enumerate(codec.KINDS, 1)),
         "client request": {tag: layout.kind for tag, layout in REQUESTS.items()},
-        "row": {"node": Node, "record attributes": Special, "delivery rules": Rules, "outcome": Outcome},
+        "row": {"node": Node, "record attributes": RecordAttributes, "delivery rules": Rules, "outcome": Outcome},
     }
     found = {"partition command tags": _names_by_tag({each.value: each.name for each in Command})}
     for name, table in tables.items():
@@ -56,7 +56,7 @@ def reencode_frame(frame: bytes) -> bytes:
     ((head, payload),) = reader.frames()
     if not payload:
         read = protocol.read_hello if head[0] == protocol.HELLO else protocol.read_welcome
-        return protocol.encode_word(read(head).word())
+        return protocol.encode_handshake(read(head).to_header())
     kind, (heartbeat, *rows), raw = protocol.unseal(head, payload)
     parts = []
     rows = [codec.encode_message(group, message, parts) for group, message in codec.decode_messages(rows, raw)]
@@ -64,10 +64,10 @@ def reencode_frame(frame: bytes) -> bytes:
 
 
 def reencode_request(tag: int, fields: list, payload: bytes) -> tuple[list, bytes]:
-    request = QUESTIONS[tag].read(fields, memoryview(payload))
-    return request.words(), b"".join(request.payload())
+    request = RPC_TYPES[tag].decode_request(fields, memoryview(payload))
+    return request.fields(), b"".join(request.payload())
 
 
 def reencode_response(tag: int, fields: list, payload: bytes) -> tuple[list, bytes]:
-    fields, parts = QUESTIONS[tag].answer(QUESTIONS[tag].result(fields, memoryview(payload)))
+    fields, parts = RPC_TYPES[tag].encode_response(RPC_TYPES[tag].decode_response(fields, memoryview(payload)))
     return fields, b"".join(parts)

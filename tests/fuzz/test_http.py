@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateways.http.limits import HttpLimits
-from gateways.http.requests import Refusal, Request, RequestReader
+from gateways.http.requests import HttpError, Request, RequestReader
 from gateways.http.responses import REASONS
 
 LIMITS = HttpLimits(target_bytes_max=60, head_bytes_max=300, pipelined_max=4)
@@ -40,11 +40,11 @@ def test_any_bytes(pieces: list[bytes], size: int) -> None:
     for at in range(0, len(data), size):
         try:
             found += reader.feed(data[at : at + size])
-        except Refusal:
+        except HttpError:
             break
     assert all(len(request.path) <= LIMITS.target_bytes_max for request in found)
     assert len(found) <= data.count(b"HTTP/1.")
-    assert reader.refusal is None or (reader.refusal.why and reader.refusal.status in REASONS)
+    assert reader.error is None or (reader.error.reason and reader.error.status in REASONS)
 
 
 @given(st.binary(max_size=200), st.integers(1, 5))
@@ -54,6 +54,6 @@ def test_a_request_that_never_ends_is_refused(filling: bytes, size: int) -> None
         reader.feed(b"GET / HTTP/1.1\r\nHost: x\r\n")
         for _ in range(LIMITS.head_bytes_max):
             reader.feed(b"X: " + filling.replace(b"\r", b"").replace(b"\n", b"") + b"\r\n")
-    except Refusal:
+    except HttpError:
         return
     raise AssertionError("it was never refused")

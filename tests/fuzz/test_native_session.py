@@ -144,9 +144,9 @@ class Careless(ScriptedBroker):
                 gone(Overloaded("moved"))
 
 
-def converse(talk: Talk, broker: Careless, sent: bytes, data: st.DataObject) -> list[messages.Answer]:
+def converse(talk: Talk, broker: Careless, sent: bytes, data: st.DataObject) -> list[messages.Response]:
     """Send bytes in pieces, while the broker answers and delivers as it likes; all that is said back."""
-    heard: list[messages.Answer] = []
+    heard: list[messages.Response] = []
     at = 0
     while at < len(sent):
         size = data.draw(st.integers(1, max(1, len(sent) - at)), label="piece")
@@ -167,7 +167,7 @@ def converse(talk: Talk, broker: Careless, sent: bytes, data: st.DataObject) -> 
     return heard
 
 
-def check(talk: Talk, broker: Careless, heard: list[messages.Answer]) -> None:
+def check(talk: Talk, broker: Careless, heard: list[messages.Response]) -> None:
     """What must hold in the end."""
     assert talk.defects == []
     ends = [number for number, each in enumerate(heard) if isinstance(each, Failed) and each.correlation == 0]

@@ -13,23 +13,23 @@ from hypothesis import strategies as st
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader, encode_frame, encode_plain
 from replication.machine.interface import Entry
-from replication.peers.auth import ACCEPTOR, DIALLER, ClusterKey, Proofs
-from replication.peers.channels import Answer, Channels
-from replication.peers.codec import decode_messages, decode_run, encode_message
-from replication.peers.heartbeats import BUCKETS, Rounds, Sleepers, read_beat
-from replication.peers.incarnations import Life
+from replication.peers.auth import ACCEPTOR, DIALER, Authenticator, ClusterKey
+from replication.peers.channels import Channels, Response
+from replication.peers.codec import decode_entries, decode_messages, encode_message
+from replication.peers.heartbeats import BUCKETS, HeartbeatState, QuiescedGroups, read_heartbeat
+from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import (
-    BULK_WORDS,
+    BULK_FRAME,
     CONTROL,
-    CONTROL_WORDS,
-    Hearing,
+    CONTROL_FRAME,
+    HandshakeReader,
     Hello,
     Identity,
     Refusal,
     Welcome,
-    confirm_word,
-    encode_word,
-    judge_hello,
+    check_hello,
+    confirm_header,
+    encode_handshake,
     read_confirm,
     read_hello,
     read_welcome,
@@ -58,24 +58,25 @@ MINE = Identity("c1", 1, 7)
 HELLO = Hello(Identity("c1", 2, 3), 99, CONTROL, 1)
 WELCOME = Welcome(1, Identity("c1", 2, 3), 5)
 FRAMES = [
-    encode_word(word) for word in (HELLO.word(), WELCOME.word(), confirm_word(), Refusal("code", "why").word())
+    encode_handshake(word)
+    for word in (HELLO.to_header(), WELCOME.to_header(), confirm_header(), Refusal("code", "why").to_header())
 ]
 KEY = ClusterKey(b"a secret of the fuzzed cluster")
 
 
-def refused_or_read(hearing: Hearing) -> None:
+def refused_or_read(hearing: HandshakeReader) -> None:
     """All that may happen to a stranger's bytes."""
     try:
-        head = hearing.word()
+        head = hearing.next_message()
         if head is not None:
-            judge_hello(read_hello(head), MINE, Life(3))
+            check_hello(read_hello(head), MINE, Incarnation(3))
     except Refusal as refusal:
-        encode_word(refusal.word())
+        encode_handshake(refusal.to_header())
 
 
 @given(st.lists(st.binary(max_size=60), max_size=8))
 def test_any_bytes_at_the_door(pieces: list[bytes]) -> None:
-    hearing = Hearing()
+    hearing = HandshakeReader()
     for piece in pieces:
         hearing.feed(piece)
         refused_or_read(hearing)
@@ -84,7 +85,7 @@ def test_any_bytes_at_the_door(pieces: list[bytes]) -> None:
 @given(HEADS, st.binary(max_size=5))
 @settings(max_examples=300)
 def test_any_frame_at_the_door(head: list[Any], payload: bytes) -> None:
-    hearing = Hearing()
+    hearing = HandshakeReader()
     hearing.feed(b"".join(encode_frame(head, [payload])))
     refused_or_read(hearing)
     for read in (read_hello, read_welcome, read_confirm):
@@ -99,7 +100,7 @@ def test_a_handshake_with_bytes_changed_cut_and_put_in(frame: bytes, data: st.Da
     for _ in range(data.draw(st.integers(1, 4))):
         at = data.draw(st.integers(0, len(changed)))
         changed[at : at + data.draw(st.integers(0, 2))] = data.draw(st.binary(max_size=2))
-    hearing = Hearing()
+    hearing = HandshakeReader()
     hearing.feed(bytes(changed))
     refused_or_read(hearing)
 
@@ -107,51 +108,56 @@ def test_a_handshake_with_bytes_changed_cut_and_put_in(frame: bytes, data: st.Da
 @given(HEADS)
 @settings(max_examples=300)
 def test_no_word_that_was_made_up_is_let_in_where_there_is_a_secret(head: list[Any]) -> None:
-    for role in (DIALLER, ACCEPTOR):
-        proofs = Proofs(KEY, role, Random(1))
+    for role in (DIALER, ACCEPTOR):
+        proofs = Authenticator(KEY, role, Random(1))
         with pytest.raises(Refusal) as found:
-            proofs.hear(head)
+            proofs.verify(head)
         assert found.value.code == "secret"
-        assert not proofs.believes(head)
-    assert Proofs(KEY, ACCEPTOR, Random(1)).say(Refusal("code", "why").word()) == Refusal("code", "why").word()
+        assert not proofs.is_authentic(head)
+    assert (
+        Authenticator(KEY, ACCEPTOR, Random(1)).sign(Refusal("code", "why").to_header())
+        == Refusal("code", "why").to_header()
+    )
 
 
 @given(st.sampled_from(["hello", "welcome", "confirm", "refused"]), st.data())
 @settings(max_examples=400)
 def test_a_proven_word_with_anything_changed_is_not_let_in(name: str, data: st.DataObject) -> None:
-    dialler, acceptor = Proofs(KEY, DIALLER, Random(1)), Proofs(KEY, ACCEPTOR, Random(2))
-    word = dialler.say(HELLO.word())
+    dialler, acceptor = Authenticator(KEY, DIALER, Random(1)), Authenticator(KEY, ACCEPTOR, Random(2))
+    word = dialler.sign(HELLO.to_header())
     hears = acceptor
     if name != "hello":
-        acceptor.hear(word)
-        word = acceptor.say(Refusal("code", "why").word() if name == "refused" else WELCOME.word())
+        acceptor.verify(word)
+        word = acceptor.sign(Refusal("code", "why").to_header() if name == "refused" else WELCOME.to_header())
         hears = dialler
     if name == "confirm":
-        dialler.hear(word)
-        word = dialler.say(confirm_word())
+        dialler.verify(word)
+        word = dialler.sign(confirm_header())
         hears = acceptor
-    frame = encode_word(word)
+    frame = encode_handshake(word)
     changed = bytearray(frame)
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(changed)))
         changed[at : at + data.draw(st.integers(0, 2))] = data.draw(st.binary(max_size=2))
-    hearing = Hearing()
+    hearing = HandshakeReader()
     hearing.feed(bytes(changed))
     with suppress(Refusal):
-        found = hearing.word()
+        found = hearing.next_message()
         if found is not None:
-            assert hears.believes(found) == (encode_plain(found) == encode_plain(word))
+            assert hears.is_authentic(found) == (encode_plain(found) == encode_plain(word))
 
 
 class Node:
     """What takes the frames of a peer, without a loop."""
 
     def __init__(self) -> None:
-        followed = Sleepers()
+        followed = QuiescedGroups()
         for group in range(200):
             followed.add(group, 3)
-        self._rounds = Rounds(Sleepers(), followed, 5)
-        self._channels = Channels(2, PeerSettings(payload_bytes_max=1_000, asks_max=5, ask_bytes=100), self._serve)
+        self._rounds = HeartbeatState(QuiescedGroups(), followed, 5)
+        self._channels = Channels(
+            2, PeerSettings(payload_bytes_max=1_000, requests_max=5, request_bytes=100), self._serve
+        )
         self._reader = FrameReader(1 << 20)
 
     def receive(self, data: bytes) -> None:
@@ -163,16 +169,16 @@ class Node:
 
     def hear(self, kind: int, words: list[Any], raw: memoryview) -> None:
         """As a link does."""
-        if kind == CONTROL_WORDS and words:
+        if kind == CONTROL_FRAME and words:
             if words[0] is not None:
-                self._rounds.hear(read_beat(words[0]))
+                self._rounds.receive(read_heartbeat(words[0]))
             decode_messages(words[1:], raw)
         else:
-            self._channels.hear(words, raw)
+            self._channels.receive(words, raw)
             self._channels.take()
 
-    def _serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        promise: Promise[Answer] = Promise()
+    def _serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
+        promise: Promise[Response] = Promise()
         if len(payload) % 2:
             promise.resolve((head, [payload]))
         return promise
@@ -196,7 +202,7 @@ def test_any_bytes_behind_the_handshake(pieces: list[bytes]) -> None:
 
 
 @given(
-    st.sampled_from([CONTROL_WORDS, BULK_WORDS]),
+    st.sampled_from([CONTROL_FRAME, BULK_FRAME]),
     st.lists(st.lists(ROWS | PLAIN, max_size=5), min_size=1, max_size=4),
     st.binary(max_size=40),
 )
@@ -223,7 +229,7 @@ def test_questions_that_nearly_make_sense(frames: list[tuple[list[Any], bytes]])
     node = Node()
     for words, raw in frames:
         try:
-            node.hear(BULK_WORDS, words, memoryview(raw))
+            node.hear(BULK_FRAME, words, memoryview(raw))
         except BadRequest:
             return
 
@@ -232,7 +238,7 @@ def test_questions_that_nearly_make_sense(frames: list[tuple[list[Any], bytes]])
 def test_beats_that_nearly_make_sense(
     sequence: int, whole: bool, again: bool, wake: list[int], slept: list[int]
 ) -> None:
-    survive(Node(), bytes(seal(CONTROL_WORDS, [[sequence, whole, again, wake, slept]])))
+    survive(Node(), bytes(seal(CONTROL_FRAME, [[sequence, whole, again, wake, slept]])))
 
 
 @given(st.data())
@@ -241,7 +247,7 @@ def test_frames_with_bytes_changed_hand_nothing_on(data: st.DataObject) -> None:
     parts: list[Buffer] = []
     append = Append(1, 2, 3, 4, 3, [Entry(5, 3, 1, 9, 1, b"payload"), Entry(6, 3, 1, 10, 1, b"more")], 4, 1)
     words = [None, encode_message(1, append, parts), encode_message(2, Beat(1, 2, 3, 4, 5), parts)]
-    frame = bytes(seal(CONTROL_WORDS, words, parts))
+    frame = bytes(seal(CONTROL_FRAME, words, parts))
     at = data.draw(st.integers(6, len(frame) - 1))
     new = data.draw(st.binary(min_size=1, max_size=3))
     changed = frame[:at] + new + frame[at + len(new) :]
@@ -255,7 +261,7 @@ def test_frames_with_bytes_changed_hand_nothing_on(data: st.DataObject) -> None:
 @given(st.integers(0, 2**63), st.integers(-1, 9), st.binary(max_size=240))
 def test_any_records_of_entries(previous_index: int, count: int, raw: bytes) -> None:
     try:
-        entries = decode_run(7, previous_index, count, memoryview(raw))
+        entries = decode_entries(7, previous_index, count, memoryview(raw))
     except BadRequest:
         return
     assert [entry.index for entry in entries] == list(range(previous_index + 1, previous_index + 1 + count))

@@ -14,8 +14,8 @@ from plait.wire.batch import (
     BatchLimits,
     check_records,
     checksum,
+    decompress_body,
     iterate,
-    open_body,
     positions,
     read_header,
     split,
@@ -25,7 +25,7 @@ from plait.wire.compression import compress, decompress
 from plait.wire.errors import BadRequest, BatchInvalid, RecordTooLarge
 from plait.wire.frames import FrameReader, encode_frame
 from plait.wire.header import CRC_START
-from plait.wire.messages import REQUESTS, parse_answer, parse_request
+from plait.wire.messages import REQUESTS, parse_request, parse_response
 from plait.wire.records import read_headers
 
 MAX_BYTES = 1 << 16
@@ -68,7 +68,7 @@ def take(batch: bytes) -> None:
     """All that a broker or client does with a batch from a stranger."""
     with contextlib.suppress(*REFUSALS):
         header = validate(batch, LIMITS)
-        body = open_body(batch, header, MAX_BYTES)
+        body = decompress_body(batch, header, MAX_BYTES)
         assert len(body) <= MAX_BYTES or header.compression == "none"
         with contextlib.suppress(*REFUSALS):
             positions(body)
@@ -146,7 +146,7 @@ def test_any_bytes_as_a_stream_of_frames(data, size):
                 with contextlib.suppress(BadRequest):
                     parse_request(head)
                 with contextlib.suppress(BadRequest):
-                    parse_answer(head, payload)
+                    parse_response(head, payload)
             assert reader.pending_bytes <= 4096 + 4
 
 
@@ -164,4 +164,4 @@ def test_any_head_of_a_known_kind(kind, fields, payload):
         with contextlib.suppress(BadRequest):
             assert parse_request(head).head() == head or head[0] in REQUESTS
         with contextlib.suppress(BadRequest):
-            parse_answer(head, memoryview(payload))
+            parse_response(head, memoryview(payload))

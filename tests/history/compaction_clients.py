@@ -75,7 +75,7 @@ class Merchant(Program):
             if COMMITTED <= draw < GIVEN_UP:
                 await transaction.abort()
             elif draw >= GIVEN_UP:
-                await transaction._bring()
+                await transaction._prepare()
                 stack.pop_all()  # the next one of its name ends it, and may come to other partitions
                 self.world.events.reached("prices left behind")
         return draw < COMMITTED

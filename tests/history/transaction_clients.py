@@ -129,7 +129,7 @@ class Dealer(Dealing):
                     self.world.events.reached("transaction replaced")
                 elif draw < LEFT:
                     if self.random.random() < 0.5:
-                        await transaction._bring()  # what comes of that is left, too
+                        await transaction._prepare()  # what comes of that is left, too
                     stack.pop_all()
                     self.world.events.reached("transaction left behind")
                     return False

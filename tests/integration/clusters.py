@@ -67,7 +67,7 @@ class Member:
         finally:
             if self.node is not None and self.node.peers is not None:
                 with trio.CancelScope(shield=True):  # the kernel would do it for a process
-                    self.node.routes.stop()
+                    self.node.rpc.stop()
                     await self.node.peers.close()
             self.node = None
             self._ended.set()

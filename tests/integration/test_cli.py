@@ -486,7 +486,7 @@ def test_the_ready_file_says_where_it_listens_and_goes_when_it_ends(tmp_path: Pa
     assert found["native"] == broker.address
     assert found["data"] == str(tmp_path / "data")
     broker.stop()
-    assert f"native  {broker.address}" in broker.said()  # people are told after the file is there
+    assert f"native  {broker.address}" in broker.log_tail()  # people are told after the file is there
     assert not (tmp_path / "ready.json").exists()
 
 
@@ -497,7 +497,7 @@ def test_a_signal_ends_the_broker_cleanly_and_its_data_stay(number: signal.Signa
     CommandLine(broker.address).run("queue", "create", "kept")
     CommandLine(broker.address).run("publish", "kept", "x")
     broker.stop(number)
-    for line in broker.said().splitlines():
+    for line in broker.log_tail().splitlines():
         assert json.loads(line)["event"]
     with broker:
         assert CommandLine(broker.address).run("consume", "kept") == "x\n"

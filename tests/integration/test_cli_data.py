@@ -16,7 +16,7 @@ import pytest
 from plait.bench.harness.broker_process import BrokerProcess
 from plait.blocking import connect
 from plait.cli.common.output import print_json, print_table
-from plait.config.exit_codes import complain
+from plait.config.exit_codes import print_error
 from tests.integration.test_cli import COMMAND_S, CommandLine, environment
 
 TEXT = "[/b]:cat:\x1b[2J\n\x9b\u202eé"
@@ -106,7 +106,7 @@ def test_tables_errors_and_json_escape_text(
     monkeypatch.setenv("COLUMNS", "100")
     print_table([{"name": TEXT}], ["name"], title=TEXT)
     assert capsys.readouterr().out.count(ESCAPED) == 2
-    complain(TEXT)
+    print_error(TEXT)
     assert capsys.readouterr().err == f"plait: {ESCAPED}\n"
     print_json(TEXT)
     line = capsys.readouterr().out.rstrip()

@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 import plait
-from cluster.auth.passwords import hashed, matches
+from cluster.auth.passwords import hash_password, verify_password
 from cluster.model.definition_commands import Bind, CreateVirtualHost, DeclareExchange, PutUser, SetPermissions
 from node.node import Node
 from plait.wire.errors import Overloaded, SettingInvalid, Unavailable
@@ -82,7 +82,7 @@ async def test_they_are_the_same_on_all_nodes_whoever_is_asked_to_change_them(tm
 
 
 async def test_what_is_defined_is_on_all_nodes_and_comes_back_after_a_restart(tmp_path: Path) -> None:
-    secret = hashed("open sesame", b"salt", 1_000)
+    secret = hash_password("open sesame", b"salt", 1_000)
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         await patiently(lambda: leader.broker.admin.create("queue", "shop.orders", {}))
@@ -97,16 +97,16 @@ async def test_what_is_defined_is_on_all_nodes_and_comes_back_after_a_restart(tm
             await follower.metadata.submit(command)
         version = follower.metadata.catalogue.version
         await until(lambda: all(node.metadata.catalogue.version >= version for node in cluster.nodes))
-        plain = follower.metadata.catalogue.definitions.plain()
-        assert [node.metadata.catalogue.definitions.plain() for node in cluster.nodes] == [plain] * 3
+        plain = follower.metadata.catalogue.definitions.to_snapshot()
+        assert [node.metadata.catalogue.definitions.to_snapshot() for node in cluster.nodes] == [plain] * 3
         await cluster.kill(follower.node_id)
         await cluster.start(follower.node_id)
         back = cluster.node(follower.node_id)
         definitions = back.metadata.catalogue.definitions
-        assert definitions.plain() == plain
+        assert definitions.to_snapshot() == plain
         kept = definitions.users.get("kim")
         assert kept is not None
-        assert matches("open sesame", kept.password)
+        assert verify_password("open sesame", kept.password)
 
 
 async def test_nothing_of_it_is_proposed_while_a_node_is_older(

@@ -15,7 +15,7 @@ import pytest
 
 import plait
 from plait.bench.harness.broker_process import BrokerProcess
-from plait.client.browse import Looking
+from plait.client.browse import Browsable
 from plait.pytest_plugin import PlaitBroker
 from tests.integration.brokers import NODES, Brokers
 from tests.integration.virtual_time import in_virtual_time
@@ -46,7 +46,7 @@ class Jobs:
 
     def __init__(self, kind: str, source: Any, dead: plait.Queue) -> None:
         self.kind, self.source, self.dead = kind, source, dead
-        self.view: Looking = source.shared_subscription("work") if kind == "shared" else source
+        self.view: Browsable = source.shared_subscription("work") if kind == "shared" else source
 
     @classmethod
     async def create(cls, client: plait.Client, kind: str, max_deliveries: int = 1, **settings: Any) -> Jobs:

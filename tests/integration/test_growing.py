@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cluster.catalogue.machine import METADATA_GROUP
-from node.groups.registry import FOUNDER
+from node.groups.registry import INITIAL_REPLICA
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
 from node.partition.publish import Publish, Published
@@ -146,7 +146,7 @@ async def test_a_dead_node_is_replaced_and_what_it_had_is_elsewhere(tmp_path: Pa
         await all_have(fleet, "events", 8, [1, 3, 4])
         await fleet.start(2)
         await until(lambda: not any(each.dead for each in fleet.node(1).metadata.catalogue.nodes()))
-        await until(lambda: FOUNDER not in fleet.node(2).groups.replicas_of(group))
+        await until(lambda: INITIAL_REPLICA not in fleet.node(2).groups.replicas_of(group))
 
 
 async def test_a_node_that_is_to_leave_hands_over_what_it_has_and_is_removed(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from gateways.native.limits import OUTBOX_BYTES_HIGH
+from gateways.native.limits import WRITE_BUFFER_BYTES_HIGH
 from node.broker import Broker
 from node.broker.transactions import TransactionKey
 from node.coordinator.group_coordinator import Coordinator
@@ -18,7 +18,7 @@ from node.node import Node
 from plait.wire import messages
 from plait.wire.batch import BatchLimits, encode_batch
 from plait.wire.filters import Filter
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from replication.runtime.actor import Promise
 from tests.integration.nodes import running_node
 from tests.integration.test_native_bad_input import expect, house
@@ -38,7 +38,7 @@ async def test_commits_of_no_position_leave_nothing_behind(tmp_path: Path) -> No
         key = TransactionKey("mine", *begun)
         for sought in range(20):
             await broker.transactions.commit(key, "billing", "", 0, "events", [], sought).wait()
-        assert not any(finished(each.state.transactions.staged.snapshot())[1] for each in coordinators(node))
+        assert not any(run_steps(each.state.transactions.staged.snapshot())[1] for each in coordinators(node))
 
 
 def fetch_matching(broker: Broker) -> Promise[Any]:
@@ -53,11 +53,11 @@ def fetches_waiting(node: Node) -> int:
     assert events is not None
     partition = node.replicas.partition_of(events.groups[0])
     assert partition is not None
-    return sum(not request.promise.abandoned for _, _, request in partition.readers._waiting)
+    return sum(not request.promise.abandoned for _, _, request in partition.fetches._waiting)
 
 
 def positions_waiting(node: Node) -> int:
-    return sum(len(each._seek_waits._waiting) for each in coordinators(node))
+    return sum(len(each._seek_watchers._waiting) for each in coordinators(node))
 
 
 @pytest.mark.parametrize(
@@ -93,10 +93,10 @@ async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_
         session = list(broker.gateway._connections.values())[-1]._session
         assert session is not None
         await silent.send(*[messages.Consume(2 + tag, tag, "jobs", "", 1_000, 0) for tag in range(40)])
-        while not session.outbox.crowded:  # noqa: ASYNC110
+        while not session.write_buffer.full:  # noqa: ASYNC110
             await trio.sleep(0.01)
         await broker.check_health()
-        assert session.outbox.size_bytes < 2 * OUTBOX_BYTES_HIGH
+        assert session.write_buffer.size_bytes < 2 * WRITE_BUFFER_BYTES_HIGH
 
 
 async def test_many_fetches_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
@@ -111,10 +111,10 @@ async def test_many_fetches_whose_client_does_not_read_take_little_memory(tmp_pa
         session = list(broker.gateway._connections.values())[-1]._session
         assert session is not None
         await silent.send(*[messages.Fetch(2 + offset, "events", 0, offset, 1, 1_000) for offset in range(count)])
-        while not session.outbox.crowded:  # noqa: ASYNC110
+        while not session.write_buffer.full:  # noqa: ASYNC110
             await trio.sleep(0.01)
         await broker.check_health()
-        assert session.outbox.size_bytes < OUTBOX_BYTES_HIGH + 2_000_000
+        assert session.write_buffer.size_bytes < WRITE_BUFFER_BYTES_HIGH + 2_000_000
         heard = [await silent.hear() for _ in range(count)]
         assert sorted(each.correlation for each in heard if isinstance(each, messages.Ok)) == list(
             range(2, 2 + count)

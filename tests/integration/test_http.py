@@ -42,7 +42,7 @@ def pair_of_ports() -> int:
 def test_a_broker_says_that_it_is_healthy_and_ready(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         address = http_of(broker)
-        assert f"http    {address}" in broker.said()
+        assert f"http    {address}" in broker.log_tail()
         status, facts = page(f"http://{address}/readyz")
         assert (status, facts["ready"], facts["reasons"], facts["stage"]) == (200, True, [], "serving")
         assert page(f"http://{address}/healthz")[0] == 200
@@ -59,7 +59,7 @@ def test_a_broker_that_runs_alone_goes_without_pages_where_their_place_is_taken(
     port = pair_of_ports()
     with socket.create_server(("127.0.0.1", port + 2)), BrokerProcess(tmp_path, port=port) as broker:
         assert http_of(broker) == ""
-        assert "no health, readiness or metrics pages" in broker.said()
+        assert "no health, readiness or metrics pages" in broker.log_tail()
 
 
 def test_an_address_that_was_asked_for_and_is_taken_is_an_error(tmp_path: Path) -> None:
@@ -74,8 +74,8 @@ def test_pages_can_be_switched_off(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, ["--http", "off"]) as broker:
         assert http_of(broker) == ""
         ends = time.monotonic() + READY_LIMIT_S
-        while "http    none" not in broker.said():  # it says so soon after ready.json is there
-            assert time.monotonic() < ends, broker.said()
+        while "http    none" not in broker.log_tail():  # it says so soon after ready.json is there
+            assert time.monotonic() < ends, broker.log_tail()
             time.sleep(0.01)
 
 

@@ -11,7 +11,7 @@ import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 from node.monitoring import collector as metrics_module
-from node.monitoring.collector import OTHER, Metrics
+from node.monitoring.collector import OTHER, MetricsCollector
 from node.node import Node
 from plait.wire.errors import Overloaded
 from replication.runtime.environment import Environment
@@ -33,11 +33,11 @@ class EagerClock(RealClock):
         return super().monotonic_ns() + self.looks * 1_000_000
 
 
-def metrics_of(node: Node, clock: RealClock | None = None) -> Metrics:
+def metrics_of(node: Node, clock: RealClock | None = None) -> MetricsCollector:
     environment: Environment = node._environment
     if clock is not None:
         environment = replace(environment, clock=clock)
-    metrics = Metrics(environment, node.health)
+    metrics = MetricsCollector(environment, node.health)
     metrics.node = node
     return metrics
 
@@ -170,7 +170,7 @@ async def test_whoever_asks_at_once_again_gets_the_same_page(tmp_path: Path) -> 
 
 async def test_before_the_node_is_open_there_is_a_page_already(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
-        metrics = Metrics(node._environment, node.health)
+        metrics = MetricsCollector(node._environment, node.health)
         found = await figures_of(metrics.scrape)
         assert found[("healthy",)] == 1
         assert ("raft_replicas",) not in found

@@ -28,7 +28,7 @@ async def fill(node: Node, name: str, records: int = RECORDS) -> None:
 def paced_bytes(fleet: Fleet) -> int:
     """What went to replicas that were being added, from any node."""
     return sum(
-        node.groups.pacing.sent_bytes + node.groups.snapshots.counters.paced_bytes_sent for node in fleet.nodes
+        node.groups.throttle.sent_bytes + node.groups.snapshots.counters.paced_bytes_sent for node in fleet.nodes
     )
 
 
@@ -62,7 +62,7 @@ async def test_a_move_that_is_slow_stops_nothing_and_ends_when_the_cluster_allow
         second, third = await fleet.start(2, join=1), await fleet.start(3, join=1)
         group = group_of(first, "events")
         await until(lambda: group in second.groups.opened and group in third.groups.opened)
-        await until(lambda: first.groups.pacing.sent_bytes > 0)
+        await until(lambda: first.groups.throttle.sent_bytes > 0)
         await fill(first, "events", 5)  # nobody waits for the newcomers
         await until(lambda: fleet.members(group) == ([1], [2, 3]))
         assert second.groups.opened[group].applied_index < MANY, "twice 4 MB take two minutes at that rate"

@@ -60,7 +60,7 @@ class House:
         settled = await expect(client, messages.Settle(5, 1, 0, "ack", 0, [(lease_id, 0, 0)]))
         assert settled.fields == [1, []]
         await client.stream.aclose()
-        assert self.counters.defects == 0
+        assert self.counters.internal_errors == 0
 
 
 async def expect(client: RawClient, request: messages.Request, *, payload: bytes = b"") -> Ok:
@@ -185,7 +185,7 @@ async def test_random_bytes_from_many_clients_at_once(tmp_path: Path) -> None:
                 for _ in range(number % 5):
                     sent[random.randrange(len(sent))] = random.randrange(256)
                 nursery.start_soon(rave, random.randbytes(500) if number % 3 == 0 else bytes(sent))
-        assert broker.counters.defects == 0
+        assert broker.counters.internal_errors == 0
 
 
 # limits

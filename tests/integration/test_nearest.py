@@ -64,7 +64,7 @@ async def test_a_nearest_fetch_is_answered_by_the_own_replica_and_waits_there(tm
         asked = leader.broker.reader.fetch("events", 0, 1, 1_000, 20_000)
         here = other.broker.reader.fetch("events", 0, 1, 1_000, 20_000, True)
         replica = cluster.replica(other.node_id, "events")
-        await until(lambda: replica.readers.next_deadline_ns is not None)
+        await until(lambda: replica.fetches.next_deadline_ns is not None)
         await leader.broker.publisher.publish("events", 0, batch_of(b"y"), "c").wait()
         assert (await here.wait()).next_offset == (await asked.wait()).next_offset == 2
         again = await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()
@@ -83,7 +83,7 @@ async def test_what_the_own_replica_does_not_have_the_leader_is_asked_for(tmp_pa
         found = await other.broker.reader.fetch("events", 0, 2, 1_000, 0, True).wait()
         assert found.next_offset == 3
         replica.state.next_offset = 3
-        replica._follows = False  # as if it were fenced
+        replica._is_follower = False  # as if it were fenced
         assert (await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 3
 
 
@@ -94,7 +94,7 @@ async def test_a_replica_that_was_just_made_is_read_of_a_compacted_topic_once_it
         leader, other = await with_topic(cluster)
         await leader.broker.admin.change("events", {"cleanup": "compact"}).wait()
         replica = cluster.replica(other.node_id, "events")
-        await until(lambda: replica.publishing.needs_keys)
+        await until(lambda: replica.publishes.needs_keys)
         for value in (b"x", b"y"):
             batch = BatchBuilder()
             batch.append(value, b"key", timestamp_ms=1_000)
@@ -105,7 +105,7 @@ async def test_a_replica_that_was_just_made_is_read_of_a_compacted_topic_once_it
             assert (await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 2
         replica.state.next_offset = 2
         waiting = other.broker.reader.fetch("events", 0, 2, 1_000, 20_000, True)
-        await until(lambda: replica.readers.next_deadline_ns is not None)  # it is read here now
+        await until(lambda: replica.fetches.next_deadline_ns is not None)  # it is read here now
         waiting.abandon()
 
 

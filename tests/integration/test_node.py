@@ -270,7 +270,7 @@ async def test_a_queue_is_not_taken_for_an_earlier_one_that_is_deleted_again(tmp
         again = await broker.admin.create("queue", "jobs", {}).wait()
         with pytest.raises(NotFound):
             await broker.admin.delete("jobs", first_id).wait()
-        assert (await broker.admin.describe("jobs", known=True).wait()).id == again.id
+        assert (await broker.admin.describe("jobs", local=True).wait()).id == again.id
 
 
 async def test_the_same_create_again_is_no_error_and_another_one_is(tmp_path: Path) -> None:

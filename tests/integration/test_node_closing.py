@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from node.partition.publish import Publish
-from node.routing.rpc_client import passes
+from node.routing.rpc_client import is_transient
 from plait.wire.batch import read_header
 from plait.wire.errors import Unavailable
 from tests.integration.clusters import patiently, running_cluster
@@ -51,5 +51,5 @@ async def test_what_a_node_has_not_begun_when_it_ends_is_for_the_next_leader(tmp
         await leader.close()
         with pytest.raises(Unavailable, match="use another node") as caught:
             await message.promise.wait()
-        assert passes(caught.value)
+        assert is_transient(caught.value)
         await cluster.kill(leader.node_id)

@@ -81,7 +81,7 @@ async def test_a_consumer_of_many_partitions_is_told_once_that_it_is_over(tmp_pa
         partition_of(node, "jobs", 1).group.fence("for the test")
         assert len(ends) == 1
         with trio.fail_after(60):  # it has left the partitions that go on, too
-            while partition_of(node, "jobs", 0).consumers or partition_of(node, "jobs", 2).consumers:
+            while partition_of(node, "jobs", 0).dispatcher or partition_of(node, "jobs", 2).dispatcher:
                 await trio.lowlevel.checkpoint()
         await broker.admin.delete("jobs").wait()
         assert len(ends) == 1
@@ -95,7 +95,7 @@ async def test_a_consumer_that_cannot_have_every_partition_has_none(tmp_path: Pa
         with pytest.raises(PlaitError):
             await consume(broker, "jobs")
         with trio.fail_after(60):
-            while partition_of(node, "jobs", 0).consumers:
+            while partition_of(node, "jobs", 0).dispatcher:
                 await trio.lowlevel.checkpoint()
 
 
@@ -173,11 +173,11 @@ async def test_what_a_queue_has_delivered_keeps_no_memory(tmp_path: Path) -> Non
         inbox, attachment = await consume(broker, "jobs")
         await broker.publisher.publish("jobs", 0, batch_of(b"a" * 10_000), "c").wait()
         await inbox.wait_for(1)
-        consumers = partition_of(node, "jobs").consumers
-        assert consumers._source._open
+        consumers = partition_of(node, "jobs").dispatcher
+        assert consumers._source._decoded
         await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
         with trio.fail_after(60):
-            while consumers._source._open:
+            while consumers._source._decoded:
                 await trio.lowlevel.checkpoint()
 
 
@@ -270,7 +270,9 @@ async def test_no_clock_makes_a_newcomer_the_single_active_consumer(
         broker = node.broker
         await broker.admin.create("queue", "jobs", {"single_active_consumer": True, "partitions": 3}).wait()
         first, _ = await consume(broker, "jobs")
-        monkeypatch.setattr(broker.consumers._attendance, "clock", Behind(broker.consumers._attendance.clock))
+        monkeypatch.setattr(
+            broker.consumers._consumer_router, "clock", Behind(broker.consumers._consumer_router.clock)
+        )
         newcomer, _ = await consume(broker, "jobs")
         for number in range(3):
             await broker.publisher.publish("jobs", number, batch_of(b"%d" % number), "c").wait()
@@ -314,11 +316,11 @@ async def test_word_of_a_subscription_that_comes_when_it_is_deleted_changes_noth
         await node.broker.subscriptions.unsubscribe("events", "billing", True).wait()
         partition = partition_of(node, "events")
         with trio.fail_after(60):
-            while partition.state.subscribed:  # noqa: ASYNC110 - nothing would set an event
+            while partition.state.topic_subscriptions:  # noqa: ASYNC110 - nothing would set an event
                 await trio.sleep(0.01)
             with pytest.raises(NotFound):
-                await partition.subscribing.subscribe(found).wait()
-        assert not partition.state.subscribed
+                await partition.subscription_sync.subscribe(found).wait()
+        assert not partition.state.topic_subscriptions
 
 
 async def test_who_has_lost_its_connection_makes_its_queue_again_before_that_is_noticed(tmp_path: Path) -> None:

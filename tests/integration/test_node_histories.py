@@ -136,8 +136,8 @@ async def test_a_queue_keeps_its_word_through_crashes(tmp_path: Path, seed: int)
         for partition in node.replicas.all_partitions():
             assert partition.admission.permits_held == partition.admission.waiting == 0
             assert partition.summary()["proposed"] == 0
-            assert all(shared.window.promised.count == 0 for shared in partition.state.shared.values())
-        assert (node.pressure.in_flight_bytes, node.pressure.room.size_bytes) == (0, 0)
+            assert all(shared.window.reserved.count == 0 for shared in partition.state.shared.values())
+        assert (node.pressure.in_flight_bytes, node.pressure.wait_budget.size_bytes) == (0, 0)
     assert not left & history.done, "what is acknowledged never comes again"
     assert set(history.stored) - history.doubtful <= left, "what was answered is there"
 
@@ -145,7 +145,7 @@ async def test_a_queue_keeps_its_word_through_crashes(tmp_path: Path, seed: int)
 def is_busy(partition: Partition) -> bool:
     """Something is under way, or a queue that somebody consumes has records."""
     admission = partition.admission
-    backlog = partition.state.backlog_records() if partition.consumers else 0
+    backlog = partition.state.backlog_records() if partition.dispatcher else 0
     return bool(backlog or admission.waiting or admission.permits_held or partition.state.outbox)
 
 
@@ -182,4 +182,4 @@ async def test_nothing_is_held_after_a_history_of_full_queues(tmp_path: Path, se
         for promise in promises:
             if promise.done and promise.error is not None:
                 assert isinstance(promise.error, PlaitError)
-        assert (node.pressure.in_flight_bytes, node.pressure.room.size_bytes) == (0, 0)
+        assert (node.pressure.in_flight_bytes, node.pressure.wait_budget.size_bytes) == (0, 0)

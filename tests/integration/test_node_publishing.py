@@ -11,8 +11,8 @@ import trio
 from node.partition import publish as publishing
 from node.partition.actor import Partition
 from node.partition.publish import Publish
-from node.records.decompress import OPEN_HERE_BYTES
-from node.records.delivery_options import Wish
+from node.records.decompress import INLINE_BYTES_MAX
+from node.records.delivery_options import OptionRun
 from plait.wire import Buffer, records
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.compression import decompress
@@ -69,7 +69,7 @@ async def test_what_becomes_large_is_opened_by_threads_and_stays_in_its_place(
 
     def noted(codec: str, data: Buffer, max_bytes: int) -> bytes:
         found = decompress(codec, data, max_bytes)
-        if len(found) > OPEN_HERE_BYTES:
+        if len(found) > INLINE_BYTES_MAX:
             opened.setdefault("thread" if current_thread() is not main_thread() else "loop", set()).add(codec)
         return found
 
@@ -78,7 +78,7 @@ async def test_what_becomes_large_is_opened_by_threads_and_stays_in_its_place(
         broker = node.broker
         await broker.admin.create(kind, "jobs", {"cleanup": "compact"} if kind == "topic" else {}).wait()
         large = BatchBuilder(compression="gzip")
-        large.append(b"x" * 4 * OPEN_HERE_BYTES, key=b"k", timestamp_ms=1)
+        large.append(b"x" * 4 * INLINE_BYTES_MAX, key=b"k", timestamp_ms=1)
         small = BatchBuilder()
         small.append(b"y", key=b"k", timestamp_ms=1)
         batches = [(large, "c"), (small, "c"), (small, "other"), (large, "c"), (small, "c")]
@@ -98,9 +98,9 @@ async def test_what_was_looked_at_for_so_long_that_another_term_began_is_sent_ag
         for meanwhile in (1, 0):
             batch = batch_of(b"x")
             publish = Publish(batch, read_header(batch), "c")
-            looked: Promise[list[Wish]] = Promise()
+            looked: Promise[list[OptionRun]] = Promise()
             looked.resolve([])
-            node.replicas._looked_at(group, term - meanwhile, publish, looked)
+            node.replicas._on_validated(group, term - meanwhile, publish, looked)
             if meanwhile:
                 assert isinstance(publish.promise.error, NotLeader)
             else:
@@ -237,7 +237,7 @@ async def test_dead_letters_wait_for_their_queue(tmp_path: Path) -> None:
 async def test_a_queue_whose_dead_letters_nobody_takes_is_full_in_the_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(publishing, "LETTERS_RECORDS_MIN", 3)
+    monkeypatch.setattr(publishing, "OUTBOX_RECORDS_MIN", 3)
     async with running_node(tmp_path) as node:
         broker = node.broker
         settings = {"max_backlog_records": 1, "overflow": "dead-letter", "dead_letter": "later"}
@@ -264,7 +264,7 @@ async def test_publishes_under_way_are_answered_when_their_queue_is_deleted(tmp_
             await deleted.wait()
             with pytest.raises(PlaitError):
                 await waiting.wait()
-        assert (node.pressure.room.size_bytes, node.pressure.in_flight_bytes) == (0, 0)
+        assert (node.pressure.wait_budget.size_bytes, node.pressure.in_flight_bytes) == (0, 0)
 
 
 async def test_a_topic_that_is_created_and_deleted_at_once_answers_both(tmp_path: Path) -> None:

@@ -187,7 +187,7 @@ async def test_who_fills_a_queue_can_empty_it_on_the_same_connection(tmp_path: P
         values = [b"%d " % number + bytes(PUBLISH_IN_FLIGHT_BYTES // 32) for number in range(50)]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(flood, jobs, values)
-            await until(lambda: leader.pressure.room.size_bytes > PUBLISH_IN_FLIGHT_BYTES // 8)
+            await until(lambda: leader.pressure.wait_budget.size_bytes > PUBLISH_IN_FLIGHT_BYTES // 8)
             taken = await take(jobs, len(values))
         assert sorted(taken) == sorted(values)
 

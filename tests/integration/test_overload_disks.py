@@ -55,7 +55,7 @@ async def test_a_leader_whose_disk_is_full_gives_leadership_away_and_no_publish_
         machines[full.node_id].free_bytes = LOW
         await until(lambda: full.pressure.storage == "low")
         await stored(via, "jobs", *(b"%d" % number for number in range(5, 40)))
-        await until(lambda: full.groups.standings.leads == 0)
+        await until(lambda: full.groups.leadership_log.leads == 0)
         await stored(via, "other", b"x")
         inbox, _ = await consume(via, "jobs")
         await arrived(inbox, 40)
@@ -70,7 +70,7 @@ async def test_a_follower_whose_disk_is_full_stops_nobody(tmp_path: Path, throug
         via = leader if through_leader else away_from(cluster, leader)
         full = away_from(cluster, leader, via)
         machines[full.node_id].free_bytes = CRITICAL
-        await until(lambda: leader.pressure.scarce == {full.node_id: "critical"})
+        await until(lambda: leader.pressure.peer_disk_pressure == {full.node_id: "critical"})
         await stored(via.broker, "jobs", *(b"%d" % number for number in range(20)))
         await stored(full.broker, "jobs", b"through the full one")
         assert cluster.replica(leader.node_id, "jobs").failure is None
@@ -126,7 +126,7 @@ async def test_full_disks_on_a_majority_refuse_publishes_until_there_is_space_an
         plenty = cluster.node(3)
         for node_id in (1, 2):
             machines[node_id].free_bytes = free_bytes
-        await until(lambda: plenty.pressure.scarce.keys() == {1, 2})
+        await until(lambda: plenty.pressure.peer_disk_pressure.keys() == {1, 2})
         await until(lambda: plenty.replicas.leads(plenty.metadata.catalogue.topic("jobs").groups[0]))
         for via in cluster.nodes:
             with pytest.raises(StorageFull) as refused:
@@ -199,10 +199,10 @@ async def test_real_disks_run_full_and_have_space_again(disks: Path) -> None:
         filler = fill(disks / f"node-{full.node_id}", 0)
         await stored(via, "jobs", *values[20:100])
         await stored(full.broker, "jobs", *values[100:200])
-        await until(lambda: full.groups.standings.leads == 0)
+        await until(lambda: full.groups.leadership_log.leads == 0)
         next_one = await cluster.leader("jobs")
         second = fill(disks / f"node-{away_from(cluster, full, next_one).node_id}", 8 * MEBIBYTE)
-        await until(lambda: len(next_one.pressure.scarce) == 2)
+        await until(lambda: len(next_one.pressure.peer_disk_pressure) == 2)
         for node in cluster.nodes:
             with pytest.raises(StorageFull):
                 await node.broker.publisher.publish("jobs", 0, batch_of(b"no"), "c").wait()

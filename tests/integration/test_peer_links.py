@@ -10,8 +10,8 @@ from typing import Any
 import trio
 
 from replication.machine.interface import Entry
-from replication.peers.channels import Answer
-from replication.peers.incarnations import Life
+from replication.peers.channels import Response
+from replication.peers.incarnations import Incarnation
 from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
 from replication.peers.settings import PeerSettings
@@ -58,8 +58,8 @@ def append(index: int, payload: bytes) -> Append:
     return Append(1, 2, 5, index - 1, 5, [Entry(index, 5, 1, index, 1, payload)], 0, index)
 
 
-def reverse(node: int, head: list[Any], payload: memoryview) -> Promise[Answer]:
-    promise: Promise[Answer] = Promise()
+def reverse(node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
+    promise: Promise[Response] = Promise()
     promise.resolve(([*head, node], [bytes(payload)[::-1]]))
     return promise
 
@@ -74,7 +74,7 @@ async def test_two_nodes_carry_messages_and_questions_of_any_size(tmp_path: Path
         await until(lambda: linked(a, 2) and linked(b, 1))
         sent = [append(index, bytes([index % 256]) * (index * 37 % 5_000)) for index in range(1, 2_000)]
         sent.append(append(2_000, bytes(20 << 20)))
-        question = a.ask(2, "reverse", ["q"], [b"end", bytes(8 << 20)], 20_000)
+        question = a.call(2, "reverse", ["q"], [b"end", bytes(8 << 20)], 20_000)
         for message in sent:
             a.send(7, 2, message)
         await until(lambda: len(member.received) == len(sent))
@@ -97,7 +97,7 @@ async def test_a_node_that_ends_is_seen_at_once_and_comes_back(tmp_path: Path) -
             b.connect_to(1, "127.0.0.1", a_port)
             await until(lambda: linked(a, 2) and linked(b, 1) and len(member.told) > 2)
             assert member.told == [("up", 2), ("down", 2), ("up", 2)]
-            assert a.lives == {2: Life(2)}
+            assert a.incarnations == {2: Incarnation(2)}
 
 
 async def test_strangers_at_the_door_are_turned_away_and_harm_nobody(tmp_path: Path) -> None:
@@ -111,11 +111,11 @@ async def test_strangers_at_the_door_are_turned_away_and_harm_nobody(tmp_path: P
                 answer += piece
         assert b"the connection ends" in answer
         await noisy.aclose()
-        await until(lambda: len(a._knocking) == 0)
+        await until(lambda: len(a._handshakes) == 0)
         crowd = [await trio.open_tcp_stream("127.0.0.1", a_port) for _ in range(40)]
         a.connect_to(2, "127.0.0.1", b_port)
         b.connect_to(1, "127.0.0.1", a_port)
         await until(lambda: linked(a, 2) and linked(b, 1))
-        await until(lambda: len(a._knocking) == 0)
+        await until(lambda: len(a._handshakes) == 0)
         assert a.counters.handshakes_late == len(crowd)
         assert linked(a, 2)

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from cluster.admission.fair_queue import WAITING_PUBLISHES_PER_PRODUCER_MAX
-from cluster.admission.wait_budget import LONG_WAITS_DIVISOR, THROUGH_PUBLISHES_MAX
+from cluster.admission.wait_budget import LONG_WAITS_DIVISOR, PEER_WAITING_PUBLISHES_MAX
 from node.partition.publish import Published
-from node.state.forward_dedup import ORIGIN_WINDOW
+from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.errors import Closed, Overloaded
 from replication.peers.settings import PeerSettings
 from replication.runtime.actor import Promise
@@ -91,13 +91,13 @@ async def test_full_partitions_leave_room_on_the_link_for_the_leaders_others(tmp
                 batch = batch_of(b"%d" % turn)
                 waiting.append(via.publisher.publish("full", number, batch, f"client {number}.{client}"))
             await trio.lowlevel.checkpoint()
-        assert len(waiting) > PeerSettings().asks_max
+        assert len(waiting) > PeerSettings().requests_max
         for number in range(20):
             stored = await via.publisher.publish("other", 0, batch_of(b"%d" % number), "c").wait()
             assert stored.base_offset == number
         await until(lambda: any(reason_of(each) == "link_queue" for each in waiting))
-        share = leader.pressure.room.nodes[via.node_id]
-        assert share.publishes <= THROUGH_PUBLISHES_MAX // LONG_WAITS_DIVISOR
+        share = leader.pressure.wait_budget.nodes[via.node_id]
+        assert share.publishes <= PEER_WAITING_PUBLISHES_MAX // LONG_WAITS_DIVISOR
 
 
 async def test_a_publish_that_finds_no_place_in_its_lane_is_refused_when_its_time_is_over(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ async def test_a_publish_that_finds_no_place_in_its_lane_is_refused_when_its_tim
         await via.publisher.publish("jobs", 0, batch_of(b"first"), "c").wait()
         waiting = [
             via.publisher.publish("jobs", 0, batch_of(b"x"), f"client {number % 10}")
-            for number in range(ORIGIN_WINDOW)
+            for number in range(FORWARD_WINDOW)
         ]
         late = via.publisher.publish("jobs", 0, batch_of(b"late"), "client 9", 100)
         with pytest.raises(Overloaded) as refused:
@@ -133,6 +133,6 @@ async def test_a_node_remembers_nothing_of_deleted_queues_publishes(tmp_path: Pa
             for node in cluster.nodes:
                 for number in range(3):
                     await node.broker.publisher.publish("jobs", number, batch_of(b"%d" % turn), "c").wait()
-            assert any(node.door.streams for node in cluster.nodes)
+            assert any(node.rpc_server.streams for node in cluster.nodes)
             await cluster.node(1).broker.admin.delete("jobs").wait()
-            await until(lambda: all(node.door.streams == 0 for node in cluster.nodes))
+            await until(lambda: all(node.rpc_server.streams == 0 for node in cluster.nodes))

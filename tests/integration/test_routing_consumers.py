@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from cluster.model.commands import ChangeNode, Declare
+from cluster.model.commands import ChangeNode, SetLiveness
 from node.broker.consumer import Attachment
 from node.node import Node
 from plait.wire.errors import NotFound
@@ -117,12 +117,12 @@ def declared_dead(node: Node, dead: int) -> Promise[Any]:
     """It has been silent for too long."""
     found = node.metadata.catalogue.node(dead)
     assert found is not None
-    return node.metadata.ask(Declare(dead, found.incarnation, True, 0))
+    return node.metadata.submit_nowait(SetLiveness(dead, found.incarnation, True, 0))
 
 
 def told_to_leave(node: Node, dead: int) -> Promise[Any]:
     """It is removed as soon as others have what it had."""
-    return node.metadata.ask(ChangeNode(dead, "leaving", 0))
+    return node.metadata.submit_nowait(ChangeNode(dead, "leaving", 0))
 
 
 @pytest.mark.parametrize("given_up", [declared_dead, told_to_leave], ids=["declared dead", "removed"])
@@ -139,7 +139,7 @@ async def test_what_consumers_of_a_dead_node_hold_comes_back_when_it_is_given_up
         await cluster.kill(dead)
         leader = await cluster.leader("jobs")
         partition = cluster.replica(leader.node_id, "jobs")
-        await until(lambda: not partition.consumers.ids())
+        await until(lambda: not partition.dispatcher.ids())
         assert partition.state.shared[""].window.leased_count == 1, "its node may come back"
         await patiently(lambda: given_up(cluster.node(leader.node_id), dead))
         again, _ = await consume(leader.broker, "jobs")

@@ -251,7 +251,7 @@ async def test_a_slow_consumer_gives_up_its_partition_after_a_while(plait_broker
             assert (await anext(first)).value == b"a"
             assert first._membership is not None
             first._membership.partitions = frozenset()  # as if it had been meant for somebody else
-            first._membership._news.set()
+            first._membership._changed.set()
             with anyio.fail_after(WAIT_S):
                 await revoked.wait()
             assert [(await anext(first)).value for _ in range(2)] == [b"a", b"b"]
@@ -267,7 +267,7 @@ async def test_members_come_back_after_a_session_that_was_lost(plait_broker: Pla
             assert (await anext(subscription)).value == b"a"
             assert subscription._membership is not None
             subscription._membership.deadline_s = 0  # its session is over, as far as it knows
-            subscription._membership.look()
+            subscription._membership.check_expiry()
             assert subscription.assigned == []
             with pytest.raises(plait.StaleGeneration):
                 await subscription.commit()

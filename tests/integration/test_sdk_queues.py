@@ -204,7 +204,7 @@ async def publish_everywhere(queue: plait.Queue, partitions: int) -> None:
 async def test_who_knew_a_queue_before_it_got_more_partitions_learns_of_them(
     plait_broker: PlaitBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(accumulator, "PARTITIONS_LOOK_S", 0)
+    monkeypatch.setattr(accumulator, "PARTITIONS_REFRESH_S", 0)
     async with plait_broker.connect() as client, plait_broker.connect() as other:
         queue = await client.queue("orders")
         async with queue.consume() as hangs, queue.consume(prefetch=0) as rescuer:

@@ -10,15 +10,15 @@ import pytest
 import trio
 
 from node.broker import Broker
-from node.groups.preferred_leader import Leading
-from node.groups.registry import Groups
+from node.groups.preferred_leader import LeaderBalancer
+from node.groups.registry import GroupRegistry
 from node.partition.actor import Partition
-from node.partition.queue_lifecycle import CUT_OFF_MS
+from node.partition.queue_lifecycle import RECONNECT_GRACE_MS
 from node.records.entries import Command
-from node.rpc.partition import ApplyAgain
+from node.rpc.partition import IdempotentCommandRpc
 from node.state.machine import PartitionState
 from plait.wire.errors import NotLeader
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from replication.runtime.actor import Promise
 from tests.integration.clusters import until
 from tests.integration.nodes import batch_of
@@ -44,7 +44,7 @@ async def led_from_behind(
         patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
         await change(world.nodes[leader].broker).wait()
         await trio.sleep(0.1)  # the partition follows
-        patch.setattr(Leading, "_preferred", lambda *_: 0)  # leaders stay where they are
+        patch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)  # leaders stay where they are
         successor = replica(world, behind, name)
         await replica(world, leader, name).group.transfer(successor.group.replica).wait()
         await until(lambda: successor.group.ready)
@@ -100,8 +100,8 @@ async def _keep_longer(world: World) -> None:
             assert not successor.group.ready, "it does not keep the partition waiting"
         await client.topic("another")  # the catalogue goes on
         assert [message.value async for message in topic.read(to_end=True)] == [b"one"]
-        restored = finished(PartitionState.restored(successor.state.snapshot()))
-        assert restored.heeded_version == successor.state.heeded_version > 0
+        restored = run_steps(PartitionState.restored(successor.state.snapshot()))
+        assert restored.barrier_version == successor.state.barrier_version > 0
 
 
 def test_a_topic_that_is_to_keep_more_loses_nothing() -> None:
@@ -110,15 +110,17 @@ def test_a_topic_that_is_to_keep_more_loses_nothing() -> None:
 
 async def _change_while_opening(world: World) -> None:
     gates = [trio.Event(), trio.Event(), trio.Event()]
-    open_group = Groups.open
+    open_group = GroupRegistry.open
 
-    async def slowly(groups: Groups, group: int, number: int, machine: Partition, *more: Any, eager: bool) -> None:
+    async def slowly(
+        groups: GroupRegistry, group: int, number: int, machine: Partition, *more: Any, eager: bool
+    ) -> None:
         await gates[machine.number].wait()
         await open_group(groups, group, number, machine, *more, eager=eager)
 
     broker = world.nodes[1].broker
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Groups, "open", slowly)
+        patch.setattr(GroupRegistry, "open", slowly)
         broker.admin.create("topic", "events", {"partitions": 3, "retention_ms": 2_000})
         await trio.sleep(WHILE_S)
         await world.nodes[1].metadata.change("events", {"retention_ms": 3_600_000}, broker.limits.max_record_bytes)
@@ -143,14 +145,14 @@ async def _grow_unheard(world: World) -> None:
         node = world.nodes[leader]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(world.nodes[behind].metadata.replica.group, "_catching_up", True)
-            patch.setattr(Leading, "_preferred", lambda *_: 0)
+            patch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)
             await (
                 replica(world, leader, "jobs").group.transfer(replica(world, behind, "jobs").group.replica).wait()
             )
             grown = await node.metadata.resize("jobs", 2, 0)
             await node.broker.publisher.publish("jobs", 1, batch_of(b"one"), "client").wait()
-            await node.routes.ask(grown.groups[1], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
-            await trio.sleep(CUT_OFF_MS / 1_000 + WHILE_S)
+            await node.rpc.call(grown.groups[1], IdempotentCommandRpc([Command.DEAD_LETTER, "", 1, 1])).wait()
+            await trio.sleep(RECONNECT_GRACE_MS / 1_000 + WHILE_S)
             assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"
         dead = await client.queue("dead")
         await until(lambda: node.metadata.catalogue.topic("jobs") is None)
@@ -170,7 +172,7 @@ async def _unsubscribe(world: World) -> None:
             world, "events", lambda broker: broker.subscriptions.unsubscribe("events", "audit", True)
         ) as successor:
             await trio.sleep(WHILE_S)
-            assert not successor.state.subscribed
+            assert not successor.state.topic_subscriptions
 
 
 def test_a_subscription_that_was_deleted_does_not_come_back() -> None:
@@ -187,14 +189,16 @@ async def _end_unheard(world: World) -> None:
         ).wait()
         await trio.sleep(WHILE_S)
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(Leading, "_preferred", lambda *_: 0)
+            patch.setattr(LeaderBalancer, "_preferred", lambda *_: 0)
             leader = replica(world, world.leader("jobs"), "jobs")
             if world.leader("jobs") == behind.node_id:
                 await leader.group.transfer(replica(world, node.node_id, "jobs").group.replica).wait()
             patch.setattr(behind.metadata.replica.group, "_catching_up", True)
             await node.broker.admin.change("jobs", {"dead_letter": "dead"}).wait()
             await node.broker.publisher.publish("jobs", 0, batch_of(b"one"), "client").wait()
-            await node.routes.ask(leader.topic.groups[0], ApplyAgain([Command.DEAD_LETTER, "", 1, 1])).wait()
+            await node.rpc.call(
+                leader.topic.groups[0], IdempotentCommandRpc([Command.DEAD_LETTER, "", 1, 1])
+            ).wait()
             behind.broker.exclusives.end("owner")
             await trio.sleep(WHILE_S)
             assert node.metadata.catalogue.topic("jobs") is not None, "its dead letter has nowhere to go yet"

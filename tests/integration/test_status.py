@@ -45,7 +45,7 @@ async def test_any_node_tells_of_all_and_of_those_that_it_does_not_hear(tmp_path
         leader = await cluster.leader()
         await patiently(lambda: leader.broker.admin.create("queue", "orders", {"partitions": 3}))
         await until(
-            lambda: sum(node.groups.standings.leads for node in cluster.nodes) == len(leader.groups.opened)
+            lambda: sum(node.groups.leadership_log.leads for node in cluster.nodes) == len(leader.groups.opened)
         )
         for asked in cluster.nodes:
             found = await patiently(asked.broker.cluster.status)

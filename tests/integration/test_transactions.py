@@ -272,7 +272,7 @@ async def test_whoever_subscribes_waits_for_the_transaction_that_has_the_positio
         async with orders.subscribe("billing", auto_commit_s=None) as subscription:
             assert (await anext(subscription)).value == b"one"
             await transaction.commit_position(subscription)
-            await transaction._bring()  # the broker holds the position, and nothing is decided
+            await transaction._prepare()  # the broker holds the position, and nothing is decided
         with anyio.move_on_after(0.3):
             pytest.fail(f"{await next_order()!r} was read, which may be done already")
         await transaction.commit()

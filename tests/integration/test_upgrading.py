@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from cluster.model import commands
-from cluster.model.features import AGREED_FEATURE, FEATURES
+from cluster.model.features import ACTIVATION_FEATURE, FEATURES
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
 from replication.runtime.actor import Promise
 from tests.integration.clusters import LOOK_S, NODES, WAIT_S, Member, patiently, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 
-OLD = AGREED_FEATURE - 1
+OLD = ACTIVATION_FEATURE - 1
 
 
 async def refused(ask: Callable[[], Promise[Any]]) -> None:
@@ -80,7 +80,7 @@ async def test_a_node_that_meets_what_only_a_newer_version_knows_says_so(
     async with running_node(tmp_path):
         pass
     monkeypatch.setattr("node.node.FEATURES", OLD)
-    monkeypatch.delitem(commands._KINDS, commands._NUMBERS[commands.UseFeatures])
+    monkeypatch.delitem(commands._KINDS, commands._NUMBERS[commands.ActivateFeatures])
     with pytest.RaisesGroup(pytest.RaisesExc(StorageDamaged, match="newer version of Plait .* start this node")):
         async with running_node(tmp_path):
             pass

@@ -58,14 +58,14 @@ def condensed(entry: Entry, live: Sequence[Range]) -> Entry:
     payload = b"".join((_CONDENSED, fingerprint(entry.payload), *map(_MARK.pack, kept)))
     if len(payload) >= len(entry.payload):
         return entry
-    return Entry(entry.index, entry.term, entry.kind, entry.mark, entry.span, payload)
+    return Entry(entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count, payload)
 
 
 def marks_left(entry: Entry) -> Sequence[int]:
     """The marks of an entry that can still be read."""
     data = bytes(entry.payload)
     if not data.startswith(_CONDENSED):
-        return range(entry.mark, entry.mark + entry.span)
+        return range(entry.base_offset, entry.base_offset + entry.record_count)
     return [mark for (mark,) in _MARK.iter_unpack(data[len(_CONDENSED) + 16 :])]
 
 
@@ -84,14 +84,16 @@ class Machine:
         self.index, self.term = entry.index, entry.term
         payload = bytes(entry.payload)
         self.chain = hashlib.blake2b(
-            self.chain + repr((entry.index, entry.term, entry.kind, entry.mark, entry.span)).encode() + payload,
+            self.chain
+            + repr((entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count)).encode()
+            + payload,
             digest_size=16,
         ).digest()
         if entry.kind == KIND_SETTLE:
             for first, last in _RANGE.iter_unpack(payload):
                 for mark in range(first, last + 1):
                     self.live.pop(mark, None)
-        for mark in range(entry.mark, entry.mark + entry.span):
+        for mark in range(entry.base_offset, entry.base_offset + entry.record_count):
             self.live[mark] = None
 
     def live_ranges(self) -> list[Range]:

@@ -56,19 +56,19 @@ class _Pipe:
         "_last",
         "_reader",
         "broken",
+        "chunk_end",
+        "count_overlapping",
         "internet",
         "link",
-        "pieces",
         "reader_gone",
         "size",
-        "stretch",
     )
 
     def __init__(self, internet: Internet, source: str, target: str, stretch: Stretch | None) -> None:
         self.internet = internet
         self.link = (source, target)
-        self.stretch = stretch
-        self.pieces: deque[tuple[float, bytes]] = deque()
+        self.chunk_end = stretch
+        self.count_overlapping: deque[tuple[float, bytes]] = deque()
         """(time of arrival, bytes), in order of arrival; b"" is the end."""
         self.size = 0
         self.broken = False
@@ -79,22 +79,22 @@ class _Pipe:
 
     def put(self, data: bytes) -> None:
         """Send something, which arrives or does not."""
-        if self.stretch is None or not data:
+        if self.chunk_end is None or not data:
             self._send(0.0, False, data)
         else:
-            for delay_s, overtaken, piece in self.stretch.judge(data):
+            for delay_s, overtaken, piece in self.chunk_end.judge(data):
                 self._send(delay_s, overtaken, piece)
 
     def _send(self, delay_s: float, overtaken: bool, data: bytes) -> None:
         arrival = trio.current_time() + delay_s + self.internet.random.uniform(*self.internet.delay_s)
         if overtaken and arrival > self._last:
-            insort(self.pieces, (arrival, data), key=_arrival)
+            insort(self.count_overlapping, (arrival, data), key=_arrival)
         else:
             self._last = arrival = max(self._last, arrival)
-            if self.pieces and self.pieces[-1][0] > arrival:
-                insort(self.pieces, (arrival, data), key=_arrival)
+            if self.count_overlapping and self.count_overlapping[-1][0] > arrival:
+                insort(self.count_overlapping, (arrival, data), key=_arrival)
             else:
-                self.pieces.append((arrival, data))
+                self.count_overlapping.append((arrival, data))
         self.size += len(data)
         if self._reader is not None and not self.internet.is_cut(*self.link):
             self._wake_at(arrival)
@@ -144,26 +144,31 @@ class _Pipe:
 
     def take(self, size_bytes: int) -> bytes:
         """Some of the first piece, or all that has arrived. The end stays where it is."""
-        arrival, data = self.pieces[0]
+        arrival, data = self.count_overlapping[0]
         if not data:
             return b""
         internet = self.internet
         if internet.whole_share and internet.random.random() < internet.whole_share:
             return self._take_all(size_bytes)
         taken = data[: internet.random.randrange(1, min(size_bytes, len(data)) + 1)]
-        self.pieces.popleft()
+        self.count_overlapping.popleft()
         if len(taken) < len(data):
-            self.pieces.appendleft((arrival, data[len(taken) :]))
+            self.count_overlapping.appendleft((arrival, data[len(taken) :]))
         self._taken(len(taken))
         return taken
 
     def _take_all(self, size_bytes: int) -> bytes:
         now = trio.current_time()
         taken: list[bytes] = []
-        while size_bytes and self.pieces and self.pieces[0][0] <= now and self.pieces[0][1]:
-            arrival, data = self.pieces.popleft()
+        while (
+            size_bytes
+            and self.count_overlapping
+            and self.count_overlapping[0][0] <= now
+            and self.count_overlapping[0][1]
+        ):
+            arrival, data = self.count_overlapping.popleft()
             if len(data) > size_bytes:
-                self.pieces.appendleft((arrival, data[size_bytes:]))
+                self.count_overlapping.appendleft((arrival, data[size_bytes:]))
                 data = data[:size_bytes]
             size_bytes -= len(data)
             taken.append(data)
@@ -177,9 +182,9 @@ class _Pipe:
 
     def wait_s(self) -> float:
         """Seconds until a reader has something; infinite while the link is cut or nothing was sent."""
-        if not self.pieces or self.internet.is_cut(*self.link):
+        if not self.count_overlapping or self.internet.is_cut(*self.link):
             return float("inf")
-        return max(self.pieces[0][0] - trio.current_time(), 0.0)
+        return max(self.count_overlapping[0][0] - trio.current_time(), 0.0)
 
 
 def _arrival(piece: tuple[float, bytes]) -> float:
@@ -377,7 +382,7 @@ class Internet:
             self.reset(host)
             return
         for pipe in self._of(host):
-            pipe.pieces.clear()
+            pipe.count_overlapping.clear()
             pipe.link = ("nowhere", "nowhere")
         self._cut["nowhere", "nowhere"] = None
 

@@ -18,7 +18,7 @@ def leaders_log(state: LogState, agreed: int, random: Random) -> tuple[Entry, ..
     last = entries[-1] if entries else Entry(0, 0, KIND_BATCH, 0, 0, b"")
     term = max(state.hard_state[0], state.entries[-1].term if state.entries else 0) + 1
     largest = random.choice(PAYLOAD_BYTES)
-    index, mark = last.index + 1, last.mark + last.span
+    index, mark = last.index + 1, last.base_offset + last.record_count
     for _ in range(random.randrange(1, 40)):
         if random.random() < 0.2:
             first = random.randrange(mark + 1)
@@ -51,7 +51,7 @@ async def bring(
     live = [
         entry
         for entry in entries[: leader.index]
-        if any(mark in leader.live for mark in range(entry.mark, entry.mark + entry.span))
+        if any(mark in leader.live for mark in range(entry.base_offset, entry.base_offset + entry.record_count))
     ]
     if random.random() < 0.3:  # the leader's own files were written anew
         live = [condensed(entry, leader.live_ranges()) for entry in live]
@@ -71,7 +71,7 @@ async def bring(
     assert checkpoint is not None, "a leader has applied something"
     known = checkpoint.live if random.random() < 0.5 else None
     begins()
-    await install.commit(checkpoint.state, known, entries[-1].mark + entries[-1].span, effective)
+    await install.commit(checkpoint.state, known, entries[-1].base_offset + entries[-1].record_count, effective)
     return True
 
 

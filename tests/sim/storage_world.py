@@ -72,9 +72,9 @@ TURN_S = 0.002
 _TURNS = SimpleNamespace(checkpoint=partial(trio.sleep, TURN_S))
 
 SMALL: dict[tuple[ModuleType, str], Any] = {
-    (flush, "PIECE_ENTRIES"): 5,
+    (flush, "CHUNK_ENTRIES"): 5,
     (snapshot_install, "STAGE_FILE_BYTES"): 9_000,
-    (snapshot_install, "STAGE_PIECE_BYTES"): 2_500,
+    (snapshot_install, "STAGE_CHUNK_BYTES"): 2_500,
     (segment_cleaner, "SCRUB_PAUSE_MS"): 200,
     (segment_cleaner, "SMALL_FILES_MAX"): 3,
     (segment_cleaner, "SMALL_FILE_BYTES"): 6_000,
@@ -201,7 +201,7 @@ class Life:
     def _take(self, number: int, log: GroupLog, state: LogState) -> _Group:
         group = _Group(log, self.ledger.group(number), state.machine(), len(state.entries))
         self._groups[number] = group
-        log.condense = condensed
+        log.compact_entry = condensed
         log.attach(group)
         return group
 
@@ -360,7 +360,7 @@ async def _read_some(group: _Group, random: Random) -> None:
     wanted: int | None = None
     if live and random.random() < 0.6:
         wanted = random.choice(live)
-        entries = await group.log.read_marks(wanted, size_bytes)
+        entries = await group.log.read_from_offset(wanted, size_bytes)
     else:
         first = random.randrange(group.log.first_index, len(before.entries) + 2)
         entries = await group.log.read(first, size_bytes)
@@ -383,7 +383,7 @@ async def _read_some(group: _Group, random: Random) -> None:
 
 def _entries(step: Step, group: _Group, last: Entry | None, term: int, random: Random) -> tuple[Entry, ...]:
     index = last.index + 1 if last else 1
-    mark = last.mark + last.span if last else 0
+    mark = last.base_offset + last.record_count if last else 0
     if step.action == "vote":
         return ()
     if step.action in ("settle", "settle_all"):
@@ -486,7 +486,7 @@ async def _examine_damaged(log: GroupLog, states: list[LogState]) -> None:
     written = {_plain(entry) for state in states for entry in state.entries}
     for index in range(1, max(len(state.entries) for state in states) + 1):
         try:
-            entries = [*await log.read(index, 1), *await log.read_marks(index, 1)]
+            entries = [*await log.read(index, 1), *await log.read_from_offset(index, 1)]
         except StorageDamaged:
             continue
         for entry in entries:
@@ -529,11 +529,11 @@ def _is_prefix(machine: Machine, state: LogState) -> bool:
 
 
 def _plain(entry: Entry) -> tuple[int, int, int, int, int, bytes]:
-    return entry.index, entry.term, entry.kind, entry.mark, entry.span, fingerprint(entry.payload)
+    return entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count, fingerprint(entry.payload)
 
 
 def _is_whole(entry: Entry) -> bool:
-    return len(marks_left(entry)) == entry.span
+    return len(marks_left(entry)) == entry.record_count
 
 
 async def _read_indexes(log: GroupLog, state: LogState, first: int, random: Random) -> None:
@@ -552,13 +552,19 @@ async def _read_indexes(log: GroupLog, state: LogState, first: int, random: Rand
 
 async def _read_marks(log: GroupLog, state: LogState, live: list[int], random: Random) -> None:
     """All live marks."""
-    owner = {mark: entry for entry in state.entries for mark in range(entry.mark, entry.mark + entry.span)}
+    owner = {
+        mark: entry
+        for entry in state.entries
+        for mark in range(entry.base_offset, entry.base_offset + entry.record_count)
+    }
     by_index = {entry.index: entry for entry in state.entries}
     at = 0
     while at < len(live):
         size_bytes = random.choice((1, 500, 5_000, 1 << 20))
-        cached = log.cached_marks(live[at], size_bytes)
-        for entries in [await log.read_marks(live[at], size_bytes)] + ([cached] if cached is not None else []):
+        cached = log.cached_from_offset(live[at], size_bytes)
+        for entries in [await log.read_from_offset(live[at], size_bytes)] + (
+            [cached] if cached is not None else []
+        ):
             for entry in entries:
                 if entry.index not in by_index or _plain(entry) != _plain(by_index[entry.index]):
                     raise Violation(f"read_marks({live[at]}) gives {_plain(entry)[:5]}, which is not in the log")
@@ -567,7 +573,7 @@ async def _read_marks(log: GroupLog, state: LogState, live: list[int], random: R
             if owner[live[at]].index not in got:
                 first = _plain(entries[0])[:5] if entries else None
                 raise Violation(f"live mark {live[at]} (entry {owner[live[at]].index}) is missing; found {first}")
-            covered = [mark for mark in live[at:] if mark < entries[-1].mark + entries[-1].span]
+            covered = [mark for mark in live[at:] if mark < entries[-1].base_offset + entries[-1].record_count]
             missing = [mark for mark in covered if owner[mark].index not in got or mark not in left]
             if missing:
                 raise Violation(f"live marks {missing[:5]} are missing in what read_marks({live[at]}) gives")

@@ -9,8 +9,8 @@ import trio
 
 from plait.wire.errors import OutcomeUnknown, Overloaded, Unavailable
 from replication.machine.interface import Entry
-from replication.peers.channels import Answer
-from replication.peers.incarnations import Life
+from replication.peers.channels import Response
+from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import CONTROL
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Beat
@@ -133,10 +133,10 @@ def test_a_restart_in_the_same_or_a_later_life_is_down_and_up(life: int) -> None
         a, b = await world.start(1), await world.start(2, life=1)
         seen: list[tuple[int, int]] = []
 
-        async def keep(node: int, found: Life) -> None:
+        async def keep(node: int, found: Incarnation) -> None:
             seen.append((node, found.number))
 
-        a.peers.keep = keep
+        a.peers.save_incarnation = keep
         b.connect(1)  # only one side knows the other's address
         await until(lambda: linked(a, b))
         a.member(7)
@@ -333,7 +333,7 @@ def test_what_comes_late_on_a_connection_that_was_replaced_is_not_heard() -> Non
         a.peers.send(7, 2, append(2))
         await trio.sleep(5)
         assert receiver.received == [(1, append(2))]
-        b.peers.link(1).hear(heard, [], memoryview(b""))  # what had been read when its connection was replaced
+        b.peers.link(1).on_frame(heard, [], memoryview(b""))  # what had been read when its connection was replaced
         assert b.peers.counters.frames_ignored == 1
 
     play(story)
@@ -356,7 +356,7 @@ def test_a_forgotten_node_is_told_so() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         a.member(7)
-        a.peers.forget(2)
+        a.peers.remove_node(2)
         await told(a, 7, ("down", 2))
         await until(lambda: b.peers.refusals)
         assert "node 2 was removed from this cluster" in b.peers.refusals[1]
@@ -398,16 +398,16 @@ def test_groups_asleep_on_both_sides_stay_asleep_and_one_that_is_not_is_woken_al
         for group in range(200):
             for process in (a, b):
                 process.member(group)
-                process.peers.asleep(group, 3, 1, [2])
+                process.peers.on_quiesced(group, 3, 1, [2])
         await trio.sleep(5)
         assert not any(member.told for process in (a, b) for member in process.members.values())
-        a.peers.awake(70)  # the leader woke, and nobody was told
+        a.peers.on_woken(70)  # the leader woke, and nobody was told
         await until(lambda: b.members[70].told == [("wake", 0)])
         woken = {group for process in (a, b) for group, member in process.members.items() if member.told}
         assert woken == {group for group in range(200) if group % 64 == 70 % 64}
         for process in (a, b):
             for group in woken:
-                process.peers.asleep(group, 4, 1, [2])
+                process.peers.on_quiesced(group, 4, 1, [2])
         await trio.sleep(5)
         assert b.members[70].told == [("wake", 0)]
 
@@ -419,7 +419,7 @@ def test_a_leader_whose_follower_does_not_sleep_is_woken() -> None:
         a, b = await world.pair()
         member = a.member(7)
         b.member(7)
-        a.peers.asleep(7, 3, 1, [2])
+        a.peers.on_quiesced(7, 3, 1, [2])
         await until(lambda: member.told == [("wake", 0)])
         assert b.members[7].told == []
 
@@ -435,9 +435,9 @@ def test_groups_that_come_and_go_all_the_time_wake_nobody() -> None:
         for step in range(1_000):
             group = world.random.randrange(640)
             first, second = (b, a) if step % 2 else (a, b)
-            first.peers.asleep(group, step, 1, [2])
+            first.peers.on_quiesced(group, step, 1, [2])
             await trio.sleep(0.005)
-            second.peers.asleep(group, step, 1, [2])
+            second.peers.on_quiesced(group, step, 1, [2])
         await trio.sleep(2)
         assert a.peers.counters.mismatches == b.peers.counters.mismatches == 0
 
@@ -447,13 +447,13 @@ def test_groups_that_come_and_go_all_the_time_wake_nobody() -> None:
 # questions and answers
 
 
-def echo(node: int, head: list[object], payload: memoryview) -> Promise[Answer]:
-    promise: Promise[Answer] = Promise()
+def echo(node: int, head: list[object], payload: memoryview) -> Promise[Response]:
+    promise: Promise[Response] = Promise()
     promise.resolve(([node, *head], [payload, b"!"]))
     return promise
 
 
-def silence(node: int, head: list[object], payload: memoryview) -> Promise[Answer]:
+def silence(node: int, head: list[object], payload: memoryview) -> Promise[Response]:
     return Promise()
 
 
@@ -461,8 +461,8 @@ def test_questions_of_any_size_are_answered_the_small_ones_first() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         b.peers.serve("echo", echo)
-        large = a.peers.ask(2, "echo", ["large"], [bytes(300_000), b"end"])
-        small = [a.peers.ask(2, "echo", [number], [b"p"]) for number in range(50)]
+        large = a.peers.call(2, "echo", ["large"], [bytes(300_000), b"end"])
+        small = [a.peers.call(2, "echo", [number], [b"p"]) for number in range(50)]
         for number, promise in enumerate(small):
             head, payload = await promise.wait()
             assert (head, bytes(payload)) == ([1, number], b"p!")
@@ -472,7 +472,7 @@ def test_questions_of_any_size_are_answered_the_small_ones_first() -> None:
         assert bytes(payload[-4:]) == b"end!"
         assert len(payload) == 300_004
 
-    play(story, settings=PeerSettings(piece_bytes=2_000, bulk_frame_bytes=8_000))
+    play(story, settings=PeerSettings(chunk_bytes=2_000, bulk_frame_bytes=8_000))
 
 
 def test_a_question_that_nobody_can_have_read_was_not_done_and_one_that_was_sent_is_unknown() -> None:
@@ -480,14 +480,14 @@ def test_a_question_that_nobody_can_have_read_was_not_done_and_one_that_was_sent
         a, b = await world.pair()
         b.peers.serve("silence", silence)
         with pytest.raises(Unavailable):
-            await a.peers.ask(3, "silence", []).wait()
-        sent = a.peers.ask(2, "silence", [])
+            await a.peers.call(3, "silence", []).wait()
+        sent = a.peers.call(2, "silence", [])
         await until(lambda: b.peers.link(1)._channels.serving == 1)
-        late = a.peers.ask(2, "silence", [], timeout_ms=50)
+        late = a.peers.call(2, "silence", [], timeout_ms=50)
         with pytest.raises(OutcomeUnknown):
             await late.wait()
         world.internet.reset("n1", between="n2")
-        huge = a.peers.ask(2, "silence", [], [bytes(10_000_000)])
+        huge = a.peers.call(2, "silence", [], [bytes(10_000_000)])
         with pytest.raises(OutcomeUnknown):
             await sent.wait()
         with pytest.raises(Unavailable):
@@ -502,28 +502,28 @@ def test_more_than_may_be_outstanding_is_refused_on_either_side() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         b.peers.serve("silence", silence)
-        asked = [a.peers.ask(2, "silence", [number]) for number in range(5)]
+        asked = [a.peers.call(2, "silence", [number]) for number in range(5)]
         refused = [promise for promise in asked if promise.done]
         assert [type(promise.error) for promise in refused] == [Overloaded]
         with pytest.raises(Unavailable, match="does not serve"):
-            await b.peers.ask(1, "silence", []).wait()
+            await b.peers.call(1, "silence", []).wait()
 
-    play(story, settings=PeerSettings(asks_max=4))
+    play(story, settings=PeerSettings(requests_max=4))
 
 
 def test_a_handler_that_fails_is_an_answer_and_harms_nobody() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
 
-        def broken(node: int, head: list[object], payload: memoryview) -> Promise[Answer]:
+        def broken(node: int, head: list[object], payload: memoryview) -> Promise[Response]:
             raise Overloaded("no room", retry_after_ms=7) if head else ZeroDivisionError
 
         b.peers.serve("broken", broken)
         with pytest.raises(Overloaded) as refused:
-            await a.peers.ask(2, "broken", [1]).wait()
+            await a.peers.call(2, "broken", [1]).wait()
         assert refused.value.retry_after_s == 0.007
         with pytest.raises(Exception, match="internal error on the remote node"):
-            await a.peers.ask(2, "broken", []).wait()
+            await a.peers.call(2, "broken", []).wait()
         assert linked(a, b)
 
     play(story)
@@ -536,11 +536,11 @@ def test_connections_that_say_nothing_are_closed_in_time_and_bounded_and_nodes_s
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2)
         crowd = [await world.internet.network("evil").connect("n1", PORT) for _ in range(50)]
-        await until(lambda: len(a.peers._knocking) == 8)
+        await until(lambda: len(a.peers._handshakes) == 8)
         a.connect(2)
         b.connect(1)
         await until(lambda: linked(a, b))
-        await until(lambda: len(a.peers._knocking) == 0)
+        await until(lambda: len(a.peers._handshakes) == 0)
         assert a.peers.counters.handshakes_late == len(crowd) == 50
 
     async def slow(world: PeerWorld) -> None:
@@ -557,7 +557,7 @@ def test_connections_that_say_nothing_are_closed_in_time_and_bounded_and_nodes_s
         with pytest.raises(trio.BrokenResourceError):
             await drip()
         assert trio.current_time() - began < 4
-        assert len(a.peers._knocking) == 0
+        assert len(a.peers._handshakes) == 0
 
     play(story, settings=PeerSettings(handshakes_max=8))
     play(slow)

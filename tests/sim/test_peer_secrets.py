@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 import trio
 
-from replication.peers.auth import DIALLER, ClusterKey, Proofs
-from replication.peers.connection import next_word
-from replication.peers.incarnations import Life
-from replication.peers.join import Join, Joined, ask
+from replication.peers.auth import DIALER, Authenticator, ClusterKey
+from replication.peers.connection import read_handshake
+from replication.peers.incarnations import Incarnation
+from replication.peers.join import Join, Joined, request_join
 from replication.peers.protocol import (
     CONTROL,
-    OLDER_LIFE,
-    Hearing,
+    STALE_DISK,
+    HandshakeReader,
     Hello,
     Identity,
     Refusal,
-    confirm_word,
-    encode_word,
+    confirm_header,
+    encode_handshake,
 )
 from replication.peers.settings import PeerSettings
 from tests.sim.peer_world import CLUSTER, PORT, PeerWorld, linked, play, until
@@ -57,10 +57,10 @@ def test_nodes_that_do_not_share_their_secret_do_not_meet(mine: bytes, theirs: b
         a, b = await world.start(1, secret=mine), await world.start(2, secret=theirs)
         met: list[int] = []
 
-        async def keep(node: int, life: Life) -> None:
+        async def keep(node: int, life: Incarnation) -> None:
             met.append(node)
 
-        a.peers.keep = b.peers.keep = keep
+        a.peers.save_incarnation = b.peers.save_incarnation = keep
         a.connect(2)
         await until(lambda: a.peers.refusals)
         assert a.peers.refusals[2].startswith(sentence)
@@ -82,13 +82,13 @@ def test_nobody_without_the_secret_learns_or_leaves_anything() -> None:
             for node, target in ((2, 1), (2, 3), (1, 1)):
                 stream = await network.connect("n1", PORT)
                 hello = Hello(Identity(cluster, node, 1_000), 9, CONTROL, target)
-                await stream.send_all(encode_word(hello.word()))
-                hearing = Hearing()
-                code, sentence, extras = (await next_word(stream, hearing))[1:]
+                await stream.send_all(encode_handshake(hello.to_header()))
+                hearing = HandshakeReader()
+                code, sentence, extras = (await read_handshake(stream, hearing))[1:]
                 assert (code, extras) == ("secret", {})
                 assert "another" not in sentence
                 await stream.aclose()
-        assert a.peers.lives == {}
+        assert a.peers.incarnations == {}
         b = await world.start(2, secret=SECRET)
         b.connect(1)
         await until(lambda: linked(a, b))
@@ -100,13 +100,13 @@ def test_a_stranger_at_a_nodes_address_cannot_tell_another_that_its_disk_is_old(
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, secret=SECRET)
         told: list[str] = []
-        a.peers.on_outlived = told.append
+        a.peers.on_stale_disk = told.append
         (listener,) = await world.internet.network("n2").listen("n2", PORT)
         a.connect(2)
         for _ in range(2):
             stream = await listener.accept()
-            await next_word(stream, Hearing())
-            await stream.send_all(encode_word(Refusal(OLDER_LIFE, "your disk is old").word()))
+            await read_handshake(stream, HandshakeReader())
+            await stream.send_all(encode_handshake(Refusal(STALE_DISK, "your disk is old").to_header()))
             await stream.send_eof()
             await stream.receive_some()
         await until(lambda: a.peers.refusals)
@@ -118,7 +118,7 @@ def test_a_stranger_at_a_nodes_address_cannot_tell_another_that_its_disk_is_old(
         await until(lambda: linked(a, b))
         world.kill(b)
         b = await world.start(2, life=4, secret=SECRET)
-        b.peers.on_outlived = told.append
+        b.peers.on_stale_disk = told.append
         b.connect(1)
         await until(lambda: told)  # but a node that proves itself can
 
@@ -130,7 +130,9 @@ JOIN = Join(12345, "new", "n4:7000", "", "", 1)
 
 async def asked(world: PeerWorld, secret: bytes) -> Joined:
     stream = await world.internet.network("newcomer").connect("n1", PORT)
-    return await ask(stream, JOIN, Proofs(ClusterKey(secret) if secret else None, DIALLER, Random(3)))
+    return await request_join(
+        stream, JOIN, Authenticator(ClusterKey(secret) if secret else None, DIALER, Random(3))
+    )
 
 
 def let_in_and_remember(process: Any) -> list[Join]:
@@ -171,18 +173,18 @@ def test_a_copy_of_a_newcomers_words_lets_nobody_in() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, secret=SECRET)
         let_in = let_in_and_remember(a)
-        newcomer = Proofs(ClusterKey(SECRET), DIALLER, Random(3))
-        said = [newcomer.say(JOIN.word())]
+        newcomer = Authenticator(ClusterKey(SECRET), DIALER, Random(3))
+        said = [newcomer.sign(JOIN.to_header())]
         for copy in (False, True):
             stream = await world.internet.network("newcomer").connect("n1", PORT)
-            hearing = Hearing()
-            await stream.send_all(encode_word(said[0]))
-            challenge = await next_word(stream, hearing)
+            hearing = HandshakeReader()
+            await stream.send_all(encode_handshake(said[0]))
+            challenge = await read_handshake(stream, hearing)
             if not copy:
-                newcomer.hear(challenge)
-                said.append(newcomer.say(confirm_word()))
-            await stream.send_all(encode_word(said[1]))
-            answer = await next_word(stream, hearing)
+                newcomer.verify(challenge)
+                said.append(newcomer.sign(confirm_header()))
+            await stream.send_all(encode_handshake(said[1]))
+            answer = await read_handshake(stream, hearing)
             assert answer[0:2] == ([3, "secret"] if copy else [6, 1])
             await stream.aclose()
         assert len(let_in) == 1

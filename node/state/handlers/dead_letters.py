@@ -3,32 +3,32 @@
 from __future__ import annotations
 
 from node.delivery.discard_counts import DEAD_LETTER_CYCLE, DEAD_LETTER_UNSET
-from node.delivery.history import GONE
+from node.delivery.history import DISCARDED
 from node.state.handlers.interface import State
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
 
-LOST_LETTERS = 100
+DISCARD_RUNS_MAX = 100
 """Maximum runs of pending dead letters that one command discards after the dead-letter queue was unset."""
 
 
-def direct(state: State, _: int, stamp: int, queue: str, version: int = 0) -> None:
+def set_target(state: State, _: int, log_time_ms: int, queue: str, version: int = 0) -> None:
     """Set the dead-letter queue. An empty name discards a chunk of the outbox; the leader repeats the command."""
-    state.outbox.direct(queue, version)
-    shared, left = state.shared.get(QUEUE_SUBSCRIPTION), LOST_LETTERS
-    while shared is not None and state.outbox and not state.outbox.direction.queue and left > 0:
-        gone = state.outbox.take()
-        left -= shared.costs(*gone)
-        shared.dropped_now[DEAD_LETTER_UNSET] += shared.given_up(*gone)
+    state.outbox.set_target(queue, version)
+    shared, budget = state.shared.get(QUEUE_SUBSCRIPTION), DISCARD_RUNS_MAX
+    while shared is not None and state.outbox and not state.outbox.target.queue and budget > 0:
+        dropped = state.outbox.pop()
+        budget -= shared.cost(*dropped)
+        shared.dropped_now[DEAD_LETTER_UNSET] += shared.finish_dead_letters(*dropped)
 
 
-def dead_lettered(state: State, _: int, stamp: int, subscription: str, first: int, last: int) -> None:
-    if state.outbox.done(first, last):
-        state.shared[subscription].given_up(first, last, queue=state.outbox.direction.queue)
+def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int) -> None:
+    if state.outbox.complete(first, last):
+        state.shared[subscription].finish_dead_letters(first, last, queue=state.outbox.target.queue)
 
 
-def letters_dropped(state: State, _: int, stamp: int, subscription: str, first: int, last: int) -> None:
+def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int) -> None:
     """Discard dead letters that would cycle forever. Does nothing unless they are at the head of the outbox."""
-    why = GONE + state.outbox.head().why if state.outbox else 0
-    if state.outbox.done(first, last, sent=False):
+    reason = DISCARDED + state.outbox.head().reason if state.outbox else 0
+    if state.outbox.complete(first, last, sent=False):
         shared = state.shared[subscription]
-        shared.dropped_now[DEAD_LETTER_CYCLE] += shared.given_up(first, last, why)
+        shared.dropped_now[DEAD_LETTER_CYCLE] += shared.finish_dead_letters(first, last, reason)

@@ -6,11 +6,11 @@ from typing import Protocol
 
 from node.delivery.discard_counts import DiscardCounts
 from node.delivery.subscription import SharedSubscription
-from node.state.compaction import Compacted
+from node.state.compaction import CompactionState
 from node.state.dead_letter_outbox import Outbox
-from node.state.queue_usage import Usage
+from node.state.queue_usage import QueueUsage
 from node.state.redrive import Redrive
-from node.state.subscriptions import Subscribed
+from node.state.subscriptions import TopicSubscription
 from node.state.transactions import Transactions
 
 
@@ -19,19 +19,19 @@ class State(Protocol):
 
     start_offset: int
     next_offset: int
-    heeded_version: int
+    barrier_version: int
     shared: dict[str, SharedSubscription]
-    subscribed: dict[str, Subscribed]
-    resubscribed: bool
+    topic_subscriptions: dict[str, TopicSubscription]
+    subscriptions_changed: bool
     outbox: Outbox
     redrive: Redrive
-    usage: Usage
+    usage: QueueUsage
     discards: DiscardCounts
-    compacted: Compacted
+    compaction: CompactionState
     transactions: Transactions
 
     @property
-    def readable_next(self) -> int: ...
+    def last_stable_offset(self) -> int: ...
     def backlog_records(self) -> int: ...
     def surplus_records(self, records: int | None, size_bytes: int | None) -> int: ...
     def trim(self, offset: int) -> None: ...

@@ -12,50 +12,50 @@ from node.delivery.subscription import SharedSubscription
 from node.state.handlers.interface import State
 
 
-def due(state: State, _: int, stamp: int) -> None:
+def due(state: State, _: int, log_time_ms: int) -> None:
     for shared in state.shared.values():
-        shared.due(stamp)
+        shared.due(log_time_ms)
 
 
-def due_step(state: State, _: int, stamp: int, *step: Any) -> bool:
+def due_step(state: State, _: int, log_time_ms: int, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
-        runs -= shared.due_runs(stamp, runs, loss)[1]
+        runs -= shared.due_runs(log_time_ms, runs, loss)[1]
     return runs <= 0
 
 
-def consumer_gone(state: State, _: int, stamp: int, consumer: str) -> None:
-    state.usage.leave(stamp, consumer)
+def consumer_gone(state: State, _: int, log_time_ms: int, consumer: str) -> None:
+    state.usage.detach(log_time_ms, consumer)
     for shared in state.shared.values():
-        shared.consumer_gone(stamp, consumer)
+        shared.consumer_gone(log_time_ms, consumer)
 
 
-def consumer_gone_step(state: State, _: int, stamp: int, consumer: str, *step: Any) -> bool:
+def consumer_gone_step(state: State, _: int, log_time_ms: int, consumer: str, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
-    state.usage.leave(stamp, consumer)
+    state.usage.detach(log_time_ms, consumer)
     for shared in _in_order(state):
-        runs -= shared.give_up_leases(stamp, consumer, runs, loss)
+        runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
     return runs <= 0
 
 
-def node_restarted(state: State, _: int, stamp: int, node: int, incarnation: int) -> None:
+def node_restarted(state: State, _: int, log_time_ms: int, node: int, incarnation: int) -> None:
     for shared in state.shared.values():
         for consumer in shared.consumers():
             if _is_stale(consumer, node, incarnation):
-                shared.consumer_gone(stamp, consumer)
+                shared.consumer_gone(log_time_ms, consumer)
     for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
-        state.usage.leave(stamp, consumer)
+        state.usage.detach(log_time_ms, consumer)
 
 
-def node_restarted_step(state: State, _: int, stamp: int, node: int, incarnation: int, *step: Any) -> bool:
+def node_restarted_step(state: State, _: int, log_time_ms: int, node: int, incarnation: int, *step: Any) -> bool:
     loss, runs = _loss_and_runs(step)
     for shared in _in_order(state):
         for consumer in shared.consumers():
             if _is_stale(consumer, node, incarnation):
-                runs -= shared.give_up_leases(stamp, consumer, runs, loss)
+                runs -= shared.requeue_consumer(log_time_ms, consumer, runs, loss)
     if runs > 0:
         for consumer in [each for each in state.usage.consumers if _is_stale(each, node, incarnation)]:
-            state.usage.leave(stamp, consumer)
+            state.usage.detach(log_time_ms, consumer)
     return runs <= 0
 
 
@@ -66,8 +66,8 @@ def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
 
 def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
     """Return whether the consumer attached through an earlier incarnation of `node`."""
-    owner, life = (int(part) for part in consumer.split(".")[:2])
-    return owner == node and life < incarnation
+    owner, owner_incarnation = (int(part) for part in consumer.split(".")[:2])
+    return owner == node and owner_incarnation < incarnation
 
 
 def _in_order(state: State) -> list[SharedSubscription]:

@@ -11,7 +11,7 @@ from node.state.handlers.interface import State
 def lease(
     state: State,
     lease_id: int,
-    stamp: int,
+    log_time_ms: int,
     subscription: str,
     consumer: str,
     lease_ms: int,
@@ -21,33 +21,35 @@ def lease(
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
-    runs = shared.lease(stamp, lease_id, consumer, ranges, lease_ms)
-    return lease_id, state.compacted.pass_over(runs, stamp, shared) if state.compacted else runs
+    runs = shared.lease(log_time_ms, lease_id, consumer, ranges, lease_ms)
+    return lease_id, state.compaction.skip_gaps(runs, log_time_ms, shared) if state.compaction else runs
 
 
 def claim_idle(
     state: State,
     lease_id: int,
-    stamp: int,
+    log_time_ms: int,
     subscription: str,
     consumer: str,
     lease_ms: int,
     ranges: list[list[int]],
     idle_ms: int,
     limit: int,
-    counts: bool,
+    count_delivery: bool,
 ) -> tuple[int, list[tuple[int, int, int]]]:
     """Return the lease id and the claimed (first, last, deliveries) runs."""
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
-    return lease_id, claim.claim(shared, stamp, lease_id, consumer, ranges, lease_ms, idle_ms, limit, counts)
+    return lease_id, claim.claim(
+        shared, log_time_ms, lease_id, consumer, ranges, lease_ms, idle_ms, limit, count_delivery
+    )
 
 
 def make_durable(
     state: State,
     _: int,
-    stamp: int,
+    log_time_ms: int,
     subscription: str,
     consumer: str,
     lease_ms: int,
@@ -58,39 +60,43 @@ def make_durable(
     state.shared[subscription].make_durable(leased_ms, lease_id, consumer, ranges, lease_ms)
 
 
-def ack(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+def ack(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.ack(stamp, items) if shared else _all_lost(items)
+    return shared.ack(log_time_ms, items) if shared else _all_lost(items)
 
 
-def ack_soft(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
-    return state.shared[subscription].ack_soft(stamp, items)
+def ack_soft(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
+    return state.shared[subscription].ack_soft(log_time_ms, items)
 
 
-def return_(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem], delay_ms: int) -> Settled:
+def return_(
+    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], delay_ms: int
+) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.return_(stamp, items, delay_ms) if shared else _all_lost(items)
+    return shared.return_(log_time_ms, items, delay_ms) if shared else _all_lost(items)
 
 
-def release(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+def release(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.return_(stamp, items, count_delivery=False) if shared else _all_lost(items)
+    return shared.return_(log_time_ms, items, count_delivery=False) if shared else _all_lost(items)
 
 
-def extend(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem], lease_ms: int) -> Settled:
+def extend(
+    state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem], lease_ms: int
+) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.extend(stamp, items, lease_ms) if shared else _all_lost(items)
+    return shared.extend(log_time_ms, items, lease_ms) if shared else _all_lost(items)
 
 
-def reject(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> Settled:
+def reject(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> Settled:
     shared = state.shared.get(subscription)
-    return shared.reject(stamp, items) if shared else _all_lost(items)
+    return shared.reject(log_time_ms, items) if shared else _all_lost(items)
 
 
-def drop_undecodable(state: State, _: int, stamp: int, subscription: str, items: list[LeaseItem]) -> None:
+def drop_undecodable(state: State, _: int, log_time_ms: int, subscription: str, items: list[LeaseItem]) -> None:
     shared = state.shared.get(subscription)
     if shared is not None:
-        shared.dropped_now[UNDECODABLE] += shared.ack(stamp, items).records
+        shared.dropped_now[UNDECODABLE] += shared.ack(log_time_ms, items).records
 
 
 def _all_lost(items: list[LeaseItem]) -> Settled:

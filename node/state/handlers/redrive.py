@@ -6,29 +6,29 @@ from typing import Any
 
 from node.delivery import redrive_locks
 from node.state.handlers.interface import State
-from node.state.redrive import Order
+from node.state.redrive import RedriveSpec
 from node.structures.ranges import Range
 from plait.wire.errors import InUse, PlaitError
 
 
-def redrive(state: State, _: int, stamp: int, subscription: str, order: list[Any]) -> int | PlaitError:
+def redrive(state: State, _: int, log_time_ms: int, subscription: str, fields: list[Any]) -> int | PlaitError:
     """Start a redrive and return its record limit. A retry with the same token changes nothing."""
-    last, wanted = state.redrive, Order(*order)
-    if last.number and last.order.token == wanted.token:
-        return last.order.limit
-    if not last.is_over:
+    last, request = state.redrive, RedriveSpec(*fields)
+    if last.number and last.spec.token == request.token:
+        return last.spec.limit
+    if not last.is_finished:
         return InUse(
             f"a redrive is already running ({last.moved:,} messages moved, {last.waiting:,} in flight); "
             "wait for it to finish, or stop it"
         )
-    state.redrive = last.next(wanted, state.start_offset, state.next_offset, state.backlog_records())
-    return state.redrive.order.limit
+    state.redrive = last.next(request, state.start_offset, state.next_offset, state.backlog_records())
+    return state.redrive.spec.limit
 
 
 def redrive_step(
     state: State,
     _: int,
-    stamp: int,
+    log_time_ms: int,
     subscription: str,
     number: int,
     at: int,
@@ -38,48 +38,52 @@ def redrive_step(
 ) -> None:
     """Advance the scan and put the picked records into their targets' outboxes. A stale step is ignored."""
     redrive, shared = state.redrive, state.shared[subscription]
-    if (redrive.number, redrive.at) != (number, at) or not redrive.is_looking:
+    if (redrive.number, redrive.scan_offset) != (number, at) or not redrive.is_scanning:
         return
-    redrive.at = until
+    redrive.scan_offset = until
     for target, ranges in picks:
         for first, last in ranges:
-            redrive.took(target, redrive_locks.take_out(shared, first, min(last, first + redrive.left - 1)), stamp)
-    for why, count in stayed:
-        redrive.stayed[why] = redrive.stayed.get(why, 0) + count
-    redrive.rest()
+            redrive.enqueue(
+                target,
+                redrive_locks.lock_for_redrive(shared, first, min(last, first + redrive.remaining - 1)),
+                log_time_ms,
+            )
+    for reason, count in stayed:
+        redrive.stayed[reason] = redrive.stayed.get(reason, 0) + count
+    redrive.clear_if_finished()
 
 
 def redriven(
-    state: State, _: int, stamp: int, subscription: str, number: int, target: str, first: int, last: int
+    state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, first: int, last: int
 ) -> None:
     """Finish records that the redrive's target has stored."""
-    if state.redrive.number == number and state.redrive.arrived(target, first, last):
-        state.shared[subscription].given_up(first, last)
-        state.redrive.rest()
+    if state.redrive.number == number and state.redrive.confirm(target, first, last):
+        state.shared[subscription].finish_dead_letters(first, last)
+        state.redrive.clear_if_finished()
 
 
-def redrive_stop(state: State, _: int, stamp: int, subscription: str) -> bool:
+def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str) -> bool:
     """Stop the redrive and unlock a chunk of its unsent records. Return True when none are left.
 
     Records that may already have been sent are still moved.
     """
-    back = state.redrive.stop()
-    for first, last in back:
-        redrive_locks.take_back(state.shared[subscription], first, last)
-    state.redrive.rest()
-    return not back
+    cancelled = state.redrive.stop()
+    for first, last in cancelled:
+        redrive_locks.unlock_from_redrive(state.shared[subscription], first, last)
+    state.redrive.clear_if_finished()
+    return not cancelled
 
 
-def redrive_back(state: State, _: int, stamp: int, subscription: str, number: int, target: str) -> None:
+def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str) -> None:
     """Unlock a chunk of the records whose target partition was deleted."""
     if state.redrive.number == number:
-        for first, last in state.redrive.stay(target):
-            redrive_locks.take_back(state.shared[subscription], first, last)
-        state.redrive.rest()
+        for first, last in state.redrive.cancel_target(target):
+            redrive_locks.unlock_from_redrive(state.shared[subscription], first, last)
+        state.redrive.clear_if_finished()
 
 
-def redrive_passed(state: State, _: int, stamp: int, subscription: str, number: int) -> None:
+def redrive_passed(state: State, _: int, log_time_ms: int, subscription: str, number: int) -> None:
     """Record that the next partition has received the unused limit. Ignored if a newer redrive has started."""
     if state.redrive.number == number:
         state.redrive.passed_on = True
-        state.redrive.rest()
+        state.redrive.clear_if_finished()

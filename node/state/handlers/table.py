@@ -38,13 +38,13 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.NODE_RESTARTED: lease_expiry.node_restarted,
     Command.NODE_RESTARTED_STEP: lease_expiry.node_restarted_step,
     Command.CONFIGURE: queues.configure,
-    Command.HEED: queues.heed,
+    Command.SETTINGS_BARRIER: queues.settings_barrier,
     Command.PURGE: queues.purge_step,
     Command.DROP: queues.drop,
     Command.DEAD_LETTER: queues.dead_letter,
-    Command.DIRECT: dead_letters.direct,
+    Command.SET_DEAD_LETTER_TARGET: dead_letters.set_target,
     Command.DEAD_LETTERED: dead_letters.dead_lettered,
-    Command.LETTERS_DROPPED: dead_letters.letters_dropped,
+    Command.DROP_DEAD_LETTER_CYCLE: dead_letters.drop_cycle,
     Command.REDRIVE: redrive.redrive,
     Command.REDRIVE_STEP: redrive.redrive_step,
     Command.REDRIVEN: redrive.redriven,
@@ -52,30 +52,30 @@ HANDLERS: dict[int, Callable[..., Any]] = {
     Command.REDRIVE_BACK: redrive.redrive_back,
     Command.REDRIVE_PASSED: redrive.redrive_passed,
     Command.TRIM: retention.trim,
-    Command.TRIM_LETTERS: retention.trim_letters,
+    Command.TRIM_DEAD_LETTERS: retention.trim_dead_letters,
     Command.COMPACT: retention.compact,
     Command.COMPACTED: retention.compacted,
     Command.SUBSCRIBE: subscriptions.subscribe,
-    Command.SHARE: subscriptions.share,
-    Command.UNSHARE: subscriptions.unshare,
+    Command.CREATE_SUBSCRIPTION: subscriptions.create,
+    Command.DELETE_SUBSCRIPTION: subscriptions.delete,
     Command.SEEK: subscriptions.seek,
-    Command.SIFT: subscriptions.sift,
-    Command.LETTERED: subscriptions.lettered,
-    Command.ATTEND: usage.attend,
+    Command.FILTER: subscriptions.apply_filter,
+    Command.TOPIC_DEAD_LETTERED: subscriptions.dead_lettered,
+    Command.ATTACH: usage.attach,
     Command.UNUSED: usage.unused,
     Command.TOUCH: usage.touch,
-    Command.BEGIN_TRANSACTION: lambda state, _, stamp, *args: state.transactions.begin(stamp, *args),
-    Command.TAKE_IN_TRANSACTION: lambda state, _, stamp, *args: state.transactions.take(*args),
-    Command.END_TRANSACTION: lambda state, _, stamp, *args: state.transactions.end(stamp, *args),
+    Command.BEGIN_TRANSACTION: lambda state, _, now_ms, *args: state.transactions.begin(now_ms, *args),
+    Command.ACK_IN_TRANSACTION: lambda state, _, now_ms, *args: state.transactions.ack(*args),
+    Command.END_TRANSACTION: lambda state, _, now_ms, *args: state.transactions.end(now_ms, *args),
 }
 """Each handler takes (state, lease id, log time, *arguments), is deterministic and returns plain data."""
 
 
-def apply_command(state: State, lease_id: int, stamp: int, command: Sequence[Any]) -> Any:
+def apply_command(state: State, lease_id: int, log_time_ms: int, command: Sequence[Any]) -> Any:
     """Run a command's handler. Raises NewerVersion for an unknown command or number of arguments."""
     handler = HANDLERS.get(command[0])
     if handler is not None:
-        arguments = (state, lease_id, stamp, *command[1:])
+        arguments = (state, lease_id, log_time_ms, *command[1:])
         try:
             return handler(*arguments)
         except TypeError:

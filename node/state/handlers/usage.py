@@ -5,13 +5,13 @@ from __future__ import annotations
 from node.state.handlers.interface import State
 
 
-def attend(state: State, _: int, stamp: int, consumer: str, exclusive: bool) -> int:
-    return state.usage.attend(stamp, consumer, exclusive)
+def attach(state: State, _: int, log_time_ms: int, consumer: str, exclusive: bool) -> int:
+    return state.usage.attach(log_time_ms, consumer, exclusive)
 
 
-def unused(state: State, _: int, stamp: int, served_ms: int, limit_ms: int) -> bool:
-    return state.usage.count(stamp, served_ms, limit_ms)
+def unused(state: State, _: int, log_time_ms: int, served_ms: int, limit_ms: int) -> bool:
+    return state.usage.count_idle(log_time_ms, served_ms, limit_ms)
 
 
-def touch(state: State, _: int, stamp: int) -> bool:
-    return state.usage.touch(stamp)
+def touch(state: State, _: int, log_time_ms: int) -> bool:
+    return state.usage.touch(log_time_ms)

@@ -13,10 +13,10 @@ from random import randrange
 from plait import blocking
 from plait.bench.harness.broker_process import BrokerFailed, BrokerProcess, cpu_seconds, memory_bytes
 
-PAGE_S = 30.0
-CALM_S = 120.0
+SCRAPE_TIMEOUT_S = 30.0
+WAIT_TIMEOUT_S = 120.0
 """Timeout for the cluster to reach an expected state."""
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 """Interval between polls of metrics or partition leaders."""
 
 
@@ -29,7 +29,7 @@ class Brokers:
         self._peers = [f"127.0.0.1:{port}" for port in _free_ports(size)]
         self.nodes: list[BrokerProcess] = []
         for peer in self._peers:
-            self._make(peer, ["--initial", ",".join(self._peers)])
+            self._create_node(peer, ["--initial", ",".join(self._peers)])
 
     @property
     def addresses(self) -> str:
@@ -46,7 +46,7 @@ class Brokers:
     def add(self) -> BrokerProcess:
         """Create a node that joins the cluster when the caller starts it."""
         (port,) = _free_ports(1)
-        return self._make(f"127.0.0.1:{port}", ["--join", ",".join(self._peers)])
+        return self._create_node(f"127.0.0.1:{port}", ["--join", ",".join(self._peers)])
 
     def kill(self) -> None:
         """Kill all nodes with SIGKILL."""
@@ -58,26 +58,26 @@ class Brokers:
         for node in self.nodes:
             node.stop()
 
-    def said(self) -> str:
+    def log_tails(self) -> str:
         """Return the end of each node's log."""
-        return "\n".join(f"node {node.node_id}: {node.said()}" for node in self.nodes)
+        return "\n".join(f"node {node.node_id}: {node.log_tail()}" for node in self.nodes)
 
-    def with_id(self, node_id: int) -> BrokerProcess:
+    def node_by_id(self, node_id: int) -> BrokerProcess:
         return next(node for node in self.nodes if node.node_id == node_id)
 
-    def create(self, name: str, partitions: int) -> None:
+    def create_topic(self, name: str, partitions: int) -> None:
         """Create a topic and wait until its partition leaders are spread across the nodes."""
         with blocking.connect(self.addresses) as client:
             client.topic(name, partitions=partitions)
-        self.calm()
-        self.spread(name)
+        self.wait_healthy()
+        self.wait_leaders_spread(name)
 
     def create_queue(self, name: str) -> None:
         """Create a queue and wait until it has a leader."""
         with blocking.connect(self.addresses) as client:
             client.queue(name)
-        self.calm()
-        self.spread(name)
+        self.wait_healthy()
+        self.wait_leaders_spread(name)
 
     def leaders(self, name: str) -> list[int]:
         """Return the leader's node ID for each partition, or 0 where the leader is unknown."""
@@ -85,42 +85,42 @@ class Brokers:
             detail = client.describe(name).details["partitions_detail"]
         return [int(partition["leader"]) for partition in detail]
 
-    def spread(self, name: str) -> list[int]:
+    def wait_leaders_spread(self, name: str) -> list[int]:
         """Wait until all partitions have leaders, spread across nodes, and return them. Raises BrokerFailed."""
         found: list[int] = []
 
-        def look() -> bool:
+        def condition() -> bool:
             found[:] = self.leaders(name)
             return 0 not in found and len(set(found)) == min(len(found), len(self.nodes))
 
-        self._until(look, lambda: f"the leaders of {name} are {found}")
+        self._wait_until(condition, lambda: f"the leaders of {name} are {found}")
         return found
 
-    def calm(self) -> None:
+    def wait_healthy(self) -> None:
         """Wait until every node is ready and every replica has caught up. Raises BrokerFailed."""
-        self._until(
+        self._wait_until(
             lambda: (
-                sum(self.figures("plait_raft_under_replicated_groups")) == 0
-                and sum(self.figures("plait_ready")) == len(self.nodes)
+                sum(self.scrape("plait_raft_under_replicated_groups")) == 0
+                and sum(self.scrape("plait_ready")) == len(self.nodes)
             ),
             lambda: "not every node is ready, or not every replica is caught up",
         )
 
-    def asleep(self) -> list[int]:
+    def wait_quiesced(self) -> list[int]:
         """Wait until all replicas are quiesced and return their count per node. Raises BrokerFailed."""
         found: list[tuple[int, int]] = []
 
-        def look() -> bool:
-            asleep, all_ = self.figures("plait_raft_asleep_replicas"), self.figures("plait_raft_replicas")
-            found[:] = [(int(one), int(other)) for one, other in zip(asleep, all_, strict=True)]
+        def condition() -> bool:
+            quiesced, all_ = self.scrape("plait_raft_asleep_replicas"), self.scrape("plait_raft_replicas")
+            found[:] = [(int(one), int(other)) for one, other in zip(quiesced, all_, strict=True)]
             return all(one == other for one, other in found)
 
-        self._until(look, lambda: f"the (quiesced, total) replica counts are {found}")
+        self._wait_until(condition, lambda: f"the (quiesced, total) replica counts are {found}")
         return [one for one, _ in found]
 
-    def figures(self, metric: str) -> list[float]:
+    def scrape(self, metric: str) -> list[float]:
         """Return a metric's value on each node. An unreachable node gives NaN, which fails every comparison."""
-        return [_figure(node.http, metric) for node in self.nodes]
+        return [_scrape(node.http, metric) for node in self.nodes]
 
     def cpu_s(self) -> list[float]:
         """Return the CPU time used by each node."""
@@ -130,17 +130,17 @@ class Brokers:
         """Return the resident memory of each node."""
         return [memory_bytes(node.pid) for node in self.nodes]
 
-    def busy(self, seconds: float) -> list[float]:
+    def cpu_percent(self, seconds: float) -> list[float]:
         """Measure each node's CPU use over `seconds`, as a percentage of one core."""
-        before, begun = self.cpu_s(), time.perf_counter()
+        before, started = self.cpu_s(), time.perf_counter()
         time.sleep(seconds)
-        passed = time.perf_counter() - begun
+        passed = time.perf_counter() - started
         return [100 * (after - earlier) / passed for after, earlier in zip(self.cpu_s(), before, strict=True)]
 
-    def _make(self, peer: str, how: list[str]) -> BrokerProcess:
+    def _create_node(self, peer: str, cluster_flags: list[str]) -> BrokerProcess:
         number = len(self.nodes) + 1
         native, http = _free_ports(2)
-        flags = ["--peer", peer, "--http", f"127.0.0.1:{http}", *how]
+        flags = ["--peer", peer, "--http", f"127.0.0.1:{http}", *cluster_flags]
         variables = {}
         if self._profiles is not None:
             profile = self._profiles / f"{self._folder.name}-{number}.prof"
@@ -149,33 +149,33 @@ class Brokers:
         self.nodes.append(node)
         return node
 
-    def _until(self, look: Callable[[], bool], what: Callable[[], str]) -> None:
-        until = time.perf_counter() + CALM_S
-        while not look():
-            if time.perf_counter() > until:
-                raise BrokerFailed(f"after {CALM_S:g} s {what()}; node logs:\n{self.said()}")
-            time.sleep(LOOK_S)
+    def _wait_until(self, condition: Callable[[], bool], describe: Callable[[], str]) -> None:
+        deadline = time.perf_counter() + WAIT_TIMEOUT_S
+        while not condition():
+            if time.perf_counter() > deadline:
+                raise BrokerFailed(f"after {WAIT_TIMEOUT_S:g} s {describe()}; node logs:\n{self.log_tails()}")
+            time.sleep(POLL_INTERVAL_S)
 
 
 @contextmanager
 def brokers(folder: Path, size: int, profiles: Path | None = None) -> Iterator[Brokers]:
     """Run a cluster for the duration of the block. Raises BrokerFailed."""
-    made = Brokers(folder, size, profiles)
+    cluster = Brokers(folder, size, profiles)
     try:
-        made.start()
-        made.calm()
-        yield made
+        cluster.start()
+        cluster.wait_healthy()
+        yield cluster
         if profiles is not None:  # nodes write their profiles on a graceful exit
-            made.stop()
+            cluster.stop()
     finally:
-        made.kill()
+        cluster.kill()
 
 
-def _figure(http: str, metric: str) -> float:
+def _scrape(http: str, metric: str) -> float:
     """Scrape a metric from one node, summed over all labels."""
     try:
-        with urllib.request.urlopen(f"http://{http}/metrics", timeout=PAGE_S) as answer:
-            page = answer.read().decode()
+        with urllib.request.urlopen(f"http://{http}/metrics", timeout=SCRAPE_TIMEOUT_S) as response:
+            page = response.read().decode()
     except OSError:
         return float("nan")
     found = [line.rpartition(" ") for line in page.splitlines() if not line.startswith("#")]

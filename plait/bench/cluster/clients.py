@@ -11,26 +11,26 @@ from pathlib import Path
 
 import msgspec
 
-from plait.bench.cluster.plan import Orders, Span, Tick
+from plait.bench.cluster.plan import Job, JobResult, ProgressSample
 from plait.bench.harness.broker_process import environment
 from plait.bench.single.suite import LoadFailed
 
-SAID_CHARACTERS = 4_000
+STDERR_TAIL_CHARACTERS = 4_000
 """Length of the stderr tail that is reported when a client fails."""
 
 
 class ClientProcess:
     """A client subprocess that runs one scenario."""
 
-    def __init__(self, orders: Orders, profile: Path | None = None) -> None:
-        command = [sys.executable, "-m", "plait.bench.cluster.load", msgspec.json.encode(orders).decode()]
+    def __init__(self, job: Job, profile: Path | None = None) -> None:
+        command = [sys.executable, "-m", "plait.bench.cluster.load", msgspec.json.encode(job).decode()]
         if profile is not None:
             command.append(str(profile))
-        self.ticks: list[Tick] = []
+        self.ticks: list[ProgressSample] = []
         """Progress samples, complete once `wait_result` returns."""
-        self._said = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `close`
+        self._stderr = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `close`
         self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._said, env=environment({})
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._stderr, env=environment({})
         )
 
     @property
@@ -42,7 +42,7 @@ class ClientProcess:
         if not self._line().startswith(b'{"ready"'):
             raise self._failure()
 
-    def go(self) -> None:
+    def start(self) -> None:
         """Signal the client to start the measured work. Raises LoadFailed."""
         assert self._process.stdin is not None, "the process was opened with pipes"
         try:
@@ -51,21 +51,21 @@ class ClientProcess:
         except BrokenPipeError:
             raise self._failure()
 
-    def enough(self) -> None:
+    def stop(self) -> None:
         """Signal the client to finish by closing its stdin."""
         assert self._process.stdin is not None, "the process was opened with pipes"
         self._process.stdin.close()
 
-    def span(self, advance: Callable[[int], None] = lambda more: None) -> Span:
+    def wait_result(self, advance: Callable[[int], None] = lambda more: None) -> JobResult:
         """Wait for the result, calling `advance` with each increment of progress. Raises LoadFailed."""
         done = 0
         while (line := self._line()).startswith(b'{"done"'):
-            self.ticks.append(msgspec.json.decode(line, type=Tick))
+            self.ticks.append(msgspec.json.decode(line, type=ProgressSample))
             advance(self.ticks[-1].done - done)
             done = self.ticks[-1].done
         if not line or self._process.wait() != 0:
             raise self._failure()
-        return msgspec.json.decode(line, type=Span)
+        return msgspec.json.decode(line, type=JobResult)
 
     def close(self) -> None:
         """Kill the process if it is still running, and close its pipes."""
@@ -74,7 +74,7 @@ class ClientProcess:
         for pipe in (self._process.stdin, self._process.stdout):
             assert pipe is not None, "the process was opened with pipes"
             pipe.close()
-        self._said.close()
+        self._stderr.close()
 
     def _line(self) -> bytes:
         assert self._process.stdout is not None, "the process was opened with pipes"
@@ -83,47 +83,47 @@ class ClientProcess:
     def _failure(self) -> LoadFailed:
         self._process.kill()
         self._process.wait()
-        self._said.seek(0)
-        return LoadFailed(self._said.read().decode(errors="replace")[-SAID_CHARACTERS:])
+        self._stderr.seek(0)
+        return LoadFailed(self._stderr.read().decode(errors="replace")[-STDERR_TAIL_CHARACTERS:])
 
 
 @contextmanager
-def clients(orders: Sequence[Orders], profiles: Path | None = None) -> Iterator[list[ClientProcess]]:
+def clients(jobs: Sequence[Job], profiles: Path | None = None) -> Iterator[list[ClientProcess]]:
     """Start one client per job, yield them once all are ready, and kill them on exit. Raises LoadFailed."""
     with ExitStack() as stack:
-        made = []
-        for number, each in enumerate(orders):
+        processes = []
+        for number, each in enumerate(jobs):
             profile = None if profiles is None else profiles / f"client-{each.scenario}-{each.name}-{number}.prof"
-            made.append(ClientProcess(each, profile))
-            stack.callback(made[-1].close)
-        for client in made:
+            processes.append(ClientProcess(each, profile))
+            stack.callback(processes[-1].close)
+        for client in processes:
             client.wait_ready()
-        yield made
+        yield processes
 
 
-def together(spans: Sequence[Span]) -> float:
+def combined_rate(results: Sequence[JobResult]) -> float:
     """Return the clients' combined rate per second, from the earliest start to the latest end."""
-    return sum(span.count for span in spans) / (
-        max(span.ended_s for span in spans) - min(span.begun_s for span in spans)
+    return sum(result.count for result in results) / (
+        max(result.ended_s for result in results) - min(result.started_s for result in results)
     )
 
 
-def cost(spans: Sequence[Span], nodes_s: float) -> str:
+def cpu_cost(results: Sequence[JobResult], nodes_s: float) -> str:
     """Describe the CPU time per record used by the nodes and by the clients."""
-    records = sum(span.count for span in spans)
-    clients_s = sum(span.cpu_s for span in spans)
+    records = sum(result.count for result in results)
+    clients_s = sum(result.cpu_s for result in results)
     nodes_us, clients_us = nodes_s / records * 1e6, clients_s / records * 1e6
     return f"a record took {nodes_us:.1f} us of processor time of all nodes and {clients_us:.1f} us of its client"
 
 
-def rate_between(ticks: Sequence[Tick], begin_s: float, end_s: float) -> float:
+def rate_between(ticks: Sequence[ProgressSample], begin_s: float, end_s: float) -> float:
     """Return a client's rate per second within an interval, from its progress samples."""
     return (_done_at(ticks, end_s) - _done_at(ticks, begin_s)) / (end_s - begin_s)
 
 
-def _done_at(ticks: Sequence[Tick], at_s: float) -> float:
+def _done_at(ticks: Sequence[ProgressSample], at_s: float) -> float:
     """Interpolate a client's progress at a given time."""
-    before = Tick(0, at_s)
+    before = ProgressSample(0, at_s)
     for tick in ticks:
         if tick.at_s >= at_s:
             part = (at_s - before.at_s) / (tick.at_s - before.at_s) if tick.at_s > before.at_s else 1

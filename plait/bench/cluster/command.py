@@ -10,9 +10,9 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from plait.bench.cluster.plan import PARTS, Sizes
-from plait.bench.harness.results import Figure, give
-from plait.bench.harness.run import chosen, fresh_folder, sigterm_interrupts
-from plait.cli.common.session import usage
+from plait.bench.harness.results import Measurement, print_results
+from plait.bench.harness.run import create_temp_folder, select_parts, sigterm_interrupts
+from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 
 
@@ -40,24 +40,26 @@ def cluster(
     json
         Print JSON.
     """
-    parts = chosen(only, PARTS)
+    parts = select_parts(only, PARTS)
     if isinstance(parts, str):
-        return usage(parts)
+        return usage_error(parts)
     sizes = sizes or Sizes()
     if min(astuple(sizes)) <= 0:
-        return usage("sizes must be greater than 0")
+        return usage_error("sizes must be greater than 0")
     if profile is not None:
         profile.mkdir(parents=True, exist_ok=True)
-    folder = fresh_folder("plait-bench-cluster-", data)
-    figures: list[Figure] = []
+    folder = create_temp_folder("plait-bench-cluster-", data)
+    measurements: list[Measurement] = []
     try:
-        return _measure(folder, sizes, profile, parts, figures)
+        return _measure(folder, sizes, profile, parts, measurements)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-        give(figures, json)
+        print_results(measurements, json)
 
 
-def _measure(folder: Path, sizes: Sizes, profile: Path | None, parts: list[str], figures: list[Figure]) -> int:
+def _measure(
+    folder: Path, sizes: Sizes, profile: Path | None, parts: list[str], measurements: list[Measurement]
+) -> int:
     """Run the selected parts, appending each result as it arrives. Return the exit code."""
     from plait.bench.cluster.suite import ClusterSuite
     from plait.bench.harness.broker_process import BrokerFailed
@@ -67,8 +69,8 @@ def _measure(folder: Path, sizes: Sizes, profile: Path | None, parts: list[str],
     try:
         for part in PARTS:
             if part in parts:
-                figures.extend(suite.parts[part]())
+                measurements.extend(suite.parts[part]())
     except (BrokerFailed, LoadFailed) as error:
-        exit_codes.complain(f"the measurement failed: {error}", multiline=True)
+        exit_codes.print_error(f"the measurement failed: {error}", multiline=True)
         return exit_codes.FAILED
     return exit_codes.DONE

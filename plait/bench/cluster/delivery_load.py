@@ -13,7 +13,7 @@ from statistics import median
 import anyio
 
 from plait import Client, Consumer, Queue, connect
-from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Orders, Span, told_to_go
+from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Job, JobResult, wait_for_start
 from plait.bench.single.load import CONNECT_TIMEOUT_S, values
 from plait.client.delivery import DeliveryOptions
 from plait.wire.errors import LeaseLost, OutcomeUnknown
@@ -31,7 +31,7 @@ EMPTY_EVERY_S = 0.01
 PRIORITIES = 10
 
 
-def _nothing(number: int) -> DeliveryOptions:
+def _no_options(number: int) -> DeliveryOptions:
     return {}
 
 
@@ -48,61 +48,61 @@ def _next_hour(number: int) -> DeliveryOptions:
     return {"delay_s": 3_600 + number * 7_919 % 3_600_000 / 1000}
 
 
-ASKS: dict[str, Callable[[int], DeliveryOptions]] = {
-    "": _nothing,
+OPTION_BUILDERS: dict[str, Callable[[int], DeliveryOptions]] = {
+    "": _no_options,
     "priority": _priority,
     "delay": _delay,
     "next hour": _next_hour,
 }
 
 
-async def flow(client: Client, orders: Orders) -> Span:
+async def flow(client: Client, job: Job) -> JobResult:
     """Measure end-to-end queue throughput, with one producer and consumers spread across all nodes."""
-    through = _Flow(await client.queue(orders.name, create=False), orders)
-    servers = orders.servers.split(",")
+    pipeline = _Flow(await client.queue(job.name, create=False), job)
+    servers = job.servers.split(",")
     async with anyio.create_task_group() as group:
         for number in range(CLUSTER_WORKLOAD.consumers):
-            group.start_soon(through.consume, servers[number % len(servers)])
-        await through.pass_on(max(1, orders.records // 20))
-        await told_to_go()
-        begun_s, cpu_s = time.perf_counter(), time.process_time()
-        await through.pass_on(orders.records)
+            group.start_soon(pipeline.consume, servers[number % len(servers)])
+        await pipeline.run_round(max(1, job.records // 20))
+        await wait_for_start()
+        started_s, cpu_s = time.perf_counter(), time.process_time()
+        await pipeline.run_round(job.records)
         ended_s = time.perf_counter()
         group.cancel_scope.cancel()
-    return Span(orders.records, begun_s, ended_s, time.process_time() - cpu_s)
+    return JobResult(job.records, started_s, ended_s, time.process_time() - cpu_s)
 
 
 class _Flow:
     """The consumers of one queue and their acknowledgement count."""
 
-    def __init__(self, queue: Queue, orders: Orders) -> None:
+    def __init__(self, queue: Queue, job: Job) -> None:
         self._queue = queue
-        self._orders = orders
+        self._job = job
         self._consumers: list[Consumer] = []
         self._acknowledged = 0
-        self._wanted = 0
+        self._target = 0
         self._reached = anyio.Event()
 
     async def consume(self, server: str) -> None:
         """Run one consumer on its own connection."""
         async with connect(server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S) as client:
-            queue = await client.queue(self._orders.name, create=False)
+            queue = await client.queue(self._job.name, create=False)
             prefetch = CLUSTER_WORKLOAD.prefetch
             async with queue.consume(prefetch=prefetch, lease_s=FLOW_LEASE_S, auto_extend=False) as consumer:
                 self._consumers.append(consumer)
                 async for message in consumer:
                     message.ack_soon()
                     self._acknowledged += 1
-                    if self._acknowledged >= self._wanted:
+                    if self._acknowledged >= self._target:
                         self._reached.set()
 
-    async def pass_on(self, count: int) -> None:
+    async def run_round(self, count: int) -> None:
         """Publish `count` messages and wait until the queue is empty.
 
         Some messages may be delivered twice if load causes a leader change.
         """
-        self._wanted, self._reached = self._acknowledged + count, anyio.Event()
-        await _publish(self._queue, self._orders, count)
+        self._target, self._reached = self._acknowledged + count, anyio.Event()
+        await _publish(self._queue, self._job, count)
         await self._reached.wait()
         for consumer in self._consumers:
             with suppress(LeaseLost, OutcomeUnknown):
@@ -111,31 +111,31 @@ class _Flow:
             await anyio.sleep(EMPTY_EVERY_S)
 
 
-async def fill(client: Client, orders: Orders) -> Span:
+async def fill(client: Client, job: Job) -> JobResult:
     """Publish messages to build a backlog."""
-    queue = await client.queue(orders.name, create=False)
-    await told_to_go()
-    begun_s, cpu_s = time.perf_counter(), time.process_time()
-    await _publish(queue, orders, orders.records)
-    return Span(orders.records, begun_s, time.perf_counter(), time.process_time() - cpu_s)
+    queue = await client.queue(job.name, create=False)
+    await wait_for_start()
+    started_s, cpu_s = time.perf_counter(), time.process_time()
+    await _publish(queue, job, job.records)
+    return JobResult(job.records, started_s, time.perf_counter(), time.process_time() - cpu_s)
 
 
-async def _publish(queue: Queue, orders: Orders, count: int) -> None:
-    payloads, options = values(orders.record_bytes), ASKS[orders.asks]
+async def _publish(queue: Queue, job: Job, count: int) -> None:
+    payloads, options = values(job.record_bytes), OPTION_BUILDERS[job.option]
     async with queue.producer() as producer:
         for number in range(count):
             await producer.send(payloads[number % len(payloads)], **options(number))
 
 
-async def due(client: Client, orders: Orders) -> Span:
+async def due(client: Client, job: Job) -> JobResult:
     """Publish messages delayed by one to two seconds and measure their median lateness."""
-    queue = await client.queue(orders.name, create=False)
-    value = values(orders.record_bytes)[0]
-    await told_to_go()
-    begun_s = time.perf_counter()
+    queue = await client.queue(job.name, create=False)
+    value = values(job.record_bytes)[0]
+    await wait_for_start()
+    started_s = time.perf_counter()
 
     async def publish() -> None:
-        for number in range(orders.records):
+        for number in range(job.records):
             delay = timedelta(seconds=1 + number * DUE_SPREAD % 1)
             await queue.publish(value, deliver_at=datetime.now(UTC) + delay)
             await anyio.sleep(DUE_EVERY_S)
@@ -146,23 +146,23 @@ async def due(client: Client, orders: Orders) -> Span:
         async for message in consumer:
             late_s.append(time.time() - message.delivery.deliver_at_ms / 1000)
             message.ack_soon()
-            if len(late_s) == orders.records:
+            if len(late_s) == job.records:
                 break
-    return Span(len(late_s), begun_s, time.perf_counter(), median_s=median(late_s))
+    return JobResult(len(late_s), started_s, time.perf_counter(), median_s=median(late_s))
 
 
-async def revive(client: Client, orders: Orders) -> Span:
+async def failover(client: Client, job: Job) -> JobResult:
     """Kill the queue's leader and measure the time until a publish and a delivery to a new consumer succeed."""
-    queue = await client.queue(orders.name, create=False)
-    await _take_one(queue, orders)
-    await told_to_go()
-    begun_s = time.perf_counter()
-    os.kill(orders.kill_pid, signal.SIGKILL)
-    await _take_one(queue, orders)
-    return Span(1, begun_s, time.perf_counter())
+    queue = await client.queue(job.name, create=False)
+    await _take_one(queue, job)
+    await wait_for_start()
+    started_s = time.perf_counter()
+    os.kill(job.kill_pid, signal.SIGKILL)
+    await _take_one(queue, job)
+    return JobResult(1, started_s, time.perf_counter())
 
 
-async def _take_one(queue: Queue, orders: Orders) -> None:
+async def _take_one(queue: Queue, job: Job) -> None:
     """Publish one message and consume one, leaving the backlog unchanged."""
 
     async def take() -> None:
@@ -173,28 +173,28 @@ async def _take_one(queue: Queue, orders: Orders) -> None:
 
     async with anyio.create_task_group() as group:
         group.start_soon(take)
-        await queue.publish(values(orders.record_bytes)[0])
+        await queue.publish(values(job.record_bytes)[0])
 
 
-async def hold(client: Client, orders: Orders) -> Span:
+async def hold(client: Client, job: Job) -> JobResult:
     """Lease all messages and hold them until this process is killed."""
-    queue = await client.queue(orders.name, create=False)
-    async with queue.consume(prefetch=orders.records, lease_s=HELD_LEASE_S) as consumer:
-        await _receive(consumer, orders.records)
-        await told_to_go()
-    return Span(orders.records, 0.0, 0.0)
+    queue = await client.queue(job.name, create=False)
+    async with queue.consume(prefetch=job.records, lease_s=HELD_LEASE_S) as consumer:
+        await _receive(consumer, job.records)
+        await wait_for_start()
+    return JobResult(job.records, 0.0, 0.0)
 
 
-async def inherit(client: Client, orders: Orders) -> Span:
+async def redeliver(client: Client, job: Job) -> JobResult:
     """Kill the consumer that holds all leases and measure the time until its messages are redelivered."""
-    queue = await client.queue(orders.name, create=False)
-    async with queue.consume(prefetch=orders.records, lease_s=HELD_LEASE_S) as consumer:
-        await told_to_go()
-        begun_s = time.perf_counter()
-        os.kill(orders.kill_pid, signal.SIGKILL)
-        await _receive(consumer, orders.records)
+    queue = await client.queue(job.name, create=False)
+    async with queue.consume(prefetch=job.records, lease_s=HELD_LEASE_S) as consumer:
+        await wait_for_start()
+        started_s = time.perf_counter()
+        os.kill(job.kill_pid, signal.SIGKILL)
+        await _receive(consumer, job.records)
         ended_s = time.perf_counter()
-    return Span(orders.records, begun_s, ended_s)
+    return JobResult(job.records, started_s, ended_s)
 
 
 async def _receive(consumer: Consumer, count: int) -> None:
@@ -204,11 +204,11 @@ async def _receive(consumer: Consumer, count: int) -> None:
             break
 
 
-DELIVERY_SCENARIOS: dict[str, Callable[[Client, Orders], Awaitable[Span]]] = {
+DELIVERY_SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[JobResult]]] = {
     "flow": flow,
     "fill": fill,
     "due": due,
-    "revive": revive,
+    "revive": failover,
     "hold": hold,
-    "inherit": inherit,
+    "inherit": redeliver,
 }

@@ -8,9 +8,9 @@ from pathlib import Path
 from statistics import median
 
 from plait.bench.cluster.brokers import Brokers, brokers
-from plait.bench.cluster.clients import clients, cost, together
-from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Orders, Sizes, Span
-from plait.bench.harness.results import Figure
+from plait.bench.cluster.clients import clients, combined_rate, cpu_cost
+from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Job, JobResult, Sizes
+from plait.bench.harness.results import Measurement
 from plait.cli.common.output import Progress
 
 MB = 10**6
@@ -18,7 +18,7 @@ SETTLE_S = 2.0
 """Wait for background work to finish before measuring memory."""
 
 
-class Delivery:
+class DeliverySuite:
     """The `delivery` part of the cluster benchmark."""
 
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None) -> None:
@@ -26,63 +26,63 @@ class Delivery:
         self._sizes = sizes
         self._profiles = profiles
 
-    def measure(self) -> Iterator[Figure]:
+    def measure(self) -> Iterator[Measurement]:
         """Run each measurement on a fresh cluster."""
         nodes = CLUSTER_WORKLOAD.nodes
-        for name, figures in (
+        for name, measurements in (
             ("flow", self._flow),
             ("delayed", self._delayed),
-            ("waiting", self._waiting),
-            ("inherited", self._inherited),
+            ("waiting", self._backlog_failover),
+            ("inherited", self._redelivery),
         ):
-            with brokers(self._folder / name, nodes, self._profiles) as three:
-                yield from figures(three)
+            with brokers(self._folder / name, nodes, self._profiles) as cluster:
+                yield from measurements(cluster)
 
-    def _flow(self, three: Brokers) -> Iterator[Figure]:
+    def _flow(self, cluster: Brokers) -> Iterator[Measurement]:
         """Measure end-to-end throughput, alternating plain, prioritized and delayed messages."""
         rounds, consumers = self._sizes.rounds, CLUSTER_WORKLOAD.consumers
         rates: dict[str, list[float]] = {"": [], "priority": [], "delay": []}
         costs: dict[str, str] = {}
         with Progress(f"queue throughput with {consumers} consumers", rounds * len(rates), "rounds") as bar:
             for number in range(rounds):
-                for asks, found in rates.items():
-                    name = f"flow-{asks or 'plain'}-{number}"
-                    three.create_queue(name)
-                    before_s = sum(three.cpu_s())
-                    span = self._run(Orders("flow", three.addresses, name, self._sizes.messages, asks=asks))
-                    costs[asks] = cost([span], sum(three.cpu_s()) - before_s)
-                    found.append(together([span]))
+                for option, found in rates.items():
+                    name = f"flow-{option or 'plain'}-{number}"
+                    cluster.create_queue(name)
+                    before_s = sum(cluster.cpu_s())
+                    result = self._run(Job("flow", cluster.addresses, name, self._sizes.messages, option=option))
+                    costs[option] = cpu_cost([result], sum(cluster.cpu_s()) - before_s)
+                    found.append(combined_rate([result]))
                     bar.advance(1)
         plain = rates[""]
-        yield Figure(
+        yield Measurement(
             what=f"through a queue, {consumers} consumers",
             measured=median(plain),
             unit="messages/s",
             target=CLUSTER_TARGETS.delivery_rate,
             note=f"{min(plain):,.0f} to {max(plain):,.0f} in {rounds} rounds; {costs['']}",
         )
-        for asks, what in (("priority", "with priorities"), ("delay", "with delays")):
-            ratios = [one / other for one, other in zip(rates[asks], plain, strict=True)]
-            yield Figure(
+        for option, what in (("priority", "with priorities"), ("delay", "with delays")):
+            ratios = [one / other for one, other in zip(rates[option], plain, strict=True)]
+            yield Measurement(
                 what=f"{what} / without",
                 measured=median(ratios),
                 unit="",
-                target=CLUSTER_TARGETS.asking_ratio,
-                note=f"{median(rates[asks]):,.0f} messages/s; {costs[asks]}",
+                target=CLUSTER_TARGETS.options_ratio,
+                note=f"{median(rates[option]):,.0f} messages/s; {costs[option]}",
             )
 
-    def _delayed(self, three: Brokers) -> Iterator[Figure]:
+    def _delayed(self, cluster: Brokers) -> Iterator[Measurement]:
         """Measure memory use and delivery lateness with many delayed messages."""
         count, targets = self._sizes.delayed, CLUSTER_TARGETS
-        three.create_queue("delayed")
+        cluster.create_queue("delayed")
         time.sleep(SETTLE_S)
-        empty = three.memory_bytes()
-        self._run(Orders("fill", three.addresses, "delayed", count, asks="next hour"))
-        three.calm()
+        empty = cluster.memory_bytes()
+        self._run(Job("fill", cluster.addresses, "delayed", count, option="next hour"))
+        cluster.wait_healthy()
         time.sleep(SETTLE_S)
-        memory = three.memory_bytes()
-        due = self._run(Orders("due", three.addresses, "delayed", CLUSTER_WORKLOAD.due_messages))
-        yield Figure(
+        memory = cluster.memory_bytes()
+        due = self._run(Job("due", cluster.addresses, "delayed", CLUSTER_WORKLOAD.due_messages))
+        yield Measurement(
             what=f"{count:,} delayed messages, memory",
             measured=max(memory) / MB,
             unit="MB",
@@ -90,7 +90,7 @@ class Delivery:
             at_most=True,
             note=f"of the largest node; without messages {max(empty) / MB:.0f} MB",
         )
-        yield Figure(
+        yield Measurement(
             what="due ones are late by, median",
             measured=due.median_s * 1000,
             unit="ms",
@@ -99,21 +99,23 @@ class Delivery:
             note=f"of {due.count}, while the others wait",
         )
 
-    def _waiting(self, three: Brokers) -> Iterator[Figure]:
+    def _backlog_failover(self, cluster: Brokers) -> Iterator[Measurement]:
         """Compare the failover time of an empty queue with that of a queue with a large backlog."""
         count, each = self._sizes.waiting, max(1, self._sizes.kills // 2)
         times: dict[str, list[float]] = {"empty": [], "waiting": []}
         for name in times:
-            three.create_queue(name)
-        self._run(Orders("fill", three.addresses, "waiting", count))
+            cluster.create_queue(name)
+        self._run(Job("fill", cluster.addresses, "waiting", count))
         with Progress("killing leaders of queues", 2 * each, "nodes") as bar:
             for _ in range(each):
                 for name, found in times.items():
-                    found.append(self._revived(three, name))
+                    found.append(self._time_failover(cluster, name))
                     bar.advance(1)
         empty, full = median(times["empty"]), median(times["waiting"])
-        yield Figure(what=f"an empty queue works again after SIGKILL, median of {each}", measured=empty, unit="s")
-        yield Figure(
+        yield Measurement(
+            what=f"an empty queue works again after SIGKILL, median of {each}", measured=empty, unit="s"
+        )
+        yield Measurement(
             what=f"with {count:,} messages waiting / empty",
             measured=full / empty,
             unit="",
@@ -122,41 +124,41 @@ class Delivery:
             note=f"{full:.2f} s; longest {max(times['waiting']):.2f} s, empty {max(times['empty']):.2f} s",
         )
 
-    def _revived(self, three: Brokers, name: str) -> float:
+    def _time_failover(self, cluster: Brokers, name: str) -> float:
         """Kill and restart the queue's leader. Return the seconds for which the queue was unavailable."""
-        three.calm()
-        (leader,) = three.spread(name)
-        victim = three.with_id(leader)
-        others = ",".join(node.address for node in three.nodes if node is not victim)
-        span = self._run(Orders("revive", others, name, kill_pid=victim.pid))
+        cluster.wait_healthy()
+        (leader,) = cluster.wait_leaders_spread(name)
+        victim = cluster.node_by_id(leader)
+        others = ",".join(node.address for node in cluster.nodes if node is not victim)
+        result = self._run(Job("revive", others, name, kill_pid=victim.pid))
         victim.kill()  # reap the process, which the client has killed
         victim.start()
-        return span.ended_s - span.begun_s
+        return result.ended_s - result.started_s
 
-    def _inherited(self, three: Brokers) -> Iterator[Figure]:
+    def _redelivery(self, cluster: Brokers) -> Iterator[Measurement]:
         """Measure how quickly a dead consumer's leased messages reach another consumer."""
         count, times = self._sizes.held, []
         with Progress("killing consumers", self._sizes.rounds, "consumers") as bar:
             for number in range(self._sizes.rounds):
                 name = f"held-{number}"
-                three.create_queue(name)
-                self._run(Orders("fill", three.addresses, name, count))
-                with clients([Orders("hold", three.addresses, name, count)]) as (holder,):
-                    heir = Orders("inherit", three.addresses, name, count, kill_pid=holder.pid)
-                    span = self._run(heir)
-                times.append(span.ended_s - span.begun_s)
+                cluster.create_queue(name)
+                self._run(Job("fill", cluster.addresses, name, count))
+                with clients([Job("hold", cluster.addresses, name, count)]) as (holder,):
+                    successor = Job("inherit", cluster.addresses, name, count, kill_pid=holder.pid)
+                    result = self._run(successor)
+                times.append(result.ended_s - result.started_s)
                 bar.advance(1)
-        yield Figure(
+        yield Measurement(
             what=f"{count:,} messages of a dead consumer are with another, median of {len(times)}",
             measured=median(times),
             unit="s",
-            target=CLUSTER_TARGETS.inherited_s,
+            target=CLUSTER_TARGETS.redelivery_s,
             at_most=True,
             note=f"longest {max(times):.2f} s",
         )
 
-    def _run(self, orders: Orders) -> Span:
+    def _run(self, job: Job) -> JobResult:
         """Run one client process and return its result."""
-        with clients([orders], self._profiles) as (client,):
-            client.go()
-            return client.span()
+        with clients([job], self._profiles) as (client,):
+            client.start()
+            return client.wait_result()

@@ -18,7 +18,7 @@ import msgspec
 
 from plait import Client, Topic, connect
 from plait.bench.cluster.delivery_load import DELIVERY_SCENARIOS
-from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Orders, Span, Tick, say, told_to_go
+from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Job, JobResult, ProgressSample, report, wait_for_start
 from plait.bench.single.load import CONNECT_TIMEOUT_S, values
 
 TICK_S = 0.25
@@ -31,65 +31,65 @@ BUFFER_BYTES_MAX = 2 * 1024 * 1024
 """Producer buffer in `stream`. Bounds how far reported progress can run ahead of stored records."""
 
 
-async def publish(client: Client, orders: Orders) -> Span:
+async def publish(client: Client, job: Job) -> JobResult:
     """Warm up, then measure one producer publishing to all partitions."""
-    topic = await client.topic(orders.name, create=False)
-    payloads = values(orders.record_bytes)
+    topic = await client.topic(job.name, create=False)
+    payloads = values(job.record_bytes)
     async with topic.producer() as producer:
-        for number in range(orders.records // 20):
+        for number in range(job.records // 20):
             await producer.send(payloads[number % len(payloads)])
         await producer.flush()
-        await told_to_go()
-        begun_s, cpu_s = time.perf_counter(), time.process_time()
-        for number in range(orders.records):
+        await wait_for_start()
+        started_s, cpu_s = time.perf_counter(), time.process_time()
+        for number in range(job.records):
             await producer.send(payloads[number % len(payloads)])
         await producer.flush()
-    return Span(orders.records, begun_s, time.perf_counter(), time.process_time() - cpu_s)
+    return JobResult(job.records, started_s, time.perf_counter(), time.process_time() - cpu_s)
 
 
-async def stream(client: Client, orders: Orders) -> Span:
+async def stream(client: Client, job: Job) -> JobResult:
     """Publish and report progress until stdin is closed."""
-    topic = await client.topic(orders.name, create=False)
-    payloads = values(orders.record_bytes)[:CHECK_RECORDS]
-    await told_to_go()
-    begun_s, cpu_s = time.perf_counter(), time.process_time()
-    done, told_s = 0, begun_s
-    enough = anyio.Event()
+    topic = await client.topic(job.name, create=False)
+    payloads = values(job.record_bytes)[:CHECK_RECORDS]
+    await wait_for_start()
+    started_s, cpu_s = time.perf_counter(), time.process_time()
+    done, reported_s = 0, started_s
+    stopped = anyio.Event()
 
-    async def wait_for_the_end() -> None:
+    async def wait_for_stop() -> None:
         await anyio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True)
-        enough.set()
+        stopped.set()
 
     async with anyio.create_task_group() as group, topic.producer(buffer_bytes_max=BUFFER_BYTES_MAX) as producer:
-        group.start_soon(wait_for_the_end)
-        while not enough.is_set():
+        group.start_soon(wait_for_stop)
+        while not stopped.is_set():
             for value in payloads:
                 await producer.send(value)
             done += len(payloads)
-            if time.perf_counter() - told_s >= TICK_S:
-                told_s = time.perf_counter()
-                say(Tick(done, told_s))
+            if time.perf_counter() - reported_s >= TICK_S:
+                reported_s = time.perf_counter()
+                report(ProgressSample(done, reported_s))
         await producer.flush()
-    return Span(done, begun_s, time.perf_counter(), time.process_time() - cpu_s)
+    return JobResult(done, started_s, time.perf_counter(), time.process_time() - cpu_s)
 
 
-async def outlive(client: Client, orders: Orders) -> Span:
+async def failover(client: Client, job: Job) -> JobResult:
     """Kill a node and measure the time until a publish succeeds on every partition."""
-    topic = await client.topic(orders.name, create=False)
-    for partition in range(orders.partitions):
+    topic = await client.topic(job.name, create=False)
+    for partition in range(job.partitions):
         await topic.publish(b"before", partition=partition)
-    await told_to_go()
-    if orders.busy_s:
-        with anyio.move_on_after(orders.busy_s):
+    await wait_for_start()
+    if job.busy_s:
+        with anyio.move_on_after(job.busy_s):
             async with anyio.create_task_group() as group:
-                for partition in range(orders.partitions):
+                for partition in range(job.partitions):
                     group.start_soon(_trickle, topic, partition)
-    begun_s = time.perf_counter()
-    os.kill(orders.kill_pid, signal.SIGKILL)
+    started_s = time.perf_counter()
+    os.kill(job.kill_pid, signal.SIGKILL)
     async with anyio.create_task_group() as group:
-        for partition in range(orders.partitions):
+        for partition in range(job.partitions):
             group.start_soon(partial(topic.publish, b"behind", partition=partition))
-    return Span(orders.partitions, begun_s, time.perf_counter())
+    return JobResult(job.partitions, started_s, time.perf_counter())
 
 
 async def _trickle(topic: Topic, partition: int) -> None:
@@ -98,57 +98,57 @@ async def _trickle(topic: Topic, partition: int) -> None:
         await anyio.sleep(CLUSTER_WORKLOAD.trickle_ms / 1000)
 
 
-async def create(client: Client, orders: Orders) -> Span:
+async def create(client: Client, job: Job) -> JobResult:
     """Create queues with many requests in flight."""
-    await told_to_go()
-    begun_s, cpu_s = time.perf_counter(), time.process_time()
-    left = iter(range(orders.records))
-    done, told_s = 0, begun_s
+    await wait_for_start()
+    started_s, cpu_s = time.perf_counter(), time.process_time()
+    left = iter(range(job.records))
+    done, reported_s = 0, started_s
 
-    async def some() -> None:
-        nonlocal done, told_s
+    async def worker() -> None:
+        nonlocal done, reported_s
         for number in left:
-            await client.queue(f"{orders.name}-{number}", partitions=1)
+            await client.queue(f"{job.name}-{number}", partitions=1)
             done += 1
-            if time.perf_counter() - told_s >= TICK_S:
-                told_s = time.perf_counter()
-                say(Tick(done, told_s))
+            if time.perf_counter() - reported_s >= TICK_S:
+                reported_s = time.perf_counter()
+                report(ProgressSample(done, reported_s))
 
     async with anyio.create_task_group() as group:
-        for _ in range(CLUSTER_WORKLOAD.creating):
-            group.start_soon(some)
-    return Span(done, begun_s, time.perf_counter(), time.process_time() - cpu_s)
+        for _ in range(CLUSTER_WORKLOAD.concurrent_creates):
+            group.start_soon(worker)
+    return JobResult(done, started_s, time.perf_counter(), time.process_time() - cpu_s)
 
 
-SCENARIOS: dict[str, Callable[[Client, Orders], Awaitable[Span]]] = {
+SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[JobResult]]] = {
     "publish": publish,
     "stream": stream,
-    "outlive": outlive,
+    "outlive": failover,
     "create": create,
     **DELIVERY_SCENARIOS,
 }
 
 
-async def _main(orders: Orders) -> Span:
+async def _main(job: Job) -> JobResult:
     name, deadline_s, connect_s = "plait bench", DEADLINE_S, CONNECT_TIMEOUT_S
-    async with connect(orders.servers, name=name, deadline_s=deadline_s, connect_timeout_s=connect_s) as client:
-        return await SCENARIOS[orders.scenario](client, orders)
+    async with connect(job.servers, name=name, deadline_s=deadline_s, connect_timeout_s=connect_s) as client:
+        return await SCENARIOS[job.scenario](client, job)
 
 
 def main() -> None:
     """Run the job given on the command line and print its result."""
-    orders = msgspec.json.decode(sys.argv[1], type=Orders)
+    job = msgspec.json.decode(sys.argv[1], type=Job)
     profile_file = sys.argv[2] if len(sys.argv) > 2 else ""
     if not profile_file:
-        say(anyio.run(_main, orders, backend="trio"))
+        report(anyio.run(_main, job, backend="trio"))
         return
     import cProfile
 
     profile = cProfile.Profile()
     with profile:
-        span = anyio.run(_main, orders, backend="trio")
+        result = anyio.run(_main, job, backend="trio")
     profile.dump_stats(profile_file)
-    say(span)
+    report(result)
 
 
 if __name__ == "__main__":

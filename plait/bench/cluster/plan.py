@@ -21,7 +21,7 @@ class ClusterTargets:
     """Combined rate of all producers, in 100-byte records per second."""
     publish_mb: float = 60
     """Megabytes per second with 1 KB records."""
-    through_ratio: float = 0.6
+    forwarded_ratio: float = 0.6
     """Publish rate through a follower, relative to publishing directly to the leader."""
     failover_s: float = 2
     """Median time from killing a node until a publish succeeds on every partition."""
@@ -35,7 +35,7 @@ class ClusterTargets:
     """CPU use per node with all queues idle, as a percentage of one core."""
     delivery_rate: float = 30_000
     """100-byte messages published, delivered and acknowledged per second on one queue."""
-    asking_ratio: float = 0.6
+    options_ratio: float = 0.6
     """Throughput with priorities or delays, relative to plain messages."""
     delayed_mb: float = 400
     """Memory per node with a million delayed messages."""
@@ -43,7 +43,7 @@ class ClusterTargets:
     """Median time from a delayed message's due time to its delivery."""
     waiting_ratio: float = 1.25
     """Failover time with a backlog, relative to an empty queue. The margin allows for noise."""
-    inherited_s: float = 1
+    redelivery_s: float = 1
     """Time from a consumer's death until all its messages are redelivered."""
 
 
@@ -58,7 +58,7 @@ class ClusterWorkload:
     """Partitions of the topic that is rebalanced when a node joins."""
     small_bytes: int = 100
     large_bytes: int = 1_000
-    creating: int = 100
+    concurrent_creates: int = 100
     """Concurrent queue creation requests."""
     trickle_ms: int = 10
     """Interval between publishes to each partition before a busy failover."""
@@ -104,7 +104,7 @@ class Sizes:
     """Messages leased to the consumer that is killed; at most 100,000."""
 
 
-class Orders(msgspec.Struct, frozen=True):
+class Job(msgspec.Struct, frozen=True):
     """A client process's scenario and parameters, passed as JSON on its command line."""
 
     scenario: str
@@ -117,15 +117,15 @@ class Orders(msgspec.Struct, frozen=True):
     """The process to kill in a failure scenario."""
     busy_s: float = 0.0
     """Duration of background publishing before the kill. With 0 the cluster is idle."""
-    asks: str = ""
+    option: str = ""
     """Delivery option to set on each message: "priority", "delay", "next hour", or "" for none."""
 
 
-class Span(msgspec.Struct):
+class JobResult(msgspec.Struct):
     """A client's operation count, with its start and end times from time.perf_counter."""
 
     count: int
-    begun_s: float
+    started_s: float
     ended_s: float
     cpu_s: float = 0.0
     """CPU time used by the client."""
@@ -133,20 +133,20 @@ class Span(msgspec.Struct):
     """Median per-message time, in scenarios that time each message."""
 
 
-class Tick(msgspec.Struct):
+class ProgressSample(msgspec.Struct):
     """The number of operations that a client had completed at one moment."""
 
     done: int
     at_s: float
 
 
-async def told_to_go() -> None:
+async def wait_for_start() -> None:
     """Report readiness to the parent process and wait for its start signal."""
-    say({"ready": 1})
+    report({"ready": 1})
     await anyio.to_thread.run_sync(sys.stdin.readline)
 
 
-def say(word: Any) -> None:
+def report(message: Any) -> None:
     """Send one line of JSON to the parent process."""
-    sys.stdout.write(msgspec.json.encode(word).decode() + "\n")
+    sys.stdout.write(msgspec.json.encode(message).decode() + "\n")
     sys.stdout.flush()

@@ -7,22 +7,22 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import median
 
-from plait.bench.cluster.brokers import LOOK_S, Brokers, brokers
-from plait.bench.cluster.clients import clients, cost, rate_between, together
-from plait.bench.cluster.delivery_suite import Delivery
-from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Orders, Sizes
-from plait.bench.harness.results import Figure
+from plait.bench.cluster.brokers import POLL_INTERVAL_S, Brokers, brokers
+from plait.bench.cluster.clients import clients, combined_rate, cpu_cost, rate_between
+from plait.bench.cluster.delivery_suite import DeliverySuite
+from plait.bench.cluster.plan import CLUSTER_TARGETS, CLUSTER_WORKLOAD, Job, Sizes
+from plait.bench.harness.results import Measurement
 from plait.bench.single.suite import LoadFailed
 from plait.cli.common.output import Progress
 
 MB = 10**6
-LARGE_IN_SMALL = 5
+LARGE_RECORD_DIVISOR = 5
 """Divides the record count in rounds with large records."""
 SETTLE_S = 2.0
 """Wait for background work to finish before measuring an idle node."""
 BUSY_S = 0.3
 """Duration of background publishing before every other kill."""
-MOVED_S = 300.0
+REBALANCE_TIMEOUT_S = 300.0
 """Timeout for replicas to move to a new node."""
 WARM_S = 2.0
 """Producer warm-up before the rate is measured."""
@@ -35,72 +35,74 @@ class ClusterSuite:
         self._folder = folder
         self._sizes = sizes
         self._profiles = profiles
-        self.parts: dict[str, Callable[[], Iterator[Figure]]] = {
+        self.parts: dict[str, Callable[[], Iterator[Measurement]]] = {
             "batched": self.batched,
             "through": self.through,
             "failover": self.failover,
             "join": self.join,
             "queues": self.queues,
-            "delivery": Delivery(folder / "delivery", sizes, profiles).measure,
+            "delivery": DeliverySuite(folder / "delivery", sizes, profiles).measure,
         }
 
-    def batched(self) -> Iterator[Figure]:
+    def batched(self) -> Iterator[Measurement]:
         """Measure the throughput of several producers, connected to different nodes, on one topic."""
         sizes, workload, targets = self._sizes, CLUSTER_WORKLOAD, CLUSTER_TARGETS
-        with brokers(self._folder / "batched", workload.nodes, self._profiles) as three:
+        with brokers(self._folder / "batched", workload.nodes, self._profiles) as cluster:
             what = f"publish, {sizes.producers} producers, {workload.small_bytes} bytes"
-            rate, note = self._produced(three, workload.small_bytes, sizes.records)
-            yield Figure(what=what, measured=rate, unit="records/s", target=targets.publish_rate, note=note)
+            rate, note = self._measure_publish(cluster, workload.small_bytes, sizes.records)
+            yield Measurement(what=what, measured=rate, unit="records/s", target=targets.publish_rate, note=note)
             what = f"publish, {sizes.producers} producers, {workload.large_bytes:,} bytes"
-            rate, note = self._produced(three, workload.large_bytes, sizes.records // LARGE_IN_SMALL)
+            rate, note = self._measure_publish(
+                cluster, workload.large_bytes, sizes.records // LARGE_RECORD_DIVISOR
+            )
             mb = rate * workload.large_bytes / MB
-            yield Figure(what=what, measured=mb, unit="MB/s", target=targets.publish_mb, note=note)
+            yield Measurement(what=what, measured=mb, unit="MB/s", target=targets.publish_mb, note=note)
 
-    def through(self) -> Iterator[Figure]:
+    def through(self) -> Iterator[Measurement]:
         """Compare publishing directly to the leader with forwarding through another node."""
         sizes, workload = self._sizes, CLUSTER_WORKLOAD
         rates: dict[str, list[float]] = {"direct": [], "through": []}
-        with brokers(self._folder / "through", workload.nodes, self._profiles) as three:
-            three.create("through", 1)
+        with brokers(self._folder / "through", workload.nodes, self._profiles) as cluster:
+            cluster.create_topic("through", 1)
             with Progress("direct and forwarded publishes", 2 * sizes.rounds, "rounds") as bar:
                 for _ in range(sizes.rounds):
-                    (leader,) = three.spread("through")
-                    other = next(node for node in three.nodes if node.node_id != leader)
-                    for how, node in (("direct", three.with_id(leader)), ("through", other)):
-                        orders = Orders("publish", node.address, "through", sizes.records, workload.small_bytes)
-                        with clients([orders], self._profiles) as (client,):
-                            client.go()
-                            rates[how].append(together([client.span()]))
+                    (leader,) = cluster.wait_leaders_spread("through")
+                    other = next(node for node in cluster.nodes if node.node_id != leader)
+                    for mode, node in (("direct", cluster.node_by_id(leader)), ("through", other)):
+                        work = Job("publish", node.address, "through", sizes.records, workload.small_bytes)
+                        with clients([work], self._profiles) as (client,):
+                            client.start()
+                            rates[mode].append(combined_rate([client.wait_result()]))
                         bar.advance(1)
         ratios = [through / direct for direct, through in zip(rates["direct"], rates["through"], strict=True)]
-        yield Figure(what="one partition, to its leader", measured=median(rates["direct"]), unit="records/s")
-        yield Figure(
+        yield Measurement(what="one partition, to its leader", measured=median(rates["direct"]), unit="records/s")
+        yield Measurement(
             what="one partition, through another node", measured=median(rates["through"]), unit="records/s"
         )
-        yield Figure(
+        yield Measurement(
             what="through another node / to the leader",
             measured=median(ratios),
             unit="",
-            target=CLUSTER_TARGETS.through_ratio,
+            target=CLUSTER_TARGETS.forwarded_ratio,
             note=f"{min(ratios):.2f} to {max(ratios):.2f} in {sizes.rounds} rounds",
         )
 
-    def failover(self) -> Iterator[Figure]:
+    def failover(self) -> Iterator[Measurement]:
         """Measure the time from killing a node until publishes to all partitions succeed."""
         kills, workload = self._sizes.kills, CLUSTER_WORKLOAD
         times: dict[str, list[float]] = {"busy": [], "quiet": []}
         with (
-            brokers(self._folder / "failover", workload.nodes, self._profiles) as three,
+            brokers(self._folder / "failover", workload.nodes, self._profiles) as cluster,
             Progress("killing nodes", kills, "nodes") as bar,
         ):
-            three.create("failover", workload.partitions)
+            cluster.create_topic("failover", workload.partitions)
             for number in range(kills):
-                how = "quiet" if number % 2 else "busy"
-                times[how].append(self._outlived(three, "failover", BUSY_S if how == "busy" else 0.0))
+                mode = "quiet" if number % 2 else "busy"
+                times[mode].append(self._time_failover(cluster, "failover", BUSY_S if mode == "busy" else 0.0))
                 bar.advance(1)
-        both = [f"{how} {median(found):.2f} s" for how, found in times.items() if found]
+        both = [f"{mode} {median(found):.2f} s" for mode, found in times.items() if found]
         every = times["busy"] + times["quiet"]
-        yield Figure(
+        yield Measurement(
             what=f"publishing again after SIGKILL, median of {kills}",
             measured=median(every),
             unit="s",
@@ -108,72 +110,74 @@ class ClusterSuite:
             at_most=True,
             note=f"to each of {workload.partitions} partitions; medians: " + ", ".join(both),
         )
-        yield Figure(what="publishing again after SIGKILL, longest", measured=max(every), unit="s")
+        yield Measurement(what="publishing again after SIGKILL, longest", measured=max(every), unit="s")
 
-    def join(self) -> Iterator[Figure]:
+    def join(self) -> Iterator[Measurement]:
         """Measure publish throughput while a fourth node joins."""
         sizes, workload = self._sizes, CLUSTER_WORKLOAD
         with (
-            brokers(self._folder / "join", workload.nodes, self._profiles) as three,
+            brokers(self._folder / "join", workload.nodes, self._profiles) as cluster,
             Progress("a fourth node joins", None, "") as _,
         ):
-            three.create("join", workload.moved_partitions)
-            orders = self._orders(three, "stream", "join", 0, workload.small_bytes)
-            with clients(orders, self._profiles) as streams:
+            cluster.create_topic("join", workload.moved_partitions)
+            work = self._jobs(cluster, "stream", "join", 0, workload.small_bytes)
+            with clients(work, self._profiles) as streams:
                 for client in streams:
-                    client.go()
+                    client.start()
                 time.sleep(WARM_S)
-                begun_s = time.perf_counter()
+                started_s = time.perf_counter()
                 time.sleep(sizes.join_s)
                 joined_s = time.perf_counter()
-                three.add().start()
-                share = _share_arrived(three)
+                cluster.add().start()
+                share = _wait_rebalanced(cluster)
                 moved_s = time.perf_counter()
-                time.sleep(LOOK_S * 10)  # let the clients report a sample after `moved_s`
+                time.sleep(POLL_INTERVAL_S * 10)  # let the clients report a sample after `moved_s`
                 for client in streams:
-                    client.enough()
+                    client.stop()
                 for client in streams:
-                    client.span()
-                before = sum(rate_between(client.ticks, begun_s, joined_s) for client in streams)
+                    client.wait_result()
+                before = sum(rate_between(client.ticks, started_s, joined_s) for client in streams)
                 during = sum(rate_between(client.ticks, joined_s, moved_s) for client in streams)
-        yield Figure(what="publish, before a node joins", measured=before, unit="records/s")
-        yield Figure(
+        yield Measurement(what="publish, before a node joins", measured=before, unit="records/s")
+        yield Measurement(
             what="publish while it joins / before",
             measured=during / before,
             unit="",
             target=CLUSTER_TARGETS.join_ratio,
             note=f"{during:,.0f} records/s; {share}",
         )
-        yield Figure(what="its share of replicas there, from its start", measured=moved_s - joined_s, unit="s")
+        yield Measurement(
+            what="its share of replicas there, from its start", measured=moved_s - joined_s, unit="s"
+        )
 
-    def queues(self) -> Iterator[Figure]:
+    def queues(self) -> Iterator[Measurement]:
         """Measure the creation rate, memory and idle CPU use of many queues."""
         count, workload, targets = self._sizes.queues, CLUSTER_WORKLOAD, CLUSTER_TARGETS
-        with brokers(self._folder / "queues", workload.nodes, self._profiles) as three:
+        with brokers(self._folder / "queues", workload.nodes, self._profiles) as cluster:
             time.sleep(SETTLE_S)
-            empty = three.memory_bytes()
-            orders = Orders("create", three.addresses, "queue", count)
+            empty = cluster.memory_bytes()
+            work = Job("create", cluster.addresses, "queue", count)
             with (
                 Progress(f"{count:,} queues", count, "queues") as bar,
-                clients([orders], self._profiles) as (client,),
+                clients([work], self._profiles) as (client,),
             ):
-                before_s = sum(three.cpu_s())
-                client.go()
-                done = client.span(bar.advance)
-                used_ms = (sum(three.cpu_s()) - before_s) / count * 1000
-            three.calm()
-            asleep = three.asleep()
+                before_s = sum(cluster.cpu_s())
+                client.start()
+                done = client.wait_result(bar.advance)
+                used_ms = (sum(cluster.cpu_s()) - before_s) / count * 1000
+            cluster.wait_healthy()
+            quiesced = cluster.wait_quiesced()
             time.sleep(SETTLE_S)
-            memory = three.memory_bytes()
-            busy = three.busy(self._sizes.idle_s)
-        yield Figure(
+            memory = cluster.memory_bytes()
+            busy = cluster.cpu_percent(self._sizes.idle_s)
+        yield Measurement(
             what=f"make {count:,} queues",
-            measured=together([done]),
+            measured=combined_rate([done]),
             unit="queues/s",
             target=targets.create_rate,
-            note=f"{workload.creating} in flight; {used_ms:.1f} ms of processor time of all nodes for each",
+            note=f"{workload.concurrent_creates} in flight; {used_ms:.1f} ms of processor time of all nodes for each",
         )
-        yield Figure(
+        yield Measurement(
             what=f"{count:,} queues, memory",
             measured=max(memory) / MB,
             unit="MB",
@@ -181,72 +185,72 @@ class ClusterSuite:
             at_most=True,
             note=f"of the largest node; without queues {max(empty) / MB:.0f} MB",
         )
-        yield Figure(
+        yield Measurement(
             what=f"{count:,} queues, idle processor",
             measured=max(busy),
             unit="% of a core",
             target=targets.queues_idle_percent,
             at_most=True,
-            note=f"of the busiest node; {min(asleep):,} replicas sleep",
+            note=f"of the busiest node; {min(quiesced):,} replicas sleep",
         )
 
-    def _orders(self, three: Brokers, scenario: str, name: str, records: int, record_bytes: int) -> list[Orders]:
+    def _jobs(self, cluster: Brokers, scenario: str, name: str, records: int, record_bytes: int) -> list[Job]:
         """Build one job per producer, assigning nodes round-robin."""
-        addresses = [node.address for node in three.nodes]
+        addresses = [node.address for node in cluster.nodes]
         each = records // self._sizes.producers
         return [
-            Orders(scenario, addresses[number % len(addresses)], name, each, record_bytes)
+            Job(scenario, addresses[number % len(addresses)], name, each, record_bytes)
             for number in range(self._sizes.producers)
         ]
 
-    def _produced(self, three: Brokers, record_bytes: int, records: int) -> tuple[float, str]:
+    def _measure_publish(self, cluster: Brokers, record_bytes: int, records: int) -> tuple[float, str]:
         """Return the median combined publish rate, and a note on its range and CPU cost."""
         name, rates, costs = f"batched-{record_bytes}", [], []
-        three.create(name, CLUSTER_WORKLOAD.partitions)
+        cluster.create_topic(name, CLUSTER_WORKLOAD.partitions)
         with Progress(f"records of {record_bytes} bytes", self._sizes.rounds, "rounds") as bar:
             for _ in range(self._sizes.rounds):
                 with clients(
-                    self._orders(three, "publish", name, records, record_bytes), self._profiles
+                    self._jobs(cluster, "publish", name, records, record_bytes), self._profiles
                 ) as producers:
-                    before_s = sum(three.cpu_s())
+                    before_s = sum(cluster.cpu_s())
                     for client in producers:
-                        client.go()
-                    spans = [client.span() for client in producers]
-                    costs.append(cost(spans, sum(three.cpu_s()) - before_s))
-                rates.append(together(spans))
+                        client.start()
+                    results = [client.wait_result() for client in producers]
+                    costs.append(cpu_cost(results, sum(cluster.cpu_s()) - before_s))
+                rates.append(combined_rate(results))
                 bar.advance(1)
         rounds = f"{min(rates):,.0f} to {max(rates):,.0f} records/s in {self._sizes.rounds} rounds"
         return median(rates), f"{rounds}; {costs[-1]}"
 
-    def _outlived(self, three: Brokers, name: str, busy_s: float) -> float:
+    def _time_failover(self, cluster: Brokers, name: str, busy_s: float) -> float:
         """Kill and restart the node that leads the most partitions. Return the failover time in seconds."""
-        leaders = three.spread(name)
-        victim = three.with_id(max(leaders, key=leaders.count))
-        others = ",".join(node.address for node in three.nodes if node is not victim)
+        leaders = cluster.wait_leaders_spread(name)
+        victim = cluster.node_by_id(max(leaders, key=leaders.count))
+        others = ",".join(node.address for node in cluster.nodes if node is not victim)
         if not busy_s:
-            three.asleep()
-        orders = Orders("outlive", others, name, partitions=len(leaders), kill_pid=victim.pid, busy_s=busy_s)
-        with clients([orders], self._profiles) as (client,):
+            cluster.wait_quiesced()
+        work = Job("outlive", others, name, partitions=len(leaders), kill_pid=victim.pid, busy_s=busy_s)
+        with clients([work], self._profiles) as (client,):
             if not busy_s:
-                three.asleep()  # the client's warm-up woke the replicas
-            client.go()
-            span = client.span()
+                cluster.wait_quiesced()  # the client's warm-up woke the replicas
+            client.start()
+            result = client.wait_result()
         victim.kill()  # reap the process, which the client has killed
         victim.start()
-        three.calm()
-        return span.ended_s - span.begun_s
+        cluster.wait_healthy()
+        return result.ended_s - result.started_s
 
 
-def _share_arrived(nodes: Brokers) -> str:
+def _wait_rebalanced(nodes: Brokers) -> str:
     """Wait until replicas are balanced across the nodes, and describe the counts. Raises LoadFailed."""
-    until = time.perf_counter() + MOVED_S
+    deadline = time.perf_counter() + REBALANCE_TIMEOUT_S
     while True:
-        held = nodes.figures("plait_raft_replicas")
-        behind = sum(nodes.figures("plait_raft_under_replicated_groups"))
+        held = nodes.scrape("plait_raft_replicas")
+        behind = sum(nodes.scrape("plait_raft_under_replicated_groups"))
         if max(held) - min(held) <= 1 and not behind:
             return "replicas: " + ", ".join(f"{count:.0f}" for count in held)
-        if time.perf_counter() > until:
+        if time.perf_counter() > deadline:
             raise LoadFailed(
-                f"after {MOVED_S:g} s the nodes have {held} replicas and {behind} groups are under-replicated"
+                f"after {REBALANCE_TIMEOUT_S:g} s the nodes have {held} replicas and {behind} groups are under-replicated"
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)

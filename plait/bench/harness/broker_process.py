@@ -41,7 +41,7 @@ class BrokerProcess:
         self._ready_file = folder / "ready.json"
         self._log = folder / "broker.log"
         self._process: subprocess.Popen[bytes] | None = None
-        self._begun = 0.0
+        self._launched_s = 0.0
 
     @property
     def pid(self) -> int:
@@ -55,7 +55,7 @@ class BrokerProcess:
         command = [sys.executable, "-m", "plait", "serve", "--native", f"127.0.0.1:{self._port}"]
         command += ["--data", str(self.folder / "data"), "--ready-file", str(self._ready_file), *self.flags]
         with self._log.open("ab") as log:
-            self._begun = time.perf_counter()
+            self._launched_s = time.perf_counter()
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment(self.variables)
             )
@@ -64,13 +64,13 @@ class BrokerProcess:
         """Wait until the broker is ready and return the seconds since launch. Raises BrokerFailed."""
         assert self._process is not None, "not launched"
         while not self._ready_file.exists():
-            if self._process.poll() is not None or time.perf_counter() - self._begun > START_TIMEOUT_S:
+            if self._process.poll() is not None or time.perf_counter() - self._launched_s > START_TIMEOUT_S:
                 self.kill()
-                raise BrokerFailed(f"the broker did not start; log:\n{self.said()}")
+                raise BrokerFailed(f"the broker did not start; log:\n{self.log_tail()}")
             time.sleep(POLL_S)
-        seconds = time.perf_counter() - self._begun
-        facts = json.loads(self._ready_file.read_bytes())
-        self.address, self.http, self.node_id = facts["native"], facts["http"], facts["node_id"]
+        seconds = time.perf_counter() - self._launched_s
+        ready_info = json.loads(self._ready_file.read_bytes())
+        self.address, self.http, self.node_id = ready_info["native"], ready_info["http"], ready_info["node_id"]
         self._port = int(self.address.rpartition(":")[2])
         return seconds
 
@@ -88,10 +88,10 @@ class BrokerProcess:
             code = self._process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.kill()
-            raise BrokerFailed(f"the broker did not stop within {STOP_TIMEOUT_S:g} s; log:\n{self.said()}")
+            raise BrokerFailed(f"the broker did not stop within {STOP_TIMEOUT_S:g} s; log:\n{self.log_tail()}")
         self._process = None
         if code != 0:
-            raise BrokerFailed(f"the broker exited with code {code}; log:\n{self.said()}")
+            raise BrokerFailed(f"the broker exited with code {code}; log:\n{self.log_tail()}")
 
     def kill(self) -> None:
         """Kill the broker with SIGKILL and reap the process."""
@@ -100,7 +100,7 @@ class BrokerProcess:
             self._process.wait()
             self._process = None
 
-    def said(self) -> str:
+    def log_tail(self) -> str:
         """Return the end of the broker's stdout and stderr."""
         return self._log.read_text(errors="replace")[-4000:] if self._log.exists() else ""
 
@@ -129,7 +129,7 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / CLOCK_TICKS
 
 
-def environment(more: Mapping[str, str]) -> dict[str, str]:
+def environment(overrides: Mapping[str, str]) -> dict[str, str]:
     """Build a child's environment: the current one without PLAIT_* variables, plus `overrides`.
 
     Bytecode caching is enabled, as in an installed Plait. Without it, startup takes twice as long.
@@ -138,4 +138,4 @@ def environment(more: Mapping[str, str]) -> dict[str, str]:
     kept = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
     root = str(Path(__file__).resolve().parents[3])  # lets the child import an uninstalled checkout
     paths = [root, *filter(None, [kept.get("PYTHONPATH")])]
-    return kept | {"PYTHONPATH": os.pathsep.join(paths)} | dict(more)
+    return kept | {"PYTHONPATH": os.pathsep.join(paths)} | dict(overrides)

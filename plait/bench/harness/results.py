@@ -15,7 +15,7 @@ from plait.cli.common.output import print_json, print_table
 COLUMNS = ("what", "target", "measured", "unit", "ratio", "reached")
 
 
-class Figure(msgspec.Struct, frozen=True, kw_only=True):
+class Measurement(msgspec.Struct, frozen=True, kw_only=True):
     """A measured value with an optional target. The field names are keys of the JSON output."""
 
     what: str
@@ -51,26 +51,27 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
         }
 
 
-def show(figures: Sequence[Figure]) -> None:
+def show(measurements: Sequence[Measurement]) -> None:
     """Print the measurements as a table, followed by their notes."""
-    print_table([figure.row() for figure in figures], COLUMNS)
-    for figure in figures:
-        if figure.note:
-            print(f"  {figure.what}: {figure.note}")
+    print_table([measurement.row() for measurement in measurements], COLUMNS)
+    for measurement in measurements:
+        if measurement.note:
+            print(f"  {measurement.what}: {measurement.note}")
 
 
-def give(figures: Sequence[Figure], json: bool) -> None:
+def print_results(measurements: Sequence[Measurement], json: bool) -> None:
     """Print the measurements, if any, as a table or JSON."""
-    if figures and json:
-        print_json(as_json(figures))
-    elif figures:
-        show(figures)
+    if measurements and json:
+        print_json(as_json(measurements))
+    elif measurements:
+        show(measurements)
 
 
-def as_json(figures: Sequence[Figure]) -> dict[str, Any]:
+def as_json(measurements: Sequence[Measurement]) -> dict[str, Any]:
     """Build the JSON report: the measurements and a description of the machine."""
     items = [
-        {**msgspec.to_builtins(figure), "ratio": figure.ratio, "reached": figure.reached} for figure in figures
+        {**msgspec.to_builtins(measurement), "ratio": measurement.ratio, "reached": measurement.reached}
+        for measurement in measurements
     ]
     return {"machine": machine(), "figures": items}
 

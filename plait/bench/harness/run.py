@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 
-def fresh_folder(prefix: str, data: Path) -> Path:
+def create_temp_folder(prefix: str, data: Path) -> Path:
     """Create a temporary directory inside `data`, creating `data` if necessary."""
     data.mkdir(parents=True, exist_ok=True)
     return Path(tempfile.mkdtemp(prefix=prefix, dir=data))
@@ -25,12 +25,12 @@ def sigterm_interrupts() -> Iterator[None]:
         signal.signal(signal.SIGTERM, before)
 
 
-def chosen(only: Sequence[str] | None, parts: Sequence[str]) -> list[str] | str:
+def select_parts(only: Sequence[str] | None, parts: Sequence[str]) -> list[str] | str:
     """Return the parts selected by --only (all by default), or an error message."""
-    asked = [part for given in only or [",".join(parts)] for part in given.split(",") if part]
-    unknown = [part for part in asked if part not in parts]
-    if unknown or not asked:
+    selected = [part for given in only or [",".join(parts)] for part in given.split(",") if part]
+    unknown = [part for part in selected if part not in parts]
+    if unknown or not selected:
         return (
             f"--only: {', '.join(unknown) or 'an empty list'} cannot be measured; choose from {', '.join(parts)}"
         )
-    return asked
+    return selected

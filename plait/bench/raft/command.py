@@ -9,10 +9,10 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from plait.bench.harness.results import Figure, give
-from plait.bench.harness.run import chosen, fresh_folder, sigterm_interrupts
+from plait.bench.harness.results import Measurement, print_results
+from plait.bench.harness.run import create_temp_folder, select_parts, sigterm_interrupts
 from plait.bench.raft.plan import PARTS
-from plait.cli.common.session import usage
+from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 
 
@@ -60,31 +60,31 @@ def raft(
     json
         Print JSON.
     """
-    parts = chosen(only, PARTS)
+    parts = select_parts(only, PARTS)
     if isinstance(parts, str):
-        return usage(parts)
+        return usage_error(parts)
     if min(rounds, batches, singles, groups, idle_s, start_groups, kills) <= 0:
-        return usage("sizes must be greater than 0")
+        return usage_error("sizes must be greater than 0")
     from plait.bench.raft.suite import RaftSuite, Sizes
 
     sizes = Sizes(rounds, batches, singles, groups, idle_s, start_groups, kills)
-    folder = fresh_folder("plait-bench-raft-", data)
+    folder = create_temp_folder("plait-bench-raft-", data)
     if profile is not None:
         profile.mkdir(parents=True, exist_ok=True)
-    return _given(RaftSuite(folder, sizes, profile), parts, folder, json)
+    return _run_and_report(RaftSuite(folder, sizes, profile), parts, folder, json)
 
 
-def _given(suite: object, parts: list[str], folder: Path, json: bool) -> int:
+def _run_and_report(suite: object, parts: list[str], folder: Path, json: bool) -> int:
     """Run the suite, delete its data and print the results. Return the exit code."""
-    figures: list[Figure] = []
+    measurements: list[Measurement] = []
     try:
-        return _measure(suite, parts, figures)
+        return _measure(suite, parts, measurements)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-        give(figures, json)
+        print_results(measurements, json)
 
 
-def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
+def _measure(suite: object, parts: list[str], measurements: list[Measurement]) -> int:
     """Run the selected parts, appending each result as it arrives. Return the exit code."""
     import trio
 
@@ -96,7 +96,7 @@ def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
     async def measure() -> None:
         for part in PARTS:
             if part in parts:
-                figures.extend(await suite.parts[part]())
+                measurements.extend(await suite.parts[part]())
 
     try:
         trio.run(measure)
@@ -107,7 +107,7 @@ def _measure(suite: object, parts: list[str], figures: list[Figure]) -> int:
         failed = next((cause for cause in causes if isinstance(cause, NodeFailed | OSError)), None)
         if failed is None:
             raise
-        exit_codes.complain(f"the measurement failed: {failed}", multiline=True)
+        exit_codes.print_error(f"the measurement failed: {failed}", multiline=True)
         return exit_codes.FAILED
     return exit_codes.DONE
 

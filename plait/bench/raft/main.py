@@ -11,37 +11,37 @@ import sys
 
 import msgspec
 
-from plait.bench.raft.plan import NodeOrders
+from plait.bench.raft.plan import NodeConfig
 from plait.config import logging
-from plait.serve import _set_up_allocator, _settle_down, _use_server_packages
+from plait.serve import _enable_gc, _set_up_allocator, _use_server_packages
 
 
 def main() -> None:
     """Run a node with the broker's allocator and garbage collector settings."""
-    orders = msgspec.json.decode(sys.argv[1], type=NodeOrders)
+    config = msgspec.json.decode(sys.argv[1], type=NodeConfig)
     gc.disable()
     _use_server_packages()
     _set_up_allocator()
-    logging.set_up("console", "warning")
-    if not orders.profile:
-        _run(orders)
+    logging.configure("console", "warning")
+    if not config.profile:
+        _run(config)
         return
     import cProfile
 
     profile = cProfile.Profile()
     try:
-        profile.runcall(_run, orders)
+        profile.runcall(_run, config)
     finally:
-        profile.dump_stats(orders.profile)
+        profile.dump_stats(config.profile)
 
 
-def _run(orders: NodeOrders) -> None:
+def _run(config: NodeConfig) -> None:
     import trio
 
     from plait.bench.raft.node import serve
 
-    _settle_down()
-    trio.run(serve, orders)
+    _enable_gc()
+    trio.run(serve, config)
 
 
 if __name__ == "__main__":

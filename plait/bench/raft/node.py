@@ -11,17 +11,17 @@ from typing import Any
 import msgspec
 import trio
 
-from plait.bench.raft.plan import RAFT_WORKLOAD, Answer, Ask, NodeOrders
+from plait.bench.raft.plan import RAFT_WORKLOAD, NodeConfig, Request, Response
 from plait.wire.errors import NotLeader, Overloaded
 from replication.group.driver import Group
-from replication.machine.interface import Become, Entry, Proposal, Range, Role, RoleChange
+from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange
 from replication.peers.peers import Peers
 from replication.peers.protocol import Identity
 from replication.raft.membership import Membership
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import Environment
 from replication.runtime.real import real_environment
-from replication.snapshots.receiver import Transfers
+from replication.snapshots.receiver import SnapshotTransfers
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
 
@@ -29,59 +29,59 @@ CLUSTER = "bench"
 KIND = 1
 DIFFERENT_BATCHES = 16
 """Number of distinct batches, proposed in rotation."""
-OPENED_BETWEEN_TURNS = 8
+OPENS_PER_YIELD = 8
 """Groups opened between yields to the event loop."""
 READ_BYTES = 64 * 1024
 
 
-class Tally:
+class CountingMachine:
     """A state machine that counts applied entries and their bytes."""
 
-    def __init__(self, standing: Standing) -> None:
+    def __init__(self, role_counts: RoleCounts) -> None:
         self.count = 0
         self.bytes = 0
         self.ready = False
-        self._standing = standing
-        self._news: trio.Event | None = None
+        self._role_counts = role_counts
+        self._changed: trio.Event | None = None
 
     def apply(self, entries: Iterable[Entry]) -> None:
         sizes = [len(entry.payload) for entry in entries]
         self.count += len(sizes)
         self.bytes += sum(sizes)
-        self._tell()
+        self._notify()
 
     def snapshot(self) -> bytes:
         return b"%d %d" % (self.count, self.bytes)
 
-    def restore(self, state: bytes) -> Become:
-        return partial(self._become, state)
+    def restore(self, state: bytes) -> RestoreCallback:
+        return partial(self._restore, state)
 
-    def _become(self, state: bytes) -> None:
+    def _restore(self, state: bytes) -> None:
         self.count, self.bytes = map(int, state.split())
-        self._tell()
+        self._notify()
 
     def live_entries(self) -> Sequence[Range]:
         return ()
 
     def role_changed(self, change: RoleChange) -> None:
-        self._standing.leading += change.ready - self.ready
-        self._standing.fenced += change.role is Role.FENCED
+        self._role_counts.leading += change.ready - self.ready
+        self._role_counts.fenced += change.role is Role.FENCED
         self.ready = change.ready
-        self._tell()
+        self._notify()
 
-    async def news(self) -> None:
+    async def wait_changed(self) -> None:
         """Wait until the state or the replica's role changes."""
-        if self._news is None:
-            self._news = trio.Event()
-        await self._news.wait()
+        if self._changed is None:
+            self._changed = trio.Event()
+        await self._changed.wait()
 
-    def _tell(self) -> None:
-        if self._news is not None:
-            self._news.set()
-            self._news = None
+    def _notify(self) -> None:
+        if self._changed is not None:
+            self._changed.set()
+            self._changed = None
 
 
-class Standing:
+class RoleCounts:
     """Counts of this node's Raft groups by role."""
 
     def __init__(self) -> None:
@@ -90,20 +90,20 @@ class Standing:
         self.fenced = 0
 
 
-class Work:
+class RequestHandlers:
     """Handlers for the parent process's requests, looked up by method name."""
 
     def __init__(self, node: int, environment: Environment, store: Store, host: Host, peers: Peers) -> None:
         self._node = node
-        self._transfers = Transfers(environment, peers, self._log_of)
+        self._transfers = SnapshotTransfers(environment, peers, self._log_of)
         self._environment = environment
         self._store = store
         self._host = host
         self._peers = peers
         self._groups: dict[int, Group] = {}
-        self._machines: dict[int, Tally] = {}
-        self._standing = Standing()
-        self._hope = trio.CancelScope()
+        self._machines: dict[int, CountingMachine] = {}
+        self._role_counts = RoleCounts()
+        self._wait_scope = trio.CancelScope()
 
     def _log_of(self, group: int) -> GroupLog | None:
         return self._store.log(group) if group in self._groups else None
@@ -117,18 +117,18 @@ class Work:
 
     async def open(self, first: int, count: int, nodes: list[int]) -> float:
         """Create or reopen groups, spreading leaders across `nodes`. Return the elapsed seconds."""
-        begun = time.perf_counter()
+        started = time.perf_counter()
         members = Membership({node: node for node in nodes})
         known = set(self._store.groups())
         for group in range(first, first + count):
             await self._open(group, group in known, members, nodes[group % len(nodes)])
-            if group % OPENED_BETWEEN_TURNS == 0:
+            if group % OPENS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
-        return time.perf_counter() - begun
+        return time.perf_counter() - started
 
     async def _open(self, number: int, known: bool, members: Membership, preferred: int) -> None:
         log = self._store.log(number) if known else self._store.create(number)
-        machine = self._machines[number] = Tally(self._standing)
+        machine = self._machines[number] = CountingMachine(self._role_counts)
         environment = self._environment
         group = self._groups[number] = Group(
             self._host,
@@ -146,7 +146,7 @@ class Work:
 
     async def role_counts(self) -> dict[str, int]:
         """Return the number of groups that this node leads, and the number that are fenced."""
-        return {"leading": self._standing.leading, "fenced": self._standing.fenced}
+        return {"leading": self._role_counts.leading, "fenced": self._role_counts.fenced}
 
     async def status(self, group: int) -> dict[str, Any]:
         """Return the status of a group's local replica."""
@@ -155,7 +155,7 @@ class Work:
         return {
             "ready": found.ready,
             "term": found.term,
-            "asleep": found.asleep,
+            "asleep": found.quiesced,
             "applied": found.applied_index,
             "count": machine.count,
             "bytes": machine.bytes,
@@ -163,7 +163,7 @@ class Work:
 
     async def quiesced_count(self) -> int:
         """Return the number of quiesced groups on this node."""
-        return sum(group.asleep for group in self._groups.values())
+        return sum(group.quiesced for group in self._groups.values())
 
     async def cpu(self) -> float:
         """Return the CPU seconds used by this process."""
@@ -171,71 +171,71 @@ class Work:
 
     async def batched(self, group: int, batches: int, in_flight: int) -> dict[str, float]:
         """Propose batches, keeping `in_flight` of them outstanding, until all are applied."""
-        made = [_batch() for _ in range(DIFFERENT_BATCHES)]
-        driven, machine, size = self._groups[group], self._machines[group], len(made[0])
+        payloads = [_batch() for _ in range(DIFFERENT_BATCHES)]
+        driver, machine, size = self._groups[group], self._machines[group], len(payloads[0])
         first = machine.count
         proposed = 0
-        begun = time.perf_counter()
+        started = time.perf_counter()
         while (done := (machine.count - first) // size) < batches:
             while proposed < min(done + in_flight, batches):
-                driven.propose(made[proposed % DIFFERENT_BATCHES], driven.term)
+                driver.propose(payloads[proposed % DIFFERENT_BATCHES], driver.term)
                 proposed += 1
-            await machine.news()
-        return {"entries": batches * size, "seconds": time.perf_counter() - begun}
+            await machine.wait_changed()
+        return {"entries": batches * size, "seconds": time.perf_counter() - started}
 
     async def single(self, group: int, count: int) -> list[float]:
         """Propose entries one at a time and return the latency of each in seconds."""
-        driven, machine = self._groups[group], self._machines[group]
+        driver, machine = self._groups[group], self._machines[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         times = []
         for _ in range(count):
             wanted = machine.count + 1
-            begun = time.perf_counter()
-            driven.propose(proposal, driven.term)
+            started = time.perf_counter()
+            driver.propose(proposal, driver.term)
             while machine.count < wanted:
-                await machine.news()
-            times.append(time.perf_counter() - begun)
+                await machine.wait_changed()
+            times.append(time.perf_counter() - started)
         return times
 
     async def trickle(self, group: int) -> None:
         """Propose one entry every few milliseconds while this node is the leader."""
-        driven = self._groups[group]
+        driver = self._groups[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
-        while driven.ready:
-            driven.propose(proposal, driven.term)
+        while driver.ready:
+            driver.propose(proposal, driver.term)
             await trio.sleep(RAFT_WORKLOAD.trickle_ms / 1_000)
 
     async def cancel_wait(self) -> None:
         """Cancel a pending `wait_commit` request."""
-        self._hope.cancel()
+        self._wait_scope.cancel()
 
     async def wait_commit(self, group: int) -> int:
         """Wait until this node leads and commits a proposal. Return time.monotonic_ns(), or 0 if cancelled."""
-        with trio.CancelScope() as self._hope:
+        with trio.CancelScope() as self._wait_scope:
             return await self._wait_commit(group)
         return 0
 
     async def _wait_commit(self, group: int) -> int:
-        driven, machine = self._groups[group], self._machines[group]
+        driver, machine = self._groups[group], self._machines[group]
         proposal = [Proposal(KIND, 0, 0, bytes(RAFT_WORKLOAD.entry_bytes))]
         while True:
-            while not driven.ready:
-                await machine.news()
-            term = driven.term
+            while not driver.ready:
+                await machine.wait_changed()
+            term = driver.term
             try:
-                index = driven.propose(proposal, term)
+                index = driver.propose(proposal, term)
             except (NotLeader, Overloaded):
-                await machine.news()
+                await machine.wait_changed()
                 continue
-            while driven.ready and driven.term == term:
-                if driven.applied_index >= index:
+            while driver.ready and driver.term == term:
+                if driver.applied_index >= index:
                     return time.monotonic_ns()
-                await machine.news()
+                await machine.wait_changed()
 
     async def caught_up(self, group: int, applied: int) -> None:
         """Wait until the local replica has applied the given index."""
         while self._groups[group].applied_index < applied:
-            await self._machines[group].news()
+            await self._machines[group].wait_changed()
 
 
 def _batch() -> list[Proposal]:
@@ -245,23 +245,23 @@ def _batch() -> list[Proposal]:
     return [Proposal(KIND, 0, 0, data[at : at + size_bytes]) for at in range(0, len(data), size_bytes)]
 
 
-async def serve(orders: NodeOrders) -> None:
+async def serve(config: NodeConfig) -> None:
     """Serve requests until stdin closes. The first response, with ID 0, carries the listen port."""
     async with trio.open_nursery() as nursery:
-        environment = real_environment(orders.folder, nursery)
+        environment = real_environment(config.folder, nursery)
         store = await Store.open(environment)
         nursery.start_soon(store.run)
         host = Host(environment.clock, _failed)
         nursery.start_soon(host.run)
-        identity = Identity(CLUSTER, orders.node, store.life)
+        identity = Identity(CLUSTER, config.node, store.incarnation)
         peers = Peers(environment, host, identity)
-        _, port = await peers.listen("127.0.0.1", orders.port)
-        work = Work(orders.node, environment, store, host, peers)
-        _say(Answer(0, port))
-        async with trio.open_nursery() as asked:
+        _, port = await peers.listen("127.0.0.1", config.port)
+        handlers = RequestHandlers(config.node, environment, store, host, peers)
+        _respond(Response(0, port))
+        async with trio.open_nursery() as requests:
             async for line in _lines(trio.lowlevel.FdStream(os.dup(0))):
-                asked.start_soon(_answer, work, msgspec.json.decode(line, type=Ask))
-            asked.cancel_scope.cancel()
+                requests.start_soon(_handle, handlers, msgspec.json.decode(line, type=Request))
+            requests.cancel_scope.cancel()
         await peers.close()
         await store.close()
         nursery.cancel_scope.cancel()
@@ -275,15 +275,15 @@ async def _lines(stream: trio.abc.ReceiveStream) -> Any:
             yield line
 
 
-async def _answer(work: Work, ask: Ask) -> None:
+async def _handle(handlers: RequestHandlers, request: Request) -> None:
     try:
-        _say(Answer(ask.id, await getattr(work, ask.do)(**ask.args)))
+        _respond(Response(request.id, await getattr(handlers, request.method)(**request.args)))
     except Exception as error:  # reported to the parent, which ends the benchmark
-        _say(Answer(ask.id, error=repr(error)))
+        _respond(Response(request.id, error=repr(error)))
 
 
-def _say(answer: Answer) -> None:
-    os.write(1, msgspec.json.encode(answer) + b"\n")
+def _respond(response: Response) -> None:
+    os.write(1, msgspec.json.encode(response) + b"\n")
 
 
 def _failed(actor: Actor, error: Exception) -> None:

@@ -45,7 +45,7 @@ RAFT_TARGETS = RaftTargets()
 RAFT_WORKLOAD = RaftWorkload()
 
 
-class NodeOrders(msgspec.Struct, frozen=True):
+class NodeConfig(msgspec.Struct, frozen=True):
     """Startup parameters of a node process, passed as JSON on its command line."""
 
     node: int
@@ -55,16 +55,16 @@ class NodeOrders(msgspec.Struct, frozen=True):
     """Path for cProfile output, or "" to disable profiling."""
 
 
-class Ask(msgspec.Struct, omit_defaults=True):
+class Request(msgspec.Struct, omit_defaults=True):
     """A request to a node process, sent as one line of JSON."""
 
     id: int
-    do: str
+    method: str
     """Name of the `RequestHandlers` method to call."""
     args: dict[str, Any] = {}
 
 
-class Answer(msgspec.Struct, omit_defaults=True):
+class Response(msgspec.Struct, omit_defaults=True):
     """A node's response to the request with the same ID."""
 
     id: int

@@ -15,13 +15,13 @@ import msgspec
 import trio
 
 from plait.bench.harness.broker_process import environment, memory_bytes
-from plait.bench.raft.plan import Answer, Ask, NodeOrders
+from plait.bench.raft.plan import NodeConfig, Request, Response
 
-STARTED_S = 120.0
-ENDED_S = 30.0
+START_TIMEOUT_S = 120.0
+STOP_TIMEOUT_S = 30.0
 """A node that is still running this long after its stdin closes is killed."""
 READ_BYTES = 64 * 1024
-SAID_CHARACTERS = 4_000
+LOG_TAIL_CHARACTERS = 4_000
 """Length of the log tail that is reported when a node fails."""
 
 
@@ -41,10 +41,10 @@ class NodeProcess:
         self._profiles = profiles
         self._starts = 0
         self._process: trio.Process | None = None
-        self._asking = trio.Lock()
-        self._numbers = count(1)
+        self._send_lock = trio.Lock()
+        self._request_ids = count(1)
         self._waiting: dict[int, Any] = {}
-        self._answers: dict[int, Answer] = {}
+        self._responses: dict[int, Response] = {}
         self._ended = trio.Event()
 
     @property
@@ -61,9 +61,9 @@ class NodeProcess:
         if self._profiles is not None:
             name = f"{self._folder.parent.name}-{self.node}-{self._starts}.prof"
             profile = str((self._profiles / name).resolve())
-        orders = NodeOrders(self.node, str(self._folder / "data"), self.port, profile)
+        config = NodeConfig(self.node, str(self._folder / "data"), self.port, profile)
         (self._folder / "data").mkdir(exist_ok=True)
-        command = [sys.executable, "-m", "plait.bench.raft.main", msgspec.json.encode(orders).decode()]
+        command = [sys.executable, "-m", "plait.bench.raft.main", msgspec.json.encode(config).decode()]
         with self._log.open("ab") as log:
             self._process = await trio.lowlevel.open_process(
                 command,
@@ -76,20 +76,20 @@ class NodeProcess:
         self._ended = trio.Event()
         ready = self._waiting[0] = trio.Event()
         nursery.start_soon(self._listen, self._process)
-        self.port = await self._answer(0, ready, STARTED_S)
+        self.port = await self._wait_response(0, ready, START_TIMEOUT_S)
 
-    async def ask(self, do: str, timeout_s: float = 60.0, **args: Any) -> Any:
+    async def call(self, method: str, timeout_s: float = 60.0, **args: Any) -> Any:
         """Call a method on the node and return its result. Raises NodeFailed."""
         assert self._process is not None, "not started"
         assert self._process.stdin is not None, "the process was opened with pipes"
-        number = next(self._numbers)
-        event = self._waiting[number] = trio.Event()
+        request_id = next(self._request_ids)
+        event = self._waiting[request_id] = trio.Event()
         try:
-            async with self._asking:
-                await self._process.stdin.send_all(msgspec.json.encode(Ask(number, do, args)) + b"\n")
+            async with self._send_lock:
+                await self._process.stdin.send_all(msgspec.json.encode(Request(request_id, method, args)) + b"\n")
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise self._failure("no longer accepts requests")
-        return await self._answer(number, event, timeout_s)
+        return await self._wait_response(request_id, event, timeout_s)
 
     async def stop(self) -> None:
         """Stop the node gracefully. Raises NodeFailed."""
@@ -97,7 +97,7 @@ class NodeProcess:
             return
         assert self._process.stdin is not None, "the process was opened with pipes"
         await self._process.stdin.aclose()
-        with trio.move_on_after(ENDED_S):
+        with trio.move_on_after(STOP_TIMEOUT_S):
             await self._ended.wait()
             code = await self._process.wait()
             self._process = None
@@ -105,7 +105,7 @@ class NodeProcess:
                 raise self._failure(f"exited with code {code}")
             return
         await self.kill()
-        raise self._failure(f"did not exit within {ENDED_S:g} s")
+        raise self._failure(f"did not exit within {STOP_TIMEOUT_S:g} s")
 
     async def kill(self) -> None:
         """Kill the node with SIGKILL and reap the process."""
@@ -125,20 +125,20 @@ class NodeProcess:
         assert self._process is not None, "not started"
         self._process.send_signal(signal.SIGCONT)
 
-    async def _answer(self, number: int, event: trio.Event, timeout_s: float) -> Any:
+    async def _wait_response(self, request_id: int, event: trio.Event, timeout_s: float) -> Any:
         try:
             with trio.fail_after(timeout_s):
                 await event.wait()
         except trio.TooSlowError:
             raise self._failure(f"did not respond within {timeout_s:g} s")
         finally:
-            del self._waiting[number]
-        answer = self._answers.pop(number, None)
-        if answer is None:
+            del self._waiting[request_id]
+        response = self._responses.pop(request_id, None)
+        if response is None:
             raise self._failure("ended")
-        if answer.error:
-            raise self._failure(f"returned an error: {answer.error}")
-        return answer.value
+        if response.error:
+            raise self._failure(f"returned an error: {response.error}")
+        return response.value
 
     async def _listen(self, process: trio.Process) -> None:
         """Dispatch responses until the process exits, then wake all remaining callers."""
@@ -147,17 +147,17 @@ class NodeProcess:
         while data := await process.stdout.receive_some(READ_BYTES):
             *lines, rest = (rest + data).split(b"\n")
             for line in lines:
-                answer = msgspec.json.decode(line, type=Answer)
-                if answer.id in self._waiting:
-                    self._answers[answer.id] = answer
-                    self._waiting[answer.id].set()
+                response = msgspec.json.decode(line, type=Response)
+                if response.id in self._waiting:
+                    self._responses[response.id] = response
+                    self._waiting[response.id].set()
         self._ended.set()
         for event in self._waiting.values():
             event.set()
 
     def _failure(self, what: str) -> NodeFailed:
-        said = self._log.read_text(errors="replace")[-SAID_CHARACTERS:] if self._log.exists() else ""
-        return NodeFailed(f"node {self.node} {what}" + (f"; log:\n{said}" if said else ""))
+        log_tail = self._log.read_text(errors="replace")[-LOG_TAIL_CHARACTERS:] if self._log.exists() else ""
+        return NodeFailed(f"node {self.node} {what}" + (f"; log:\n{log_tail}" if log_tail else ""))
 
 
 class Cluster:
@@ -186,19 +186,19 @@ class Cluster:
         for node in self.nodes.values():
             await node.kill()
 
-    async def ask(self, do: str, timeout_s: float = 60.0, **args: Any) -> dict[int, Any]:
+    async def call(self, method: str, timeout_s: float = 60.0, **args: Any) -> dict[int, Any]:
         """Call a method on all nodes concurrently and return the results by node ID."""
-        answers: dict[int, Any] = {}
+        responses: dict[int, Any] = {}
 
         async def one(node: NodeProcess) -> None:
-            answers[node.node] = await node.ask(do, timeout_s, **args)
+            responses[node.node] = await node.call(method, timeout_s, **args)
 
         await self._each(one)
-        return {node: answers[node] for node in self.nodes}
+        return {node: responses[node] for node in self.nodes}
 
     async def _connect(self, node: NodeProcess) -> None:
         ports = {str(other.node): other.port for other in self.nodes.values() if other is not node}
-        await node.ask("connect", ports=ports)
+        await node.call("connect", ports=ports)
 
     async def _each(self, work: Any) -> None:
         async with trio.open_nursery() as nursery:
@@ -210,11 +210,11 @@ class Cluster:
 async def cluster(folder: Path, size: int, profiles: Path | None = None) -> AsyncIterator[Cluster]:
     """Run a cluster for the duration of the block."""
     async with trio.open_nursery() as nursery:
-        made = Cluster(folder, size, nursery, profiles)
+        nodes = Cluster(folder, size, nursery, profiles)
         try:
-            await made.start()
-            yield made
-            await made.stop()
+            await nodes.start()
+            yield nodes
+            await nodes.stop()
         finally:
-            await made.kill()
+            await nodes.kill()
             nursery.cancel_scope.cancel()

@@ -11,22 +11,22 @@ from statistics import median, quantiles
 
 import trio
 
-from plait.bench.harness.results import Figure
+from plait.bench.harness.results import Measurement
 from plait.bench.raft.plan import RAFT_TARGETS, RAFT_WORKLOAD
 from plait.bench.raft.processes import Cluster, NodeFailed, NodeProcess, cluster
 from plait.cli.common.output import Progress
 
 GROUP = 1
 """Group ID for the parts that use a single Raft group."""
-LED_S = 120.0
+ELECTION_TIMEOUT_S = 120.0
 """Timeout for all groups to elect a leader."""
-ASLEEP_S = 30.0
+QUIESCE_TIMEOUT_S = 30.0
 """Groups that have not quiesced after this time are measured while active."""
 SETTLE_S = 2.0
 """Wait for background work to finish before measuring an idle node."""
 BUSY_S = 0.3
 """Duration of background proposals before a busy leader is killed."""
-TAKEN_OVER_S = 30.0
+FAILOVER_TIMEOUT_S = 30.0
 POLL_S = 0.02
 """Polling interval for leaders, and so the resolution of the measured startup time."""
 
@@ -51,7 +51,7 @@ class RaftSuite:
         self._folder = folder
         self._sizes = sizes
         self._profiles = profiles
-        self.parts: dict[str, Callable[[], Awaitable[list[Figure]]]] = {
+        self.parts: dict[str, Callable[[], Awaitable[list[Measurement]]]] = {
             "batched": self.batched,
             "single": self.single,
             "idle": self.idle,
@@ -59,7 +59,7 @@ class RaftSuite:
             "failover": self.failover,
         }
 
-    async def batched(self) -> list[Figure]:
+    async def batched(self) -> list[Measurement]:
         """Measure throughput with several batches in flight."""
         sizes = self._sizes
         rates: dict[int, list[float]] = {1: [], 3: []}
@@ -77,7 +77,7 @@ class RaftSuite:
         return [
             _rate("batched, single node", rates[1], cpu[1]),
             _rate("batched, three nodes", rates[3], cpu[3]),
-            Figure(
+            Measurement(
                 what="batched, three nodes / single node",
                 measured=median(ratios),
                 unit="",
@@ -86,7 +86,7 @@ class RaftSuite:
             ),
         ]
 
-    async def single(self) -> list[Figure]:
+    async def single(self) -> list[Measurement]:
         """Measure the commit latency of single entries."""
         sizes = self._sizes
         times: dict[int, list[float]] = {1: [], 3: []}
@@ -96,7 +96,7 @@ class RaftSuite:
                 for number in range(sizes.rounds + 1):
                     now: dict[int, list[float]] = {}
                     for size, (_, leader) in pair.items():
-                        now[size] = await leader.ask("single", group=GROUP, count=sizes.singles)
+                        now[size] = await leader.call("single", group=GROUP, count=sizes.singles)
                         bar.advance(1 if number else 0)
                     if number:
                         ratios.append(median(now[3]) / median(now[1]))
@@ -105,7 +105,7 @@ class RaftSuite:
         return [
             *_times("one entry, single node", times[1]),
             *_times("one entry, three nodes", times[3]),
-            Figure(
+            Measurement(
                 what="one entry, three nodes / single node",
                 measured=median(ratios),
                 unit="",
@@ -115,30 +115,30 @@ class RaftSuite:
             ),
         ]
 
-    async def idle(self) -> list[Figure]:
+    async def idle(self) -> list[Measurement]:
         """Measure the CPU and memory use of idle groups."""
         count, seconds = self._sizes.groups, self._sizes.idle_s
         with Progress(f"{count:,} idle groups", None, "") as _:
             async with cluster(self._folder / "idle", 3, self._profiles) as three:
                 await trio.sleep(SETTLE_S)
                 before = {node.node: node.memory_bytes for node in three.nodes.values()}
-                bare = await _busy(three, seconds / 2)
-                await three.ask("open", LED_S, first=1, count=count, nodes=[1, 2, 3])
-                await _led(three, count)
-                asleep = await _asleep(three, count)
+                bare = await _cpu_percent(three, seconds / 2)
+                await three.call("open", ELECTION_TIMEOUT_S, first=1, count=count, nodes=[1, 2, 3])
+                await _wait_leaders(three, count)
+                quiesced = await _wait_quiesced(three, count)
                 await trio.sleep(SETTLE_S)
-                busy = await _busy(three, seconds)
+                busy = await _cpu_percent(three, seconds)
                 grown = [node.memory_bytes - before[node.node] for node in three.nodes.values()]
         return [
-            Figure(
+            Measurement(
                 what=f"{count:,} idle groups, processor",
                 measured=max(busy),
                 unit="% of a core",
                 target=RAFT_TARGETS.idle_percent,
                 at_most=True,
-                note=f"of the busiest node; without groups {max(bare):.2f} %; {asleep:,} groups slept on all",
+                note=f"of the busiest node; without groups {max(bare):.2f} %; {quiesced:,} groups slept on all",
             ),
-            Figure(
+            Measurement(
                 what=f"{count:,} idle groups, memory",
                 measured=max(grown) / count / 1_000,
                 unit="kB a group",
@@ -148,24 +148,24 @@ class RaftSuite:
             ),
         ]
 
-    async def start(self) -> list[Figure]:
+    async def start(self) -> list[Measurement]:
         """Measure the time until all groups have leaders, when new and after a restart."""
         count = self._sizes.start_groups
-        figures = []
+        measurements = []
         with Progress(f"start of {count:,} groups", 2, "starts") as bar:
             async with cluster(self._folder / "start", 3, self._profiles) as three:
-                for how in ("new", "after a restart"):
-                    begun = time.perf_counter()
-                    if how != "new":
+                for mode in ("new", "after a restart"):
+                    started = time.perf_counter()
+                    if mode != "new":
                         await three.start()
-                    launched = time.perf_counter() - begun
-                    opened = await three.ask("open", LED_S, first=1, count=count, nodes=[1, 2, 3])
-                    await _led(three, count)
-                    seconds = time.perf_counter() - begun
+                    launched = time.perf_counter() - started
+                    opened = await three.call("open", ELECTION_TIMEOUT_S, first=1, count=count, nodes=[1, 2, 3])
+                    await _wait_leaders(three, count)
+                    seconds = time.perf_counter() - started
                     note = f"processes {launched:.1f} s, opening {max(opened.values()):.1f} s"
-                    figures.append(
-                        Figure(
-                            what=f"{count:,} groups led, {how}",
+                    measurements.append(
+                        Measurement(
+                            what=f"{count:,} groups led, {mode}",
                             measured=seconds,
                             unit="s",
                             target=RAFT_TARGETS.start_s,
@@ -175,24 +175,24 @@ class RaftSuite:
                     )
                     await three.stop()
                     bar.advance(1)
-        return figures
+        return measurements
 
-    async def failover(self) -> list[Figure]:
+    async def failover(self) -> list[Measurement]:
         """Measure the time from a leader's failure until a proposal succeeds on its successor."""
         kills = self._sizes.kills
         pauses = max(kills // 4, 1)
         times: dict[str, list[float]] = {"busy": [], "asleep": [], "paused": []}
         with Progress("killing leaders", kills + pauses, "leaders") as bar:
             async with cluster(self._folder / "failover", 3, self._profiles) as three:
-                await three.ask("open", LED_S, first=GROUP, count=1, nodes=[1, 2, 3])
+                await three.call("open", ELECTION_TIMEOUT_S, first=GROUP, count=1, nodes=[1, 2, 3])
                 for number in range(kills + pauses):
-                    how = "paused" if number >= kills else ("busy", "asleep")[number % 2]
-                    times[how].append(await _replaced(three, how))
+                    mode = "paused" if number >= kills else ("busy", "asleep")[number % 2]
+                    times[mode].append(await _time_failover(three, mode))
                     bar.advance(1)
         killed = times["busy"] + times["asleep"]
-        both = [f"{how} {median(found):.2f} s" for how, found in times.items() if found and how != "paused"]
+        both = [f"{mode} {median(found):.2f} s" for mode, found in times.items() if found and mode != "paused"]
         return [
-            Figure(
+            Measurement(
                 what=f"leader replaced after SIGKILL, median of {kills}",
                 measured=median(killed),
                 unit="s",
@@ -200,8 +200,8 @@ class RaftSuite:
                 at_most=True,
                 note="until a proposal succeeds; medians: " + ", ".join(both),
             ),
-            Figure(what="leader replaced after SIGKILL, longest", measured=max(killed), unit="s"),
-            Figure(
+            Measurement(what="leader replaced after SIGKILL, longest", measured=max(killed), unit="s"),
+            Measurement(
                 what=f"leader replaced that stands still, median of {pauses}",
                 measured=median(times["paused"]),
                 unit="s",
@@ -219,30 +219,30 @@ class RaftSuite:
         ):
             leaders = {}
             for each in (one, three):
-                await each.ask("open", first=GROUP, count=1, nodes=list(each.nodes))
+                await each.call("open", first=GROUP, count=1, nodes=list(each.nodes))
                 leaders[len(each.nodes)] = each, await _leader(each)
             yield leaders
-            await _same(three)
+            await _check_replicas_agree(three)
 
 
 async def _batches(nodes: Cluster, leader: NodeProcess, batches: int) -> tuple[float, float]:
     """Return entries per second, and CPU microseconds per entry summed over all nodes."""
-    before = await nodes.ask("cpu")
+    before = await nodes.call("cpu")
     in_flight = RAFT_WORKLOAD.batches_in_flight
-    done = await leader.ask("batched", group=GROUP, batches=batches, in_flight=in_flight)
-    looks = await nodes.ask("status", group=GROUP)
-    await nodes.ask("caught_up", group=GROUP, applied=max(look["applied"] for look in looks.values()))
-    used = sum((await nodes.ask("cpu")).values()) - sum(before.values())
+    done = await leader.call("batched", group=GROUP, batches=batches, in_flight=in_flight)
+    statuses = await nodes.call("status", group=GROUP)
+    await nodes.call("caught_up", group=GROUP, applied=max(status["applied"] for status in statuses.values()))
+    used = sum((await nodes.call("cpu")).values()) - sum(before.values())
     return done["entries"] / done["seconds"], used / done["entries"] * 1e6
 
 
-async def _replaced(three: Cluster, how: str) -> float:
+async def _time_failover(three: Cluster, mode: str) -> float:
     """Kill or pause the leader, then restore it. Return the failover time in seconds."""
     leader = await _leader(three)
     others = [node for node in three.nodes.values() if node is not leader]
     async with trio.open_nursery() as nursery:
-        if how == "asleep":
-            await _asleep(three, 1)
+        if mode == "asleep":
+            await _wait_quiesced(three, 1)
         else:
             nursery.start_soon(_trickle, leader)
             await trio.sleep(BUSY_S)
@@ -251,97 +251,97 @@ async def _replaced(three: Cluster, how: str) -> float:
         for node in others:
             nursery.start_soon(_wait_commit, node, found, replaced)
         for node in others:
-            await node.ask("role_counts")  # a round trip, so that `wait_commit` has started
-        begun = time.monotonic_ns()
-        if how == "paused":
+            await node.call("role_counts")  # a round trip, so that `wait_commit` has started
+        started = time.monotonic_ns()
+        if mode == "paused":
             leader.pause()
         else:
             await leader.kill()
         await replaced.wait()
         nursery.cancel_scope.cancel()
     for node in others:
-        await node.ask("cancel_wait")
-    await _back(three, leader, how)
-    return (found[0] - begun) / 1e9
+        await node.call("cancel_wait")
+    await _restore_node(three, leader, mode)
+    return (found[0] - started) / 1e9
 
 
-async def _back(three: Cluster, former: NodeProcess, how: str) -> None:
+async def _restore_node(three: Cluster, former: NodeProcess, mode: str) -> None:
     """Resume or restart the former leader and wait until it has caught up."""
-    if how == "paused":
+    if mode == "paused":
         former.resume()
     else:
         await three.restart(former)
-        await former.ask("open", first=GROUP, count=1, nodes=[1, 2, 3])
-    looks = [await node.ask("status", group=GROUP) for node in three.nodes.values() if node is not former]
-    await former.ask("caught_up", group=GROUP, applied=max(look["applied"] for look in looks))
+        await former.call("open", first=GROUP, count=1, nodes=[1, 2, 3])
+    statuses = [await node.call("status", group=GROUP) for node in three.nodes.values() if node is not former]
+    await former.call("caught_up", group=GROUP, applied=max(status["applied"] for status in statuses))
 
 
 async def _trickle(leader: NodeProcess) -> None:
     with suppress(NodeFailed):  # the leader is killed on purpose
-        await leader.ask("trickle", LED_S, group=GROUP)
+        await leader.call("trickle", ELECTION_TIMEOUT_S, group=GROUP)
 
 
 async def _wait_commit(node: NodeProcess, found: list[int], replaced: trio.Event) -> None:
-    found.append(await node.ask("wait_commit", TAKEN_OVER_S, group=GROUP))
+    found.append(await node.call("wait_commit", FAILOVER_TIMEOUT_S, group=GROUP))
     replaced.set()
 
 
 async def _leader(nodes: Cluster) -> NodeProcess:
     """Wait until the group has a ready leader and return that node."""
-    with trio.move_on_after(LED_S):
+    with trio.move_on_after(ELECTION_TIMEOUT_S):
         while True:
             for node in nodes.nodes.values():
-                if (await node.ask("status", group=GROUP))["ready"]:
+                if (await node.call("status", group=GROUP))["ready"]:
                     return node
             await trio.sleep(POLL_S)
-    raise NodeFailed(f"no leader within {LED_S:g} s")
+    raise NodeFailed(f"no leader within {ELECTION_TIMEOUT_S:g} s")
 
 
-async def _led(nodes: Cluster, count: int) -> None:
+async def _wait_leaders(nodes: Cluster, count: int) -> None:
     """Wait until every group has a ready leader."""
     leading = 0
-    with trio.move_on_after(LED_S):
+    with trio.move_on_after(ELECTION_TIMEOUT_S):
         while True:
-            found = await nodes.ask("role_counts", LED_S)
-            leading = sum(standing["leading"] for standing in found.values())
+            found = await nodes.call("role_counts", ELECTION_TIMEOUT_S)
+            leading = sum(counts["leading"] for counts in found.values())
             if leading >= count:
                 return
             await trio.sleep(POLL_S)
-    raise NodeFailed(f"{leading:,} of {count:,} groups have a leader after {LED_S:g} s")
+    raise NodeFailed(f"{leading:,} of {count:,} groups have a leader after {ELECTION_TIMEOUT_S:g} s")
 
 
-async def _asleep(nodes: Cluster, count: int) -> int:
+async def _wait_quiesced(nodes: Cluster, count: int) -> int:
     """Wait until all groups quiesce or the timeout passes. Return the lowest quiesced count of any node."""
-    until = time.perf_counter() + ASLEEP_S
+    until = time.perf_counter() + QUIESCE_TIMEOUT_S
     while True:
-        asleep: int = min((await nodes.ask("quiesced_count")).values())
-        if asleep >= count or time.perf_counter() > until:
-            return asleep
+        quiesced: int = min((await nodes.call("quiesced_count")).values())
+        if quiesced >= count or time.perf_counter() > until:
+            return quiesced
         await trio.sleep(POLL_S)
 
 
-async def _busy(nodes: Cluster, seconds: float) -> list[float]:
+async def _cpu_percent(nodes: Cluster, seconds: float) -> list[float]:
     """Measure each node's CPU use over `seconds`, as a percentage of one core."""
-    before = await nodes.ask("cpu")
-    begun = time.perf_counter()
+    before = await nodes.call("cpu")
+    started = time.perf_counter()
     await trio.sleep(seconds)
-    after = await nodes.ask("cpu")
-    passed = time.perf_counter() - begun
+    after = await nodes.call("cpu")
+    passed = time.perf_counter() - started
     return [100 * (after[node] - before[node]) / passed for node in nodes.nodes]
 
 
-async def _same(nodes: Cluster) -> None:
+async def _check_replicas_agree(nodes: Cluster) -> None:
     """Raise NodeFailed unless all replicas have applied the same number of entries and bytes."""
-    looks = await nodes.ask("status", group=GROUP)
-    applied = max(look["applied"] for look in looks.values())
-    await nodes.ask("caught_up", group=GROUP, applied=applied)
-    tallies = {(look["count"], look["bytes"]) for look in (await nodes.ask("status", group=GROUP)).values()}
+    statuses = await nodes.call("status", group=GROUP)
+    applied = max(status["applied"] for status in statuses.values())
+    await nodes.call("caught_up", group=GROUP, applied=applied)
+    tallies = {(status["count"], status["bytes"]) for status in (await nodes.call("status", group=GROUP)).values()}
     if len(tallies) != 1:
         raise NodeFailed(f"replicas differ: {sorted(tallies)}")
 
 
-def _rate(what: str, rates: list[float], cpu: list[float]) -> Figure:
-    return Figure(
+def _rate(what: str, rates: list[float], cpu: list[float]) -> Measurement:
+    return Measurement(
         what=what,
         measured=median(rates),
         unit="entries/s",
@@ -349,9 +349,9 @@ def _rate(what: str, rates: list[float], cpu: list[float]) -> Figure:
     )
 
 
-def _times(what: str, times: list[float]) -> list[Figure]:
+def _times(what: str, times: list[float]) -> list[Measurement]:
     p99 = quantiles(times, n=100)[-1] if len(times) > 1 else times[0]
     return [
-        Figure(what=f"{what}, median", measured=median(times) * 1_000, unit="ms"),
-        Figure(what=f"{what}, p99", measured=p99 * 1_000, unit="ms"),
+        Measurement(what=f"{what}, median", measured=median(times) * 1_000, unit="ms"),
+        Measurement(what=f"{what}, p99", measured=p99 * 1_000, unit="ms"),
     ]

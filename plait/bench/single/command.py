@@ -12,11 +12,11 @@ from cyclopts import App, Parameter
 
 from plait.bench.cluster.command import cluster
 from plait.bench.harness.broker_process import BrokerFailed
-from plait.bench.harness.results import Figure, give
-from plait.bench.harness.run import fresh_folder, sigterm_interrupts
+from plait.bench.harness.results import Measurement, print_results
+from plait.bench.harness.run import create_temp_folder, sigterm_interrupts
 from plait.bench.raft.command import raft
 from plait.bench.single.suite import LoadFailed, Suite
-from plait.cli.common.session import usage
+from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 
 Part = Literal["stream", "queue", "sync", "start", "backlog"]
@@ -66,30 +66,32 @@ def bench(
         parts.append("backlog")
     if server and any(part in NEED_OWN_BROKER for part in parts):
         if only or backlog is not None:
-            return usage("the start and backlog parts start their own broker; remove --server")
+            return usage_error("the start and backlog parts start their own broker; remove --server")
         parts = [part for part in parts if part not in NEED_OWN_BROKER]
     if profile is not None:
         profile.mkdir(parents=True, exist_ok=True)
-    folder = fresh_folder("plait-bench-", data)
+    folder = create_temp_folder("plait-bench-", data)
     suite = Suite(folder, server, profile, scale)
-    figures: list[Figure] = []
+    measurements: list[Measurement] = []
     try:
         for part in parts:
-            for figure in _measured(suite, part, backlog or 5_000_000):
-                figures.append(figure)
+            for measurement in _measure(suite, part, backlog or 5_000_000):
+                measurements.append(measurement)
         suite.close()
     except (BrokerFailed, LoadFailed) as error:
-        exit_codes.complain(f"the measurement failed: {error}\nbroker log:\n{suite.broker_said()}", multiline=True)
+        exit_codes.print_error(
+            f"the measurement failed: {error}\nbroker log:\n{suite.broker_log_tail()}", multiline=True
+        )
         return exit_codes.FAILED
     finally:
         suite.kill()
         shutil.rmtree(folder, ignore_errors=True)
-        give(figures, json)
+        print_results(measurements, json)
     return exit_codes.DONE
 
 
-def _measured(suite: Suite, part: Part, backlog: int) -> Iterator[Figure]:
-    measures: dict[str, Callable[[], Iterator[Figure]]] = {
+def _measure(suite: Suite, part: Part, backlog: int) -> Iterator[Measurement]:
+    measures: dict[str, Callable[[], Iterator[Measurement]]] = {
         "stream": suite.stream,
         "queue": suite.queue,
         "sync": suite.sync,

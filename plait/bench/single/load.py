@@ -27,7 +27,7 @@ SYNC_BYTES = 4096
 CONNECT_TIMEOUT_S = 30.0
 
 
-class Orders(msgspec.Struct, frozen=True):
+class Job(msgspec.Struct, frozen=True):
     """A client process's scenario and parameters."""
 
     scenario: str
@@ -88,23 +88,23 @@ def progress(done: int) -> None:
     sys.stdout.flush()
 
 
-async def publish(client: Client, orders: Orders) -> Result:
+async def publish(client: Client, job: Job) -> Result:
     """Publish to a topic with one batching, pipelined producer."""
-    topic = await client.topic(orders.name)
-    return await _produce(topic, orders)
+    topic = await client.topic(job.name)
+    return await _produce(topic, job)
 
 
-async def fill(client: Client, orders: Orders) -> Result:
+async def fill(client: Client, job: Job) -> Result:
     """Publish to a queue with one batching, pipelined producer."""
-    return await _produce(await client.queue(orders.name), orders)
+    return await _produce(await client.queue(job.name), job)
 
 
-async def _produce(to: Any, orders: Orders) -> Result:
-    payloads = values(orders.record_bytes)
-    watch = Stopwatch(orders.broker_pid)
+async def _produce(to: Any, job: Job) -> Result:
+    payloads = values(job.record_bytes)
+    watch = Stopwatch(job.broker_pid)
     sent = 0
     async with to.producer() as producer:
-        while sent < orders.records:
+        while sent < job.records:
             for value in payloads:
                 await producer.send(value)
             sent += len(payloads)
@@ -114,28 +114,28 @@ async def _produce(to: Any, orders: Orders) -> Result:
     return watch.end(sent)
 
 
-async def read(client: Client, orders: Orders) -> Result:
+async def read(client: Client, job: Job) -> Result:
     """Read a topic from beginning to end with one reader."""
-    topic = await client.topic(orders.name)
-    watch = Stopwatch(orders.broker_pid)
+    topic = await client.topic(job.name)
+    watch = Stopwatch(job.broker_pid)
     count = size_bytes = 0
     async for message in topic.read(to_end=True):
         count += 1
         size_bytes += len(message.value)
         if count % REPORT_EVERY == 0:
             progress(count)
-    if size_bytes != count * orders.record_bytes:
-        raise RuntimeError(f"read {size_bytes} bytes in {count} records of {orders.record_bytes}")
+    if size_bytes != count * job.record_bytes:
+        raise RuntimeError(f"read {size_bytes} bytes in {count} records of {job.record_bytes}")
     return watch.end(count)
 
 
 class Drain:
     """Drains a queue with several consumers, each on its own connection."""
 
-    def __init__(self, orders: Orders, prefetch: int) -> None:
-        self.orders = orders
+    def __init__(self, job: Job, prefetch: int) -> None:
+        self.job = job
         self.acknowledged = 0
-        self.enough = anyio.Event()
+        self.done = anyio.Event()
         self._prefetch = prefetch
         self._started: Stopwatch | None = None
         self.on_progress: Callable[[], None] = lambda: None
@@ -143,19 +143,19 @@ class Drain:
     async def run(self) -> Result:
         """Consume until `job.records` messages are acknowledged or the time limit passes."""
         result = Result(0, 0.0)
-        with anyio.move_on_after(self.orders.seconds_max):
+        with anyio.move_on_after(self.job.seconds_max):
             async with anyio.create_task_group() as group:
                 for _ in range(WORKLOAD.consumers):
                     group.start_soon(self._consume)
-                await self.enough.wait()
+                await self.done.wait()
                 assert self._started is not None, "the first delivery starts the stopwatch"
                 result = self._started.end(self.acknowledged)
                 group.cancel_scope.cancel()
         return result
 
     async def _consume(self) -> None:
-        async with connected(self.orders) as client:
-            queue = await client.queue(self.orders.name)
+        async with connected(self.job) as client:
+            queue = await client.queue(self.job.name)
             async with queue.consume(prefetch=self._prefetch, auto_extend=False) as consumer:
                 await self._acknowledge(consumer)
 
@@ -163,7 +163,7 @@ class Drain:
         since_flush = 0
         async for message in consumer:
             if self._started is None:
-                self._started = Stopwatch(self.orders.broker_pid)
+                self._started = Stopwatch(self.job.broker_pid)
             message.ack_soon()
             self.acknowledged += 1
             since_flush += 1
@@ -171,20 +171,20 @@ class Drain:
                 progress(self.acknowledged)
             if self.acknowledged % WORKLOAD.refill == 0:
                 self.on_progress()
-            if self.acknowledged >= self.orders.records:
+            if self.acknowledged >= self.job.records:
                 await consumer.flush()
-                self.enough.set()
+                self.done.set()
 
 
-async def drain(client: Client, orders: Orders) -> Result:
+async def drain(client: Client, job: Job) -> Result:
     """Lease and acknowledge every message in a queue."""
-    return await Drain(orders, WORKLOAD.prefetch).run()
+    return await Drain(job, WORKLOAD.prefetch).run()
 
 
-async def hold(client: Client, orders: Orders) -> Result:
+async def hold(client: Client, job: Job) -> Result:
     """Consume a queue while a producer refills it, keeping the backlog constant."""
-    queue = await client.queue(orders.name)
-    await _top_up(queue, orders)
+    queue = await client.queue(job.name)
+    await _top_up(queue, job)
     wanted = 0
     wake = anyio.Event()
 
@@ -195,7 +195,7 @@ async def hold(client: Client, orders: Orders) -> Result:
         wake = anyio.Event()
 
     async def refill() -> None:
-        payloads = values(orders.record_bytes)[: WORKLOAD.refill]
+        payloads = values(job.record_bytes)[: WORKLOAD.refill]
         given = 0
         async with queue.producer() as producer:
             while True:
@@ -205,7 +205,7 @@ async def hold(client: Client, orders: Orders) -> Result:
                     await producer.send(value)
                 given += len(payloads)
 
-    consumers = Drain(orders, WORKLOAD.hold_prefetch)
+    consumers = Drain(job, WORKLOAD.hold_prefetch)
     consumers.on_progress = more
     async with anyio.create_task_group() as group:
         group.start_soon(refill)
@@ -214,43 +214,43 @@ async def hold(client: Client, orders: Orders) -> Result:
     return result
 
 
-async def _top_up(queue: Queue, orders: Orders) -> None:
-    missing = orders.waiting - (await queue.backlog()).records
+async def _top_up(queue: Queue, job: Job) -> None:
+    missing = job.waiting - (await queue.backlog()).records
     if missing > 0:
-        await queue.publish_many(values(orders.record_bytes)[:1] * missing)
+        await queue.publish_many(values(job.record_bytes)[:1] * missing)
 
 
-async def sync(client: Client, orders: Orders) -> Result:
+async def sync(client: Client, job: Job) -> Result:
     """Compare single-publish latency with synced writes to a file on the same disk."""
-    topic = await client.topic(orders.name)
-    value = values(orders.record_bytes)[0]
-    descriptor = os.open(orders.probe_file, os.O_RDWR | os.O_CREAT)
+    topic = await client.topic(job.name)
+    value = values(job.record_bytes)[0]
+    descriptor = os.open(job.probe_file, os.O_RDWR | os.O_CREAT)
     block = os.urandom(SYNC_BYTES)
     published: list[float] = []
     synced: list[float] = []
     try:
-        os.posix_fallocate(descriptor, 0, SYNC_BYTES * (orders.records + 1))
+        os.posix_fallocate(descriptor, 0, SYNC_BYTES * (job.records + 1))
         os.fsync(descriptor)
-        watch = Stopwatch(orders.broker_pid)
-        for number in range(orders.records):
-            begun = time.perf_counter()
+        watch = Stopwatch(job.broker_pid)
+        for number in range(job.records):
+            started = time.perf_counter()
             await topic.publish(value)
             between = time.perf_counter()
             os.pwrite(descriptor, block, number * SYNC_BYTES)  # into preallocated space, like the broker
             os.fdatasync(descriptor)
             synced.append(time.perf_counter() - between)
-            published.append(between - begun)
+            published.append(between - started)
             if number % 10 == 0:
                 progress(number)
     finally:
         os.close(descriptor)
-        os.unlink(orders.probe_file)
-    result = watch.end(orders.records)
+        os.unlink(job.probe_file)
+    result = watch.end(job.records)
     result.publish_median_s, result.sync_median_s = median(published), median(synced)
     return result
 
 
-SCENARIOS: dict[str, Callable[[Client, Orders], Awaitable[Result]]] = {
+SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[Result]]] = {
     "publish": publish,
     "fill": fill,
     "read": read,
@@ -261,30 +261,30 @@ SCENARIOS: dict[str, Callable[[Client, Orders], Awaitable[Result]]] = {
 
 
 @asynccontextmanager
-async def connected(orders: Orders) -> AsyncIterator[Client]:
+async def connected(job: Job) -> AsyncIterator[Client]:
     """Open a new connection to the job's broker."""
-    async with connect(orders.server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S) as client:
+    async with connect(job.server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S) as client:
         yield client
 
 
-async def _main(orders: Orders) -> Result:
-    async with connected(orders) as client:
-        return await SCENARIOS[orders.scenario](client, orders)
+async def _main(job: Job) -> Result:
+    async with connected(job) as client:
+        return await SCENARIOS[job.scenario](client, job)
 
 
 def main() -> None:
     """Run the job given on the command line and print its result."""
-    orders = msgspec.json.decode(sys.argv[1], type=Orders)
+    job = msgspec.json.decode(sys.argv[1], type=Job)
     profile_file = sys.argv[2] if len(sys.argv) > 2 else ""
     if profile_file:
         import cProfile
 
         profile = cProfile.Profile()
         with profile:
-            result = anyio.run(_main, orders, backend="trio")
+            result = anyio.run(_main, job, backend="trio")
         profile.dump_stats(profile_file)
     else:
-        result = anyio.run(_main, orders, backend="trio")
+        result = anyio.run(_main, job, backend="trio")
     sys.stdout.write(msgspec.json.encode(result).decode() + "\n")
 
 

@@ -13,8 +13,8 @@ from statistics import median
 import msgspec
 
 from plait.bench.harness.broker_process import BrokerProcess, memory_bytes
-from plait.bench.harness.results import Figure
-from plait.bench.single.load import Orders, Result
+from plait.bench.harness.results import Measurement
+from plait.bench.single.load import Job, Result
 from plait.bench.single.plan import TARGETS, WORKLOAD
 from plait.cli.common.output import Progress
 
@@ -38,13 +38,13 @@ class Suite:
         self._broker: BrokerProcess | None = None
         self._number = 0
 
-    def stream(self) -> Iterator[Figure]:
+    def stream(self) -> Iterator[Measurement]:
         """Measure the publish and read throughput of a topic."""
         name = self._name("stream")
         records = self._records(WORKLOAD.stream)
         self._load("publish", "warming up", name=self._name("warm"), records=records // 20)
         done = self._load("publish", "publishing", name=name, records=records)
-        yield Figure(
+        yield Measurement(
             what="publish, one producer",
             measured=done.rate,
             unit="records/s",
@@ -52,17 +52,17 @@ class Suite:
             note=_cpu(done),
         )
         done = self._load("read", "reading", name=name, records=records)
-        yield Figure(
+        yield Measurement(
             what="read a stream", measured=done.rate, unit="records/s", target=TARGETS.read_rate, note=_cpu(done)
         )
 
-    def queue(self) -> Iterator[Figure]:
+    def queue(self) -> Iterator[Measurement]:
         """Measure the lease and acknowledgement throughput of ten consumers."""
         name = self._name("queue")
         records = self._records(WORKLOAD.queue)
         self._load("fill", "filling a queue", name=name, records=records)
         done = self._load("drain", "ten consumers", name=name, records=records)
-        yield Figure(
+        yield Measurement(
             what="queue, 10 consumers",
             measured=done.rate,
             unit="lease+ack/s",
@@ -70,7 +70,7 @@ class Suite:
             note=_cpu(done),
         )
 
-    def sync(self) -> Iterator[Figure]:
+    def sync(self) -> Iterator[Measurement]:
         """Measure single-publish latency and the disk's fdatasync time."""
         done = self._load(
             "sync",
@@ -79,8 +79,8 @@ class Suite:
             records=WORKLOAD.publishes,
             probe_file=str(self._folder / "probe"),
         )
-        yield Figure(what="fdatasync of the disk, median", measured=done.sync_median_s * 1000, unit="ms")
-        yield Figure(
+        yield Measurement(what="fdatasync of the disk, median", measured=done.sync_median_s * 1000, unit="ms")
+        yield Measurement(
             what="single publish, median",
             measured=done.publish_median_s * 1000,
             unit="ms",
@@ -88,7 +88,7 @@ class Suite:
             at_most=True,
         )
 
-    def start(self) -> Iterator[Figure]:
+    def start(self) -> Iterator[Measurement]:
         """Measure startup time with an empty data directory, and idle memory."""
         self.close()
         seconds = []
@@ -100,22 +100,26 @@ class Suite:
                 idle_bytes = memory_bytes(broker.pid)
             broker.stop()
         del seconds[0]  # the first start may include compiling bytecode
-        yield Figure(
+        yield Measurement(
             what="ready after, median of 5",
             measured=median(seconds),
             unit="s",
             target=TARGETS.ready_s,
             at_most=True,
         )
-        yield Figure(what="idle memory", measured=idle_bytes / MB, unit="MB", target=TARGETS.idle_mb, at_most=True)
+        yield Measurement(
+            what="idle memory", measured=idle_bytes / MB, unit="MB", target=TARGETS.idle_mb, at_most=True
+        )
 
-    def backlog(self, waiting: int) -> Iterator[Figure]:
+    def backlog(self, waiting: int) -> Iterator[Measurement]:
         """Measure memory, throughput and startup time with a long backlog."""
         self.close()
         filled = self._load("fill", f"{waiting:,} waiting", name="long", records=waiting)
-        yield Figure(what=f"fill a queue, {waiting:,}", measured=filled.rate, unit="records/s", note=_cpu(filled))
+        yield Measurement(
+            what=f"fill a queue, {waiting:,}", measured=filled.rate, unit="records/s", note=_cpu(filled)
+        )
         time.sleep(SETTLE_S)
-        yield Figure(
+        yield Measurement(
             what=f"memory, {waiting:,} waiting",
             measured=self._memory_mb(),
             unit="MB",
@@ -125,7 +129,7 @@ class Suite:
         yield from self._speeds(waiting)
         yield from self._restarts(waiting)
 
-    def _speeds(self, waiting: int) -> Iterator[Figure]:
+    def _speeds(self, waiting: int) -> Iterator[Measurement]:
         """Compare median throughput at a short and a long backlog, alternating rounds to reduce noise."""
         done: dict[int, list[Result]] = {WORKLOAD.short_backlog: [], waiting: []}
         records = self._records(WORKLOAD.hold)
@@ -137,21 +141,21 @@ class Suite:
                 )
         middle = {length: sorted(results, key=_rate)[len(results) // 2] for length, results in done.items()}
         for length, result in middle.items():
-            yield Figure(
+            yield Measurement(
                 what=f"queue held at {length:,}", measured=result.rate, unit="lease+ack/s", note=_cpu(result)
             )
-        yield Figure(
+        yield Measurement(
             what="speed with the long backlog / the short",
             measured=middle[waiting].rate / middle[WORKLOAD.short_backlog].rate,
             unit="",
             target=TARGETS.backlog_speed,
         )
 
-    def _restarts(self, waiting: int) -> Iterator[Figure]:
+    def _restarts(self, waiting: int) -> Iterator[Measurement]:
         broker = self._running()
         for how, end in (("a clean stop", broker.stop), ("SIGKILL", broker.kill)):
             end()
-            yield Figure(
+            yield Measurement(
                 what=f"start, {waiting:,} waiting, after {how}",
                 measured=broker.start(),
                 unit="s",
@@ -159,7 +163,7 @@ class Suite:
                 at_most=True,
             )
         time.sleep(SETTLE_S)
-        yield Figure(
+        yield Measurement(
             what="memory after that start",
             measured=self._memory_mb(),
             unit="MB",
@@ -173,9 +177,9 @@ class Suite:
             broker, self._broker = self._broker, None
             broker.stop()
 
-    def broker_said(self) -> str:
+    def broker_log_tail(self) -> str:
         """Return the end of the broker's log, for error reports."""
-        return "" if self._broker is None else self._broker.said()
+        return "" if self._broker is None else self._broker.log_tail()
 
     def kill(self) -> None:
         """Kill the broker, if one is running."""
@@ -208,29 +212,29 @@ class Suite:
         if not server:
             broker = self._running()
             server, pid = broker.address, broker.pid
-        orders = Orders(scenario, server, name, records, waiting=waiting, broker_pid=pid, probe_file=probe_file)
-        command = [sys.executable, "-m", "plait.bench.single.load", msgspec.json.encode(orders).decode()]
+        job = Job(scenario, server, name, records, waiting=waiting, broker_pid=pid, probe_file=probe_file)
+        command = [sys.executable, "-m", "plait.bench.single.load", msgspec.json.encode(job).decode()]
         if self._profiles is not None:
             command.append(str(self._profiles / f"client-{scenario}-{name}.prof"))
         with Progress(label, records) as bar:
-            return _watched(command, bar)
+            return _run_client(command, bar)
 
 
-def _watched(command: list[str], bar: Progress) -> Result:
-    with tempfile.TemporaryFile() as said:
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=said)
+def _run_client(command: list[str], bar: Progress) -> Result:
+    with tempfile.TemporaryFile() as stderr:
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr)
         try:
-            last = _followed(process, bar)
+            last = _follow_progress(process, bar)
             if process.wait() == 0 and last:
                 return msgspec.json.decode(last, type=Result)
         finally:
             process.kill()
             process.wait()
-        said.seek(0)
-        raise LoadFailed(said.read().decode(errors="replace")[-4000:])
+        stderr.seek(0)
+        raise LoadFailed(stderr.read().decode(errors="replace")[-4000:])
 
 
-def _followed(process: subprocess.Popen[bytes], bar: Progress) -> bytes:
+def _follow_progress(process: subprocess.Popen[bytes], bar: Progress) -> bytes:
     """Update the progress bar from the client's output and return its result line."""
     assert process.stdout is not None, "the process was opened with pipes"
     done = 0

@@ -13,16 +13,16 @@ from typing import Annotated, Any, TypeVar
 from cyclopts import Group, Parameter
 
 from plait import Client, Held, Page, Peeked, Trace
-from plait.cli.common.message_format import fields_of
-from plait.cli.common.options import DURATION, DURATION_MS, NOT_GIVEN, Duration, Options, header_pair
+from plait.cli.common.message_format import to_json_fields
+from plait.cli.common.options import DURATION, DURATION_MS, NOT_GIVEN, Duration, Options, parse_header
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import usage, with_client
-from plait.client.browse import Looking, State
+from plait.cli.common.session import usage_error, with_client
+from plait.client.browse import Browsable, State
 
 T = TypeVar("T")
-Find = Callable[[Client], Awaitable[Looking]]
+OpenTarget = Callable[[Client], Awaitable[Browsable]]
 """Opens the queue or shared subscription to inspect."""
-MESSAGES = 20
+DEFAULT_PEEK_LIMIT = 20
 """Default number of messages that `peek` shows."""
 VALUE_CHARACTERS = 60
 """Keys and values in a table are truncated to this length."""
@@ -50,16 +50,16 @@ class PeekOptions:
     offset: Annotated[int, Parameter(help="Start at this offset.")] = 0
     partition: Annotated[int | None, Parameter(help="Only messages in this partition.")] = None
 
-    def given(self) -> dict[str, Any]:
+    def to_kwargs(self) -> dict[str, Any]:
         """Return keyword arguments for `Queue.peek`. Raises ValueError for a malformed time or header."""
         header: str | tuple[str, bytes] | None = self.header
         if self.header is not None and "=" in self.header:
-            header = header_pair(self.header)
+            header = parse_header(self.header)
         return {
             "state": self.state,
             "header": header,
-            "since": None if self.since is None else moment(self.since),
-            "until": None if self.until is None else moment(self.until),
+            "since": None if self.since is None else parse_time(self.since),
+            "until": None if self.until is None else parse_time(self.until),
             "from_offset": self.offset,
             "partition": self.partition,
         }
@@ -70,9 +70,9 @@ def peek(
     /,
     *,
     next_: Annotated[bool, Parameter(name="--next", negative="")] = False,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = MESSAGES,
+    max_: Annotated[int, Parameter(name=["--max", "-n"])] = DEFAULT_PEEK_LIMIT,
     after: str | None = None,
-    wanted: PeekOptions = PeekOptions(),
+    filters: PeekOptions = PeekOptions(),
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Show a queue's messages without consuming them.
@@ -88,29 +88,29 @@ def peek(
     after
         Continue from the cursor printed with the previous page.
     """
-    return show_messages(_queue(name), next_, max_, after, wanted, options)
+    return show_messages(_queue(name), next_, max_, after, filters, options)
 
 
 def show_messages(
-    find: Find, next_: bool, max_: int, after: str | None, wanted: PeekOptions, options: Options
+    open_target: OpenTarget, next_: bool, max_: int, after: str | None, filters: PeekOptions, options: Options
 ) -> int:
     """Run `peek` on a queue or shared subscription and return the exit code."""
     try:
-        given = wanted.given()
+        kwargs = filters.to_kwargs()
     except ValueError as error:
-        return usage(str(error))
+        return usage_error(str(error))
 
     async def work(client: Client) -> None:
-        found_in = await find(client)
+        target = await open_target(client)
 
         async def page(limit: int, after: str | None) -> Page[Peeked]:
-            return await found_in.peek(limit, order="delivery" if next_ else "offset", after=after, **given)
+            return await target.peek(limit, order="delivery" if next_ else "offset", after=after, **kwargs)
 
-        found, behind = await _gather(page, max_, after)
+        found, cursor = await _fetch_pages(page, max_, after)
         if options.json:
-            print_json({"messages": [message_fields(each) for each in found], "after": behind})
+            print_json({"messages": [message_fields(each) for each in found], "after": cursor})
         else:
-            _show([_message_row(each) for each in found], PEEK_COLUMNS, "no matching messages", behind)
+            _show([_message_row(each) for each in found], PEEK_COLUMNS, "no matching messages", cursor)
 
     return with_client(options, work)
 
@@ -143,11 +143,11 @@ def pending(
     after
         Continue from the cursor printed with the previous page.
     """
-    return show_held(_queue(name), consumer, idle, max_, partition, after, options)
+    return show_pending(_queue(name), consumer, idle, max_, partition, after, options)
 
 
-def show_held(
-    find: Find,
+def show_pending(
+    open_target: OpenTarget,
     consumer: str | None,
     idle: int | None,
     max_: int,
@@ -159,20 +159,18 @@ def show_held(
     idle_s = 0.0 if idle in (None, NOT_GIVEN) else idle / 1_000
 
     async def work(client: Client) -> None:
-        found_in = await find(client)
+        target = await open_target(client)
 
         async def page(limit: int, after: str | None) -> Page[Held]:
-            return await found_in.pending(
-                limit, consumer=consumer, idle_s=idle_s, partition=partition, after=after
-            )
+            return await target.pending(limit, consumer=consumer, idle_s=idle_s, partition=partition, after=after)
 
-        found, behind = await _gather(page, max_, after)
+        found, cursor = await _fetch_pages(page, max_, after)
         found.sort(key=lambda each: (each.consumer, each.partition, each.first))
-        rows = [_held_row(each) for each in found]
+        rows = [_pending_row(each) for each in found]
         if options.json:
-            print_json({"pending": rows, "after": behind})
+            print_json({"pending": rows, "after": cursor})
         else:
-            _show(rows, PENDING_COLUMNS, "no leased messages", behind)
+            _show(rows, PENDING_COLUMNS, "no leased messages", cursor)
 
     return with_client(options, work)
 
@@ -199,51 +197,51 @@ def trace(
     return show_trace(_queue(name), name, partition, offset, options)
 
 
-def show_trace(find: Find, name: str, partition: int, offset: int, options: Options) -> int:
+def show_trace(open_target: OpenTarget, name: str, partition: int, offset: int, options: Options) -> int:
     """Run `trace` on a queue or shared subscription and return the exit code."""
 
     async def work(client: Client) -> None:
-        found = await (await find(client)).trace(partition, offset)
+        found = await (await open_target(client)).trace(partition, offset)
         if options.json:
             print_json(asdict(found))
             return
         rows = [
             {
-                "time": time_of(each.at_ms),
+                "time": format_time(each.at_ms),
                 "event": f"{each.what} to {each.queue}" if each.queue else each.what,
                 "consumer": each.consumer or None,
                 "deliveries": each.deliveries or None,
-                "until": time_of(each.until_ms),
+                "until": format_time(each.until_ms),
                 "reason": each.why or None,
             }
             for each in found.events
         ]
         if found.published_ms is not None:
-            rows.insert(0, {"time": time_of(found.published_ms), "event": "published"})
+            rows.insert(0, {"time": format_time(found.published_ms), "event": "published"})
         print(f"message {offset} of {name}, partition {partition}: {found.state}")
         if rows:
             print_table(rows, TRACE_COLUMNS)
-        for line in forgotten(found):
+        for line in history_gaps(found):
             print(line)
 
     return with_client(options, work)
 
 
-def _queue(name: str) -> Find:
+def _queue(name: str) -> OpenTarget:
     return lambda client: client.queue(name, create=False)
 
 
-def forgotten(found: Trace) -> list[str]:
+def history_gaps(found: Trace) -> list[str]:
     """Return notices about parts of the message's history that the broker no longer has."""
-    began_ms = found.published_ms or 0
-    if began_ms < found.known_since_ms:
-        return [f"history before {time_of(found.known_since_ms)} is no longer available"]
-    if began_ms < found.acks_since_ms and found.state == "gone":
-        return [f"acknowledgements before {time_of(found.acks_since_ms)} are no longer available"]
+    published_ms = found.published_ms or 0
+    if published_ms < found.known_since_ms:
+        return [f"history before {format_time(found.known_since_ms)} is no longer available"]
+    if published_ms < found.acks_since_ms and found.state == "gone":
+        return [f"acknowledgements before {format_time(found.acks_since_ms)} are no longer available"]
     return []
 
 
-def moment(text: str) -> datetime:
+def parse_time(text: str) -> datetime:
     """Parse an ISO 8601 time (UTC by default) or an age such as "15m". Raises ValueError."""
     match = DURATION.fullmatch(text)
     if match is not None:
@@ -257,7 +255,7 @@ def moment(text: str) -> datetime:
     return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
 
 
-def time_of(milliseconds: int | None) -> str | None:
+def format_time(milliseconds: int | None) -> str | None:
     """Format Unix milliseconds as an ISO 8601 time in UTC."""
     if milliseconds is None:
         return None
@@ -280,46 +278,46 @@ def message_fields(message: Peeked) -> dict[str, Any]:
         "until_ms": message.until_ms,
         "expires_at_ms": message.expires_at_ms,
     }
-    return fields_of(message) | {name: value for name, value in more.items() if value is not None}
+    return to_json_fields(message) | {name: value for name, value in more.items() if value is not None}
 
 
-async def _gather(
+async def _fetch_pages(
     page: Callable[[int, str | None], Awaitable[Page[T]]], limit: int, after: str | None
 ) -> tuple[list[T], str | None]:
     """Fetch up to `limit` items page by page. Return the items and the next cursor."""
     found: list[T] = []
     while True:
-        some = await page(limit - len(found), after)
-        found += some.items
-        after = some.after
+        result = await page(limit - len(found), after)
+        found += result.items
+        after = result.after
         if after is None or len(found) >= limit:
             return found, after
 
 
-def _show(rows: list[dict[str, Any]], columns: tuple[str, ...], none: str, behind: str | None) -> None:
+def _show(rows: list[dict[str, Any]], columns: tuple[str, ...], empty_text: str, cursor: str | None) -> None:
     if rows:
         print_table(rows, columns)
     else:
-        print(none)
-    if behind is not None:
-        print(f"next page: --after {behind}")
+        print(empty_text)
+    if cursor is not None:
+        print(f"next page: --after {cursor}")
 
 
 def _message_row(message: Peeked) -> dict[str, Any]:
     return {
         "partition": message.partition,
         "offset": message.offset,
-        "published": time_of(message.timestamp_ms),
+        "published": format_time(message.timestamp_ms),
         "state": message.state,
         "deliveries": message.deliveries,
         "consumer": message.consumer or None,
-        "until": time_of(message.until_ms),
-        "key": None if message.key is None else _short(message.key),
-        "value": _short(message.value),
+        "until": format_time(message.until_ms),
+        "key": None if message.key is None else _truncate(message.key),
+        "value": _truncate(message.value),
     }
 
 
-def _held_row(held: Held) -> dict[str, Any]:
+def _pending_row(held: Held) -> dict[str, Any]:
     return {
         "consumer": held.consumer,
         "partition": held.partition,
@@ -328,11 +326,11 @@ def _held_row(held: Held) -> dict[str, Any]:
         "messages": held.count,
         "deliveries": held.deliveries,
         "idle_s": held.idle_ms / 1_000,
-        "until": time_of(held.deadline_ms),
+        "until": format_time(held.deadline_ms),
     }
 
 
-def _short(data: bytes) -> str:
+def _truncate(data: bytes) -> str:
     """Truncate a key or value to one printable line."""
     text = data[: 4 * VALUE_CHARACTERS].decode(errors="replace")
     line = "".join(each if each.isprintable() else "·" for each in text)

@@ -10,7 +10,7 @@ from cyclopts import App
 from plait import Client, SettingInvalid
 from plait.cli.common.options import DURATION, DURATION_MS, Options
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import usage, with_client
+from plait.cli.common.session import usage_error, with_client
 from plait.config.settings import format_size, parse_size
 
 app = App(name="cluster", help="Show cluster status, and view or change cluster-wide settings.")
@@ -35,8 +35,8 @@ def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
             return
         nodes = found["nodes"]
         title = f"cluster {found['cluster_id']}, catalogue led by node {found['catalogue_leader'] or '-'}"
-        print_table([_row(node) for node in nodes], COLUMNS, title)
-        lagging = [_lag(node, each) for node in nodes for each in node.get("lagging", ())]
+        print_table([_node_row(node) for node in nodes], COLUMNS, title)
+        lagging = [_lag_row(node, each) for node in nodes for each in node.get("lagging", ())]
         if lagging:
             print()
             print_table(lagging, LAGGING_COLUMNS)
@@ -70,12 +70,12 @@ def set_(setting: str, /, *more: str, options: Options = Options()) -> int:  # n
     """
 
     try:
-        texts = split([setting, *more])
+        texts = split_settings([setting, *more])
     except ValueError as error:
-        return usage(str(error))
+        return usage_error(str(error))
 
     async def work(client: Client) -> None:
-        values, reset = parse(texts, await client.cluster_settings())
+        values, reset = parse_settings(texts, await client.cluster_settings())
         _show_settings(await client.change_cluster_settings(values, reset=reset), options, texts)
 
     return with_client(options, work)
@@ -86,10 +86,10 @@ def _show_settings(found: Sequence[Mapping[str, Any]], options: Options, only: C
     if options.json:
         print_json(chosen)
     else:
-        print_table([row(each) for each in chosen], SETTING_COLUMNS)
+        print_table([setting_row(each) for each in chosen], SETTING_COLUMNS)
 
 
-def _row(node: Mapping[str, Any]) -> dict[str, Any]:
+def _node_row(node: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "node": node["node"],
         "name": node["name"],
@@ -99,15 +99,15 @@ def _row(node: Mapping[str, Any]) -> dict[str, Any]:
         "replicas": node.get("replicas"),
         "under_replicated": node.get("under_replicated"),
         "backlog": node.get("backlog_records"),
-        "free_disk": _size(node.get("disk_free_bytes")),
-        "memory": _size(node.get("memory_bytes")),
+        "free_disk": _format_rounded_size(node.get("disk_free_bytes")),
+        "memory": _format_rounded_size(node.get("memory_bytes")),
         "starts": node["incarnation"],
-        "uptime": _duration(node.get("uptime_s")),
+        "uptime": _format_uptime(node.get("uptime_s")),
         "version": node.get("version"),
     }
 
 
-def _lag(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:
+def _lag_row(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:
     return {
         "partition": each["partition"],
         "leader": node["node"],
@@ -116,7 +116,7 @@ def _lag(node: Mapping[str, Any], each: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def _size(size_bytes: int | None) -> str | None:
+def _format_rounded_size(size_bytes: int | None) -> str | None:
     """Format a size, rounded down to whole MiB or GiB."""
     if size_bytes is None:
         return None
@@ -124,7 +124,7 @@ def _size(size_bytes: int | None) -> str | None:
     return format_size(size_bytes // unit * unit)
 
 
-def _duration(seconds: int | None) -> str | None:
+def _format_uptime(seconds: int | None) -> str | None:
     """Format a duration with its two largest units, such as "3d 4h"."""
     if seconds is None:
         return None
@@ -138,7 +138,7 @@ def _duration(seconds: int | None) -> str | None:
     return " ".join(parts)
 
 
-def split(texts: Sequence[str]) -> dict[str, str]:
+def split_settings(texts: Sequence[str]) -> dict[str, str]:
     """Split NAME=VALUE arguments into a dict. Raises ValueError for malformed or repeated ones."""
     found: dict[str, str] = {}
     for each in texts:
@@ -152,29 +152,31 @@ def split(texts: Sequence[str]) -> dict[str, str]:
     return found
 
 
-def parse(texts: Mapping[str, str], known: Sequence[Mapping[str, Any]]) -> tuple[dict[str, int | None], list[str]]:
+def parse_settings(
+    texts: Mapping[str, str], known: Sequence[Mapping[str, Any]]
+) -> tuple[dict[str, int | None], list[str]]:
     """Return the values to set and the names to reset. Raises SettingInvalid.
 
     `known` is the broker's list of settings, which supplies the units. Unknown names are passed through so that
     the broker can suggest the closest match.
     """
     units = {each["name"]: each["unit"] for each in known}
-    values = {name: _value(name, text, units.get(name, "")) for name, text in texts.items() if text}
+    values = {name: _parse_value(name, text, units.get(name, "")) for name, text in texts.items() if text}
     return values, [name for name, text in texts.items() if not text]
 
 
-def row(setting: Mapping[str, Any]) -> dict[str, Any]:
-    over = f", unless overridden by {setting['over']}" if setting["over"] else ""
+def setting_row(setting: Mapping[str, Any]) -> dict[str, Any]:
+    override = f", unless overridden by {setting['over']}" if setting["over"] else ""
     return {
         "name": setting["name"],
-        "value": _shown(setting["value"], setting["unit"]) + ("" if not setting["changed"] else " *"),
-        "default": _shown(setting["default"], setting["unit"]),
+        "value": _format_value(setting["value"], setting["unit"]) + ("" if not setting["changed"] else " *"),
+        "default": _format_value(setting["default"], setting["unit"]),
         "unit": setting["unit"],
-        "description": setting["description"] + over,
+        "description": setting["description"] + override,
     }
 
 
-def _value(name: str, text: str, unit: str) -> int | None:
+def _parse_value(name: str, text: str, unit: str) -> int | None:
     if text == NONE:
         return None
     duration = DURATION.fullmatch(text)
@@ -191,7 +193,7 @@ def _value(name: str, text: str, unit: str) -> int | None:
         ) from None
 
 
-def _shown(value: int | None, unit: str) -> str:
+def _format_value(value: int | None, unit: str) -> str:
     if value is None:
         return NONE
     return format_size(value) if unit.startswith("bytes") else f"{value:,}"

@@ -14,12 +14,12 @@ import trio
 from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscription, Topic, WrongKind
-from plait.cli.common.delivery_options import Beside
-from plait.cli.common.filter_options import Reading, Wanted
-from plait.cli.common.message_format import json_of
-from plait.cli.common.options import Options, flags_given, position
-from plait.cli.common.session import usage, with_client
-from plait.client.browse import Looking
+from plait.cli.common.delivery_options import ConsumerFlags
+from plait.cli.common.filter_options import FilterFlags, ReadFlags
+from plait.cli.common.message_format import to_json_line
+from plait.cli.common.options import Options, flags_given, parse_position
+from plait.cli.common.session import usage_error, with_client
+from plait.client.browse import Browsable
 from plait.client.subscription import AUTO_COMMIT_S
 from plait.config import exit_codes
 from plait.config.escaping import escape_bytes
@@ -28,7 +28,7 @@ PREFETCH_RECORDS = 500
 """Maximum number of messages leased at a time."""
 PEEK_RECORDS_MAX = 10_000
 """Maximum number of messages that --no-ack shows without --max."""
-QUIET_S = 0.25
+IDLE_CHECK_S = 0.25
 """Idle time after which the command checks whether any messages remain."""
 
 
@@ -39,9 +39,9 @@ def consume(
     follow: Annotated[bool, Parameter(negative="", name=["--follow", "-f"])] = False,
     max_: Annotated[int | None, Parameter(name=["--max", "-n"])] = None,
     no_ack: Annotated[bool, Parameter(negative="")] = False,
-    beside: Beside = Beside(),  # noqa: B008 - frozen
-    reading: Reading = Reading(),  # noqa: B008 - frozen
-    wanted: Wanted = Wanted(),  # noqa: B008 - frozen
+    consumer_flags: ConsumerFlags = ConsumerFlags(),  # noqa: B008 - frozen
+    reading: ReadFlags = ReadFlags(),  # noqa: B008 - frozen
+    filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Print the messages of a queue or topic, one per line, until none are left.
@@ -58,36 +58,38 @@ def consume(
         Print messages without leasing them, counting a delivery or committing offsets.
     """
     try:
-        start = position(reading.from_) or "beginning"
-        how = {"from_": start, "filter": wanted.filter(), "nearest": reading.nearest}
+        start = parse_position(reading.from_) or "beginning"
+        read_options = {"from_": start, "filter": filters.filter(), "nearest": reading.nearest}
         reading.check()
         if max_ is not None and max_ < 1:
             raise ValueError(f"--max must be at least 1, got {max_}")
     except (ValueError, SettingInvalid) as error:
-        return usage(str(error))
+        return usage_error(str(error))
 
     async def work(client: Client) -> None:
         printer, to_end = Printer(max_, options.json), not follow and max_ is None
         kind = (await client.describe(target)).kind
-        strange = flags_given(beside) if kind == "topic" else [*flags_given(reading), *flags_given(wanted)]
-        if strange:  # ignoring a filter would consume the whole queue
+        unsupported = (
+            flags_given(consumer_flags) if kind == "topic" else [*flags_given(reading), *flags_given(filters)]
+        )
+        if unsupported:  # ignoring a filter would consume the whole queue
             raise WrongKind(
-                f"{target} is a {kind}, which does not support {', '.join(strange)}; nothing was consumed"
+                f"{target} is a {kind}, which does not support {', '.join(unsupported)}; nothing was consumed"
             )
         if kind == "queue":
             queue = await client.queue(target, create=False)
-            await _from_queue(queue, printer, beside, endless=not to_end, ack=not no_ack)
+            await _from_queue(queue, printer, consumer_flags, follow=not to_end, ack=not no_ack)
             return
         topic = await client.topic(target, create=False)
         name = reading.subscription
         if name is None:
-            await _from_topic(topic, printer, how, reading.partition, to_end)
+            await _from_topic(topic, printer, read_options, reading.partition, to_end)
         elif reading.shared:
             durable = False if reading.ephemeral or reading.passing else None
-            made = {"from_": start, "filter": how["filter"], "durable": durable}
-            await _from_shared(topic, name, made, printer, endless=not to_end, ack=not no_ack)
+            create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
+            await _from_shared(topic, name, create_options, printer, follow=not to_end, ack=not no_ack)
         else:
-            await _from_subscription(topic, name, how, printer, reading.group, to_end, ack=not no_ack)
+            await _from_subscription(topic, name, read_options, printer, reading.group, to_end, ack=not no_ack)
 
     return with_client(options, work)
 
@@ -96,23 +98,23 @@ class Printer:
     """Writes messages to stdout, up to an optional limit."""
 
     def __init__(self, max_records: int | None, as_json: bool) -> None:
-        self.left = max_records
+        self.remaining = max_records
         self._as_json = as_json
         self._out = sys.stdout.buffer
         self._escapes = not as_json and self._out.isatty()
 
     def write(self, message: Received) -> None:
         """Print and flush one message. Raises BrokenPipeError if the reader has closed the pipe."""
-        line = json_of(message) if self._as_json else message.value
+        line = to_json_line(message) if self._as_json else message.value
         self._out.write((escape_bytes(line).encode() if self._escapes else line) + b"\n")
         self._out.flush()
-        if self.left is not None:
-            self.left -= 1
+        if self.remaining is not None:
+            self.remaining -= 1
 
     @property
     def done(self) -> bool:
         """Whether the message limit has been reached."""
-        return self.left == 0
+        return self.remaining == 0
 
     async def print_all(self, messages: AsyncIterator[Received]) -> None:
         """Print messages until the iterator ends or the limit is reached."""
@@ -123,45 +125,49 @@ class Printer:
 
 
 def _prefetch(printer: Printer, ack: bool) -> int:
-    return min(PREFETCH_RECORDS, printer.left or PREFETCH_RECORDS) if ack else 0
+    return min(PREFETCH_RECORDS, printer.remaining or PREFETCH_RECORDS) if ack else 0
 
 
-async def _from_queue(queue: Queue, printer: Printer, beside: Beside, endless: bool, ack: bool) -> None:
-    async def is_left() -> bool:
+async def _from_queue(
+    queue: Queue, printer: Printer, consumer_flags: ConsumerFlags, follow: bool, ack: bool
+) -> None:
+    async def has_ready() -> bool:
         if (await queue.describe()).settings["paused"]:
-            exit_codes.complain(f"queue {queue.name} is paused; resume it with: plait queue resume {queue.name}")
+            exit_codes.print_error(
+                f"queue {queue.name} is paused; resume it with: plait queue resume {queue.name}"
+            )
             return False
-        return await _is_ready(queue)
+        return await _has_ready(queue)
 
     consumer = queue.consume(
-        prefetch=_prefetch(printer, ack), priority=beside.priority, exclusive=beside.exclusive
+        prefetch=_prefetch(printer, ack), priority=consumer_flags.priority, exclusive=consumer_flags.exclusive
     )
     if ack:
-        await _from_consumer(consumer, is_left, printer, endless)
-    elif endless or await is_left():
-        await _browse(consumer, queue, printer, endless)
+        await _from_consumer(consumer, has_ready, printer, follow)
+    elif follow or await has_ready():
+        await _browse(consumer, queue, printer, follow)
 
 
 async def _from_shared(
-    topic: Topic, name: str, made: dict[str, Any], printer: Printer, endless: bool, ack: bool
+    topic: Topic, name: str, create_options: dict[str, Any], printer: Printer, follow: bool, ack: bool
 ) -> None:
-    given = {key: value for key, value in made.items() if value is not None}
-    consumer = topic.subscribe(name, shared=True, prefetch=_prefetch(printer, ack), **given)
+    kwargs = {key: value for key, value in create_options.items() if value is not None}
+    consumer = topic.subscribe(name, shared=True, prefetch=_prefetch(printer, ack), **kwargs)
     subscription = topic.shared_subscription(name)
     if ack:
-        await _from_consumer(consumer, partial(_is_ready, subscription), printer, endless)
+        await _from_consumer(consumer, partial(_has_ready, subscription), printer, follow)
     else:
-        await _browse(consumer, subscription, printer, endless)
+        await _browse(consumer, subscription, printer, follow)
 
 
-async def _browse(consumer: Consumer, where: Looking, printer: Printer, endless: bool) -> None:
+async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follow: bool) -> None:
     """Print each ready message once, without leasing it. The consumer has no prefetch: it only keeps the queue or
     subscription in use."""
     printed: set[tuple[int, int]] = set()
-    limit, after = printer.left or PEEK_RECORDS_MAX, None
+    limit, after = printer.remaining or PEEK_RECORDS_MAX, None
     async with consumer:
         while True:
-            page = await where.peek(min(limit, PREFETCH_RECORDS), order="delivery", after=after)
+            page = await target.peek(min(limit, PREFETCH_RECORDS), order="delivery", after=after)
             for message in page:
                 if (message.partition, message.offset) not in printed:
                     printed.add((message.partition, message.offset))
@@ -169,28 +175,28 @@ async def _browse(consumer: Consumer, where: Looking, printer: Printer, endless:
                     if len(printed) == limit:
                         return
             if (after := page.after) is None:
-                with trio.move_on_after(QUIET_S):
+                with trio.move_on_after(IDLE_CHECK_S):
                     await anext(consumer)  # raises if the consumer was refused
-                if not endless:
+                if not follow:
                     return
 
 
-async def _is_ready(where: Looking) -> bool:
+async def _has_ready(target: Browsable) -> bool:
     """Return whether any message can be delivered now. Delayed and leased messages do not count."""
-    page = await where.peek(1, order="delivery")
+    page = await target.peek(1, order="delivery")
     while not page.items and page.after is not None:
-        page = await where.peek(1, order="delivery", after=page.after)
+        page = await target.peek(1, order="delivery", after=page.after)
     return bool(page.items)
 
 
 async def _from_consumer(
-    consumer: Consumer, is_left: Callable[[], Awaitable[bool]], printer: Printer, endless: bool
+    consumer: Consumer, has_ready: Callable[[], Awaitable[bool]], printer: Printer, follow: bool
 ) -> None:
     """Print and acknowledge messages. Unless `follow` is set, stop when `has_ready` returns False."""
     async with consumer:
         while not printer.done:
             message = None
-            with trio.move_on_after(QUIET_S):
+            with trio.move_on_after(IDLE_CHECK_S):
                 message = await anext(consumer)
             if message is not None:
                 try:
@@ -199,38 +205,38 @@ async def _from_consumer(
                     consumer.release_soon(message)
                     raise
                 message.ack_soon()
-            elif not endless:
+            elif not follow:
                 await consumer.flush()
-                if not await is_left():
+                if not await has_ready():
                     return
 
 
 async def _from_topic(
-    topic: Topic, printer: Printer, how: dict[str, Any], partition: int | None, to_end: bool
+    topic: Topic, printer: Printer, read_options: dict[str, Any], partition: int | None, to_end: bool
 ) -> None:
-    async with topic.read(partition=partition, to_end=to_end, **how) as reader:
+    async with topic.read(partition=partition, to_end=to_end, **read_options) as reader:
         await printer.print_all(reader)
 
 
 async def _from_subscription(
-    topic: Topic, name: str, how: dict[str, Any], printer: Printer, group: bool, to_end: bool, ack: bool
+    topic: Topic, name: str, read_options: dict[str, Any], printer: Printer, group: bool, to_end: bool, ack: bool
 ) -> None:
     every_s = AUTO_COMMIT_S if ack else None
-    async with topic.subscribe(name, auto_commit_s=every_s, group=group, **how) as reader:
+    async with topic.subscribe(name, auto_commit_s=every_s, group=group, **read_options) as reader:
         if to_end and not group:
-            await _up_to_now(reader, printer)
+            await _print_until_caught_up(reader, printer)
         else:
             await printer.print_all(reader)
 
 
-async def _up_to_now(reader: Subscription, printer: Printer) -> None:
-    left = sum((await reader.lag()).values())
-    while left > 0:
+async def _print_until_caught_up(reader: Subscription, printer: Printer) -> None:
+    remaining = sum((await reader.lag()).values())
+    while remaining > 0:
         message = None
-        with trio.move_on_after(QUIET_S):  # the lag includes messages that the filter will skip
+        with trio.move_on_after(IDLE_CHECK_S):  # the lag includes messages that the filter will skip
             message = await anext(reader)
         if message is not None:
             printer.write(message)
-            left -= 1
-        if message is None or left == 0:
-            left = sum((await reader.lag()).values())
+            remaining -= 1
+        if message is None or remaining == 0:
+            remaining = sum((await reader.lag()).values())

@@ -14,7 +14,7 @@ from plait.cli.common.session import with_client
 
 app = App(name="node", help="Drain, reactivate and remove nodes.")
 
-LOOK_S = 0.25
+POLL_INTERVAL_S = 0.25
 """Interval between status checks with --wait."""
 
 
@@ -31,7 +31,7 @@ def drain(node: int, /, *, wait: bool = False, options: Options = Options()) -> 
     wait
         Wait until the node leads no partitions.
     """
-    return _change(options, node, "draining", wait=wait)
+    return _set_state(options, node, "draining", wait=wait)
 
 
 @app.command
@@ -43,7 +43,7 @@ def activate(node: int, /, *, options: Options = Options()) -> int:  # noqa: B00
     node
         Node ID, as shown by `plait cluster status`.
     """
-    return _change(options, node, "active", wait=False)
+    return _set_state(options, node, "active", wait=False)
 
 
 @app.command
@@ -60,14 +60,14 @@ def remove(node: int, /, *, wait: bool = False, options: Options = Options()) ->
     wait
         Wait until the node has left the cluster.
     """
-    return _change(options, node, "leaving", wait=wait)
+    return _set_state(options, node, "leaving", wait=wait)
 
 
-def _change(options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool) -> int:
+def _set_state(options: Options, node: int, state: Literal["active", "draining", "leaving"], *, wait: bool) -> int:
     async def work(client: Client) -> None:
         await client.change_node(node, state)
         while wait and not _is_done(await client.cluster_status(), node):  # noqa: ASYNC110 - polls the broker
-            await anyio.sleep(LOOK_S)
+            await anyio.sleep(POLL_INTERVAL_S)
         if options.json:
             print_json({"node": node, "state": state})
         else:

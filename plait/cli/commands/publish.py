@@ -11,11 +11,11 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from plait import BadRequest, Client, Message, Producer, Queue, Topic
-from plait.cli.common.delivery_options import Wishes
-from plait.cli.common.message_format import LineInvalid, Lines, parse_line
-from plait.cli.common.options import NOT_GIVEN, Options, Size, flags_given, header_pair
+from plait.cli.common.delivery_options import DeliveryFlags
+from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
+from plait.cli.common.options import NOT_GIVEN, Options, Size, flags_given, parse_header
 from plait.cli.common.output import Progress, print_json
-from plait.cli.common.session import usage, with_client
+from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
 from plait.config import exit_codes
 from plait.wire.errors import BatchInvalid, RecordTooLarge
@@ -37,7 +37,7 @@ def publish(
     from_: Annotated[str | None, Parameter(name="--from", allow_leading_hyphen=True)] = None,
     ndjson: Annotated[bool, Parameter(negative="")] = False,
     batch: Size = NOT_GIVEN,
-    wishes: Wishes = Wishes(),  # noqa: B008 - frozen
+    delivery: DeliveryFlags = DeliveryFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Publish MESSAGE, or each line of a file, to a queue or topic.
@@ -65,35 +65,35 @@ def publish(
     batch
         Batch size in bytes with --from. Default 256KiB.
     """
-    in_lines = bool(header or flags_given(wishes))
-    wrong = _misused(message, key, from_, tombstone=tombstone, ndjson=ndjson, headers=in_lines)
-    if wrong:
-        return usage(wrong)
+    has_headers = bool(header or flags_given(delivery))
+    problem = _usage_error(message, key, from_, tombstone=tombstone, ndjson=ndjson, headers=has_headers)
+    if problem:
+        return usage_error(problem)
     try:
-        headers = [*(header_pair(text) for text in header or ()), *wishes.headers()]
-        descriptor = _opened(from_)
+        headers = [*(parse_header(text) for text in header or ()), *delivery.headers()]
+        descriptor = _open_input(from_)
     except (ValueError, OSError) as error:
-        return usage(str(error))
+        return usage_error(str(error))
     except BadRequest as error:
-        return usage(error.message)
+        return usage_error(error.message)
     key_bytes = None if key is None else os.fsencode(key)
     value = None if tombstone else os.fsencode(message or "")
-    pattern = None if ndjson else Message(value, key=key_bytes, headers=headers)
-    file = File(descriptor, pattern, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
+    template = None if ndjson else Message(value, key=key_bytes, headers=headers)
+    file = InputFile(descriptor, template, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
 
-    only = pattern if from_ is None else None
-    return with_client(options, lambda client: _publish(client, target, only, file, options))
+    single = template if from_ is None else None
+    return with_client(options, lambda client: _publish(client, target, single, file, options))
 
 
-async def _publish(client: Client, target: str, only: Message | None, file: File, options: Options) -> None:
-    to = await _target(client, target)
-    if only is not None:
-        await _one(to, only, file.partition, options)
+async def _publish(client: Client, target: str, single: Message | None, file: InputFile, options: Options) -> None:
+    destination = await _target(client, target)
+    if single is not None:
+        await _publish_one(destination, single, file.partition, options)
     else:
-        await _many(to, file, options)
+        await _publish_file(destination, file, options)
 
 
-def _misused(
+def _usage_error(
     message: str | None, key: str | None, from_: str | None, *, tombstone: bool, ndjson: bool, headers: bool
 ) -> str:
     """Return the usage error for conflicting arguments, or "" if there is no conflict."""
@@ -110,40 +110,42 @@ def _misused(
 
 
 @dataclass(frozen=True, slots=True)
-class File:
+class InputFile:
     """An open file of messages and the options for publishing them."""
 
     descriptor: int
-    pattern: Message | None
+    template: Message | None
     """Supplies the key and headers of every message. None for NDJSON, where each line has its own."""
     partition: int | None
     batch_bytes: int
 
 
-async def _one(to: Queue | Topic, message: Message, partition: int | None, options: Options) -> None:
+async def _publish_one(
+    destination: Queue | Topic, message: Message, partition: int | None, options: Options
+) -> None:
     key, headers = message.key, message.headers
-    receipt = await to.publish(message.value, key=key, headers=headers, partition=partition)
+    receipt = await destination.publish(message.value, key=key, headers=headers, partition=partition)
     if options.json:
         found = {"partition": receipt.partition, "offset": receipt.offset, "timestamp_ms": receipt.timestamp_ms}
         print_json(found)
     else:
-        print(f"published to {to.name}, partition {receipt.partition}, offset {receipt.offset}")
+        print(f"published to {destination.name}, partition {receipt.partition}, offset {receipt.offset}")
 
 
-async def _many(to: Queue | Topic, file: File, options: Options) -> None:
-    begun = time.perf_counter()
-    async with to.producer(batch_bytes=file.batch_bytes) as producer:
+async def _publish_file(destination: Queue | Topic, file: InputFile, options: Options) -> None:
+    started = time.perf_counter()
+    async with destination.producer(batch_bytes=file.batch_bytes) as producer:
         try:
             count = await _stream(producer, file)
         except LineInvalid as error:
             await producer.flush()  # raises if the broker refused an earlier line
             raise BadRequest(f"{error}; the lines before it were published")
-    seconds = time.perf_counter() - begun
+    seconds = time.perf_counter() - started
     if options.json:
         print_json({"published": count, "seconds": round(seconds, 3)})
     else:
         rate = f" ({count / seconds:,.0f} per second)" if seconds else ""
-        print(f"published {count:,} messages to {to.name} in {seconds:.2f} s{rate}")
+        print(f"published {count:,} messages to {destination.name} in {seconds:.2f} s{rate}")
 
 
 async def _target(client: Client, name: str) -> Queue | Topic:
@@ -153,18 +155,18 @@ async def _target(client: Client, name: str) -> Queue | Topic:
     return await client.topic(name, create=False)
 
 
-async def _stream(producer: Producer, file: File) -> int:
+async def _stream(producer: Producer, file: InputFile) -> int:
     """Publish every line of the file and return the message count."""
-    lines, pattern, partition = Lines(file.descriptor), file.pattern, file.partition
+    lines, template, partition = LineReader(file.descriptor), file.template, file.partition
     number = count = 0
     warned: set[str] = set()
     with Progress("publishing", _size(file.descriptor), unit="bytes") as progress:
-        while (portion := await lines.next()) is not None:
-            for line in portion:
+        while (chunk := await lines.next()) is not None:
+            for line in chunk:
                 number += 1
                 try:
-                    if pattern is not None:
-                        await producer.send(line, pattern.key, pattern.headers or None, None, partition)
+                    if template is not None:
+                        await producer.send(line, template.key, template.headers or None, None, partition)
                         count += 1
                     elif line.strip():
                         message, unknown = parse_line(line, number)
@@ -173,7 +175,7 @@ async def _stream(producer: Producer, file: File) -> int:
                         count += 1
                 except (RecordTooLarge, BatchInvalid) as error:
                     raise type(error)(f"stopped at line {number}: {error.message}") from None
-            progress.advance(sum(map(len, portion)) + len(portion))
+            progress.advance(sum(map(len, chunk)) + len(chunk))
         await producer.flush()
     return count
 
@@ -184,9 +186,9 @@ def _warn_unknown(names: list[str], number: int, warned: set[str]) -> None:
             continue
         warned.add(name)
         if len(warned) > FIELD_WARNINGS_MAX:
-            exit_codes.complain("warning: further unknown fields are not listed")
+            exit_codes.print_error("warning: further unknown fields are not listed")
         else:
-            exit_codes.complain(
+            exit_codes.print_error(
                 f"warning: unknown field {name!r:.80} (first on line {number}) is not published; "
                 "move it into value or headers, or leave out --ndjson to publish whole lines"
             )
@@ -196,7 +198,7 @@ async def _send(producer: Producer, message: Message, partition: int | None) -> 
     await producer.send(message.value, message.key, message.headers, message.timestamp_ms, partition)
 
 
-def _opened(path: str | None) -> int:
+def _open_input(path: str | None) -> int:
     if path is None or path == STANDARD_INPUT:
         return sys.stdin.fileno()
     return os.open(path, os.O_RDONLY | os.O_CLOEXEC)

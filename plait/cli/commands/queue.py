@@ -8,7 +8,7 @@ from cyclopts import App, Parameter
 
 from plait.cli.commands import browse, queue_admin, resource
 from plait.cli.commands.resource import add_commands
-from plait.cli.common.delivery_options import Rules, Serving
+from plait.cli.common.delivery_options import DispatchFlags, TimingFlags
 from plait.cli.common.options import NOT_GIVEN, Duration, Options, Size
 
 app = App(name="queue", help="Manage queues and their messages.")
@@ -31,8 +31,8 @@ def create(
     dead_letter: str | None = None,
     max_record_bytes: Size = NOT_GIVEN,
     setting: Annotated[list[str] | None, Parameter(negative="")] = None,
-    rules: Rules = Rules(),  # noqa: B008 - frozen
-    serving: Serving = Serving(),  # noqa: B008 - frozen
+    timing: TimingFlags = TimingFlags(),  # noqa: B008 - frozen
+    dispatch: DispatchFlags = DispatchFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Create a queue. Succeeds if it already exists with the same settings.
@@ -60,7 +60,7 @@ def create(
     setting
         Any other queue setting, as NAME=VALUE. Repeatable.
     """
-    given = {
+    settings = {
         "partitions": NOT_GIVEN if partitions is None else partitions,
         "lease_ms": lease,
         "max_deliveries": NOT_GIVEN if max_deliveries is None else max_deliveries,
@@ -68,11 +68,11 @@ def create(
         "max_backlog_bytes": max_backlog_bytes,
         "overflow": NOT_GIVEN if overflow is None else overflow,
         "dead_letter": NOT_GIVEN if dead_letter is None else dead_letter,
-        **rules.given(),
-        **serving.given(),
+        **timing.to_settings(),
+        **dispatch.to_settings(),
         "max_record_bytes": max_record_bytes,
     }
-    return resource.create(options, "queue", name, given, setting)
+    return resource.create(options, "queue", name, settings, setting)
 
 
 app.command(browse.peek)

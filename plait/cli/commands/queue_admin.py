@@ -14,8 +14,8 @@ from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
 from plait.cli.common.options import Duration, HiddenAlias, Options
 from plait.cli.common.output import Progress, print_json
-from plait.cli.common.session import usage, with_client
-from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_LOOK_S, Redriven
+from plait.cli.common.session import usage_error, with_client
+from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, Redriven
 from plait.config import exit_codes
 from plait.config.escaping import escape
 
@@ -37,8 +37,8 @@ def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Opt
         Skip the confirmation prompt.
     """
     which = "all messages" if leased else "all unleased messages"
-    if not yes and (refusal := _refusal(f"Permanently delete {which} of queue {name}?")) is not None:
-        return refusal
+    if not yes and (exit_code := _confirm(f"Permanently delete {which} of queue {name}?")) is not None:
+        return exit_code
 
     async def work(client: Client) -> None:
         records = await (await client.queue(name, create=False)).purge(leased=leased)
@@ -77,12 +77,12 @@ def claim(
     async def consumer(client: Client) -> Consumer:
         return (await client.queue(name, create=False)).consume(prefetch=0)
 
-    return claim_by(consumer, f"queue {name}", idle, max_, ack or take, options)
+    return run_claim(consumer, f"queue {name}", idle, max_, ack or take, options)
 
 
-def claim_by(
-    attached: Callable[[Client], Awaitable[Consumer]],
-    what: str,
+def run_claim(
+    open_consumer: Callable[[Client], Awaitable[Consumer]],
+    label: str,
     idle: int | None,
     max_: int,
     ack: bool,
@@ -91,7 +91,7 @@ def claim_by(
     """Run `claim` and return the exit code. `open_consumer` must return a consumer without prefetch."""
 
     async def work(client: Client) -> None:
-        async with await attached(client) as consumer:  # closing requeues unacknowledged messages
+        async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages
             claimed = await consumer.claim(idle_s=(idle or 0) / 1_000, limit=max_, counts=False)
             printer = Printer(None, options.json)
             for _ in claimed if ack else ():
@@ -102,9 +102,9 @@ def claim_by(
         if ack:
             return
         if options.json:
-            print_json({"claimed": what.partition(" ")[2], "records": len(claimed)})
+            print_json({"claimed": label.partition(" ")[2], "records": len(claimed)})
         else:
-            print(f"{what}: {len(claimed):,} messages requeued")
+            print(f"{label}: {len(claimed):,} messages requeued")
 
     return with_client(options, work)
 
@@ -143,58 +143,58 @@ def redrive(
         Stop the running redrive. Unsent messages return to the dead-letter queue.
     """
     if (status or stop) and ((status and stop) or no_wait or (to, from_, max_) != (None, None, None)):
-        return usage("--status and --stop cannot be combined with each other or with other redrive flags")
+        return usage_error("--status and --stop cannot be combined with each other or with other redrive flags")
 
     async def work(client: Client) -> None:
         queue = await client.queue(name, create=False)
         if stop:
-            found = await queue.stop_redrive()
+            redrive_status = await queue.stop_redrive()
         elif status:
-            found = await queue.redriven()
+            redrive_status = await queue.redriven()
         else:
-            found = await queue.redrive(to=to, from_=from_, limit=max_, wait=False)
+            redrive_status = await queue.redrive(to=to, from_=from_, limit=max_, wait=False)
             if not no_wait:
-                found = await _to_the_end(queue, found)
+                redrive_status = await _wait_for_redrive(queue, redrive_status)
         if options.json:
-            print_json(asdict(found))
+            print_json(asdict(redrive_status))
         else:
-            print("\n".join(map(escape, _told(name, found))))
+            print("\n".join(map(escape, _format_redrive(name, redrive_status))))
 
     return with_client(options, work)
 
 
-async def _to_the_end(queue: Queue, found: Redriven) -> Redriven:
+async def _wait_for_redrive(queue: Queue, redrive_status: Redriven) -> Redriven:
     problem = ""
     with Progress(f"redrive {queue.name}", None) as progress:
-        while found.state == "running":
-            if found.problem != problem and found.problem:
-                exit_codes.complain(f"blocked: {found.problem}")
-            problem, moved = found.problem, found.moved
-            await anyio.sleep(REDRIVE_LOOK_S)
-            found = await queue.redriven()
-            progress.advance(found.moved - moved)
-    return found
+        while redrive_status.state == "running":
+            if redrive_status.problem != problem and redrive_status.problem:
+                exit_codes.print_error(f"blocked: {redrive_status.problem}")
+            problem, moved = redrive_status.problem, redrive_status.moved
+            await anyio.sleep(REDRIVE_POLL_S)
+            redrive_status = await queue.redriven()
+            progress.advance(redrive_status.moved - moved)
+    return redrive_status
 
 
-def _told(name: str, found: Redriven) -> Iterator[str]:
-    if found.state == "none":
+def _format_redrive(name: str, redrive_status: Redriven) -> Iterator[str]:
+    if redrive_status.state == "none":
         yield f"queue {name}: no redrive has been started"
         return
-    yield f"queue {name}: redrive {found.state}, {found.moved:,} messages moved"
-    for target, count in found.waiting.items():
+    yield f"queue {name}: redrive {redrive_status.state}, {redrive_status.moved:,} messages moved"
+    for target, count in redrive_status.waiting.items():
         yield f"  {count:,} in flight to {target}"
-    for why, count in found.stayed.items():
-        yield f"  {count:,} skipped: {why}"
-    if found.problem:
-        yield f"  blocked: {found.problem}"
+    for reason, count in redrive_status.stayed.items():
+        yield f"  {count:,} skipped: {reason}"
+    if redrive_status.problem:
+        yield f"  blocked: {redrive_status.problem}"
 
 
-def _refusal(question: str) -> int | None:
+def _confirm(prompt: str) -> int | None:
     """Prompt for confirmation. Return None if the user confirms, otherwise the exit code."""
     if not sys.stdin.isatty():
-        return usage("this cannot be undone; pass --yes to confirm")
-    sys.stderr.write(f"{escape(question)} [y/N] ")
+        return usage_error("this cannot be undone; pass --yes to confirm")
+    sys.stderr.write(f"{escape(prompt)} [y/N] ")
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() in ("y", "yes"):
         return None
-    return usage("cancelled")
+    return usage_error("cancelled")

@@ -12,15 +12,15 @@ from cyclopts import App
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
 from plait.cli.common.options import DURATION, DURATION_MS, NOT_GIVEN, Options, format_duration
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import usage, with_client
+from plait.cli.common.session import usage_error, with_client
 from plait.client import dead_letter
-from plait.config.exit_codes import complain
+from plait.config.exit_codes import print_error
 from plait.config.settings import format_size, parse_size
 
 dead_letter.logger.addHandler(logging.NullHandler())  # the CLI prints its own warning
 
 Kind = Literal["topic", "queue"]
-WORDS = {"none": None, "yes": True, "true": True, "no": False, "false": False}
+KEYWORDS = {"none": None, "yes": True, "true": True, "no": False, "false": False}
 """Keywords accepted as setting values."""
 
 LIST_COLUMNS = {
@@ -39,25 +39,27 @@ PARTITION_COLUMNS = {
 }
 
 
-def create(options: Options, kind: Kind, name: str, given: Mapping[str, Any], more: Sequence[str] | None) -> int:
+def create(
+    options: Options, kind: Kind, name: str, flags: Mapping[str, Any], assignments: Sequence[str] | None
+) -> int:
     """Create a queue or topic from its dedicated flags and any --setting arguments."""
-    settings = {key: value for key, value in given.items() if value != NOT_GIVEN}
+    settings = {key: value for key, value in flags.items() if value != NOT_GIVEN}
     try:
-        others = dict(setting_of(text) for text in more or ())
+        others = dict(parse_setting(text) for text in assignments or ())
     except ValueError as error:
-        return usage(str(error))
-    if twice := settings.keys() & others.keys():
-        return usage(f"{min(twice)} is given twice; remove one")
+        return usage_error(str(error))
+    if duplicates := settings.keys() & others.keys():
+        return usage_error(f"{min(duplicates)} is given twice; remove one")
     settings |= others
 
     async def work(client: Client) -> None:
-        made = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
-        found = await made.describe()
+        created = await (client.queue(name, **settings) if kind == "queue" else client.topic(name, **settings))
+        found = await created.describe()
         if options.json:
             print_json(found.details)
         else:
-            print(f"{kind} {name} is ready with {_counted(found.partitions, 'partition')}")
-        await look_for_letters(client, settings.get("dead_letter"))
+            print(f"{kind} {name} is ready with {_pluralize(found.partitions, 'partition')}")
+        await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
 
@@ -81,17 +83,17 @@ def describe(options: Options, kind: Kind, name: str) -> int:
     """Print the settings, partitions and subscriptions of a queue or topic."""
 
     async def work(client: Client) -> None:
-        item = await existing(client, kind, name)
+        item = await open_existing(client, kind, name)
         found = await item.describe()
         subscriptions = await item.subscriptions() if isinstance(item, Topic) else []
         if options.json:
             print_json({**found.details, "subscriptions": subscriptions})
             return
-        settings = [{"setting": key, "value": plain(key, value)} for key, value in found.settings.items()]
+        settings = [{"setting": key, "value": format_setting(key, value)} for key, value in found.settings.items()]
         print_table(settings, ("setting", "value"), f"{kind} {name}")
         print()
         print_table(_partitions(found), PARTITION_COLUMNS[kind])
-        for line in _letters(found):
+        for line in _pending_dead_letters(found):
             print(f"\n{line}")
         if kind == "queue" and found.discarded:
             print(f"\ndiscarded: {format_discards(found.discarded)}")
@@ -107,15 +109,15 @@ def describe(options: Options, kind: Kind, name: str) -> int:
 def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: int) -> int:
     """Add partitions or change the replication factor. A count of 0 leaves that value unchanged."""
     if not partitions and not replicas:
-        return usage("pass --partitions, --replicas or both")
+        return usage_error("pass --partitions, --replicas or both")
 
     async def work(client: Client) -> None:
-        await existing(client, kind, name)
+        await open_existing(client, kind, name)
         found = await client.resize(name, partitions=partitions, replicas=replicas)
         if options.json:
             print_json(found.details)
         else:
-            print(f"{kind} {name} has {_counted(found.partitions, 'partition')} now")
+            print(f"{kind} {name} has {_pluralize(found.partitions, 'partition')} now")
 
     return with_client(options, work)
 
@@ -124,7 +126,7 @@ def delete(options: Options, kind: Kind, name: str) -> int:
     """Delete a queue or topic. Fails if the name belongs to the other kind."""
 
     async def work(client: Client) -> None:
-        item = await existing(client, kind, name)
+        item = await open_existing(client, kind, name)
         await item.delete()
         if options.json:
             print_json({"deleted": name})
@@ -134,16 +136,16 @@ def delete(options: Options, kind: Kind, name: str) -> int:
     return with_client(options, work)
 
 
-async def look_for_letters(client: Client, queue: str | None) -> None:
+async def warn_missing_dead_letter_queue(client: Client, queue: str | None) -> None:
     """Warn if the dead-letter queue does not exist, since its name may be mistyped."""
     if queue is not None:
         try:
             await client.describe(queue)
         except NotFound:
-            complain(f"queue {queue} does not exist yet; dead letters are kept until it is created")
+            print_error(f"queue {queue} does not exist yet; dead letters are kept until it is created")
 
 
-async def existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
+async def open_existing(client: Client, kind: Kind, name: str) -> Queue | Topic:
     """Open an existing queue or topic. Raises NotFound or WrongKind."""
     found = await client.describe(name)
     if found.kind != kind:
@@ -178,14 +180,14 @@ def _partitions(found: Description) -> list[dict[str, Any]]:
     ]
 
 
-def _letters(found: Description) -> list[str]:
+def _pending_dead_letters(found: Description) -> list[str]:
     """Describe dead letters that have not reached the dead-letter queue, one line per cause of delay."""
     waiting: Counter[str] = Counter()
     for each in found.details.get("partitions_detail", []):
         waiting[each.get("dead_letters_problem", "")] += each.get("dead_letters", 0)
     target = found.settings.get("dead_letter")
     return [
-        f"{_counted(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
+        f"{_pluralize(count, 'dead letter')} in flight to {target}" + (f", blocked: {problem}" if problem else "")
         for problem, count in sorted(waiting.items())
         if count
     ]
@@ -206,7 +208,7 @@ def format_discards(counts: Mapping[str, int]) -> str | None:
     return ", ".join(f"{records} {reason}" for reason, records in sorted(counts.items())) or None
 
 
-def setting_of(text: str) -> tuple[str, Any]:
+def parse_setting(text: str) -> tuple[str, Any]:
     """Parse NAME=VALUE, accepting units for durations and sizes. Raises ValueError."""
     key, equals, value = text.partition("=")
     if not equals or not key:
@@ -219,17 +221,17 @@ def setting_of(text: str) -> tuple[str, Any]:
         return key, parse_size(value)
     if key == "dead_letter" and value != "none":  # a queue may be named 007 or yes
         return key, value
-    return key, value_of(value)
+    return key, parse_value(value)
 
 
-def value_of(text: str) -> Any:
+def parse_value(text: str) -> Any:
     """Parse an integer, a boolean or "none". Any other text is returned unchanged."""
-    if text in WORDS:
-        return WORDS[text]
+    if text in KEYWORDS:
+        return KEYWORDS[text]
     return int(text) if text.isascii() and text.isdigit() else text
 
 
-def plain(key: str, value: Any) -> str:
+def format_setting(key: str, value: Any) -> str:
     """Format a setting's value in the syntax that `set` accepts."""
     if value is None:
         return "none"
@@ -240,7 +242,7 @@ def plain(key: str, value: Any) -> str:
     return format_size(value) if key.endswith("_bytes") else str(value)
 
 
-def _counted(count: int, noun: str) -> str:
+def _pluralize(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
@@ -299,21 +301,21 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int:
     """Apply NAME=VALUE settings and print the new values."""
     try:
-        settings = dict(setting_of(text) for text in texts)
+        settings = dict(parse_setting(text) for text in texts)
     except ValueError as error:
-        return usage(str(error))
+        return usage_error(str(error))
     if not settings:
-        return usage("pass at least one setting as NAME=VALUE")
+        return usage_error("pass at least one setting as NAME=VALUE")
 
     async def work(client: Client) -> None:
-        await existing(client, kind, name)
+        await open_existing(client, kind, name)
         found = await client.change(name, **settings)
         if options.json:
             print_json(found.details)
         else:
-            told = ", ".join(f"{key}={plain(key, found.settings[key])}" for key in settings)
-            print(f"updated {kind} {name}: {told}")
-        await look_for_letters(client, settings.get("dead_letter"))
+            summary = ", ".join(f"{key}={format_setting(key, found.settings[key])}" for key in settings)
+            print(f"updated {kind} {name}: {summary}")
+        await warn_missing_dead_letter_queue(client, settings.get("dead_letter"))
 
     return with_client(options, work)
 
@@ -322,12 +324,12 @@ def pause(options: Options, name: str, *, paused: bool) -> int:
     """Pause or resume delivery from a queue."""
 
     async def work(client: Client) -> None:
-        await existing(client, "queue", name)
+        await open_existing(client, "queue", name)
         found = await client.change(name, paused=paused)
         if options.json:
             print_json(found.details)
         else:
-            told = "paused" if paused else "resumed"
-            print(f"{told} queue {name}")
+            summary = "paused" if paused else "resumed"
+            print(f"{summary} queue {name}")
 
     return with_client(options, work)

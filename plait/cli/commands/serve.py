@@ -17,7 +17,7 @@ def run_serve(arguments: Sequence[str]) -> int:
     try:
         settings = load(arguments, os.environ)
     except SettingsError as error:
-        exit_codes.complain(str(error))
+        exit_codes.print_error(str(error))
         return exit_codes.USAGE
     from plait.serve import serve
 

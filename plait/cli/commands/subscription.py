@@ -7,14 +7,21 @@ from typing import Annotated, Any, Literal
 from cyclopts import App, Parameter
 
 from plait import Client, Consumer, SettingInvalid, Topic
-from plait.cli.commands.browse import MESSAGES, Find, PeekOptions, show_held, show_messages, show_trace
-from plait.cli.commands.queue_admin import claim_by
-from plait.cli.commands.resource import format_discards, look_for_letters
-from plait.cli.common.filter_options import Wanted
-from plait.cli.common.options import NOT_GIVEN, Duration, HiddenAlias, Options, position
+from plait.cli.commands.browse import (
+    DEFAULT_PEEK_LIMIT,
+    OpenTarget,
+    PeekOptions,
+    show_messages,
+    show_pending,
+    show_trace,
+)
+from plait.cli.commands.queue_admin import run_claim
+from plait.cli.commands.resource import format_discards, warn_missing_dead_letter_queue
+from plait.cli.common.filter_options import FilterFlags
+from plait.cli.common.options import NOT_GIVEN, Duration, HiddenAlias, Options, parse_position
 from plait.cli.common.output import print_json, print_table
-from plait.cli.common.session import usage, with_client
-from plait.client.browse import Looking
+from plait.cli.common.session import usage_error, with_client
+from plait.client.browse import Browsable
 from plait.client.queue_admin import CLAIM_RECORDS
 from plait.client.shared_subscription import SharedOptions
 
@@ -58,7 +65,7 @@ def create(
     from_: Annotated[str | None, Parameter(name="--from")] = None,
     max_deliveries: int | None = None,
     dead_letter: str | None = None,
-    wanted: Wanted = Wanted(),  # noqa: B008 - frozen
+    filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Create a shared subscription, which is consumed like a queue.
@@ -77,19 +84,21 @@ def create(
         Name of the dead-letter queue.
     """
     try:
-        start = position(from_) or "beginning"
-        given = {"max_deliveries": max_deliveries, "dead_letter": dead_letter, "filter": wanted.filter()}
+        start = parse_position(from_) or "beginning"
+        flags = {"max_deliveries": max_deliveries, "dead_letter": dead_letter, "filter": filters.filter()}
     except (ValueError, SettingInvalid) as error:
-        return usage(str(error))
-    how: SharedOptions = {key: value for key, value in given.items() if value is not None}  # type: ignore[assignment]  # the keys match
+        return usage_error(str(error))
+    shared_options: SharedOptions = {key: value for key, value in flags.items() if value is not None}  # type: ignore[assignment]  # the keys match
 
     async def work(client: Client) -> None:
-        made = await (await client.topic(topic, create=False)).create_subscription(name, from_=start, **how)
+        created = await (await client.topic(topic, create=False)).create_subscription(
+            name, from_=start, **shared_options
+        )
         if options.json:
-            print_json(made)
+            print_json(created)
         else:
             print(f"subscription {name} of topic {topic} is ready")
-        await look_for_letters(client, dead_letter)
+        await warn_missing_dead_letter_queue(client, dead_letter)
 
     return with_client(options, work)
 
@@ -144,14 +153,14 @@ def seek(
         Kind of subscription, needed if a stream and a shared subscription have the same name.
     """
     try:
-        where = position(to)
+        target = parse_position(to)
     except ValueError as error:
-        return usage(str(error))
-    assert where is not None, "TO is a required argument"
+        return usage_error(str(error))
+    assert target is not None, "TO is a required argument"
 
     async def work(client: Client) -> None:
         found: Topic = await client.topic(topic, create=False)
-        offsets = await found.seek_subscription(name, where, partition=partition, kind=kind)
+        offsets = await found.seek_subscription(name, target, partition=partition, kind=kind)
         if options.json:
             print_json({str(number): offset for number, offset in offsets.items()})
         else:
@@ -178,9 +187,9 @@ def peek(
     /,
     *,
     next_: Annotated[bool, Parameter(name="--next", negative="")] = False,
-    max_: Annotated[int, Parameter(name=["--max", "-n"])] = MESSAGES,
+    max_: Annotated[int, Parameter(name=["--max", "-n"])] = DEFAULT_PEEK_LIMIT,
     after: str | None = None,
-    wanted: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
+    filters: PeekOptions = PeekOptions(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Show a shared subscription's messages without consuming them.
@@ -194,7 +203,7 @@ def peek(
     after
         Continue from the cursor printed with the previous page.
     """
-    return show_messages(_shared(topic, name), next_, max_, after, wanted, options)
+    return show_messages(_shared(topic, name), next_, max_, after, filters, options)
 
 
 @app.command
@@ -225,7 +234,7 @@ def pending(
     after
         Continue from the cursor printed with the previous page.
     """
-    return show_held(_shared(topic, name), consumer, idle, max_, partition, after, options)
+    return show_pending(_shared(topic, name), consumer, idle, max_, partition, after, options)
 
 
 @app.command
@@ -279,11 +288,11 @@ def claim(
         await found.shared_subscription(name).pending(1)  # fails if missing; subscribing would create it
         return found.subscribe(name, shared=True, prefetch=0)
 
-    return claim_by(consumer, f"subscription {name}", idle, max_, ack or take, options)
+    return run_claim(consumer, f"subscription {name}", idle, max_, ack or take, options)
 
 
-def _shared(topic: str, name: str) -> Find:
-    async def find(client: Client) -> Looking:
+def _shared(topic: str, name: str) -> OpenTarget:
+    async def find(client: Client) -> Browsable:
         return (await client.topic(topic, create=False)).shared_subscription(name)
 
     return find

@@ -51,7 +51,7 @@ def create(
     setting
         Any other topic setting, as NAME=VALUE. Repeatable.
     """
-    given = {
+    settings = {
         "partitions": NOT_GIVEN if partitions is None else partitions,
         "retention_ms": retention,
         "retention_bytes": retention_bytes,
@@ -60,7 +60,7 @@ def create(
         "compact_lag_ms": compact_lag,
         "max_record_bytes": max_record_bytes,
     }
-    return resource.create(options, "topic", name, given, setting)
+    return resource.create(options, "topic", name, settings, setting)
 
 
 add_commands(

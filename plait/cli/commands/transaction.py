@@ -16,9 +16,9 @@ COLUMNS = ("name", "state", "producer_id", "epoch", "timeout_ms", "partitions", 
 def _print(found: list[dict[str, object]]) -> None:
     rows = []
     for each in found:
-        places = each["partitions"]
-        assert isinstance(places, list), "the broker returns partitions as a list"
-        names = ", ".join(f"{one['name']}/{one['partition']}" for one in places)
+        partitions = each["partitions"]
+        assert isinstance(partitions, list), "the broker returns partitions as a list"
+        names = ", ".join(f"{one['name']}/{one['partition']}" for one in partitions)
         rows.append({**each, "partitions": names, "reason": each.get("why")})
     print_table(rows, COLUMNS)
 

@@ -10,14 +10,14 @@ from cyclopts import Group, Parameter
 from plait.cli.common.options import NOT_GIVEN, Duration, Time
 from plait.wire.delivery import CORRELATION_ID, REPLY_TO, Delivery
 
-WISHES = Group("Delivery options (queues only)", sort_key=50)
-RULES = Group("Delay, expiry and deduplication", sort_key=50)
-SERVING = Group("Consumers", sort_key=60)
+DELIVERY_GROUP = Group("Delivery options (queues only)", sort_key=50)
+TIMING_GROUP = Group("Delay, expiry and deduplication", sort_key=50)
+CONSUMERS_GROUP = Group("Consumers", sort_key=60)
 
 
-@Parameter(name="*", group=WISHES)
+@Parameter(name="*", group=DELIVERY_GROUP)
 @dataclass(frozen=True)
-class Wishes:
+class DeliveryFlags:
     """Per-message delivery options of `plait publish`."""
 
     delay: Annotated[Duration, Parameter(help="Delay delivery by this long, such as 30s or 15m.")] = NOT_GIVEN
@@ -36,8 +36,8 @@ class Wishes:
 
     def headers(self) -> list[tuple[str, bytes]]:
         """Encode the options as message headers. Raises BadRequest for invalid values."""
-        told = ((CORRELATION_ID, self.correlation_id), (REPLY_TO, self.reply_to))
-        asked = Delivery(
+        reply_headers = ((CORRELATION_ID, self.correlation_id), (REPLY_TO, self.reply_to))
+        delivery = Delivery(
             deliver_at_ms=self.deliver_at,
             expires_at_ms=self.expires_at,
             delay_ms=None if self.delay == NOT_GIVEN else self.delay,
@@ -46,12 +46,12 @@ class Wishes:
             group=self.group,
             dedup=self.dedup_id,
         )
-        return [*asked.headers(), *((name, text.encode()) for name, text in told if text)]
+        return [*delivery.headers(), *((name, text.encode()) for name, text in reply_headers if text)]
 
 
-@Parameter(name="*", group=RULES)
+@Parameter(name="*", group=TIMING_GROUP)
 @dataclass(frozen=True)
-class Rules:
+class TimingFlags:
     """Delay, expiry and deduplication flags of `plait queue create`."""
 
     delay: Annotated[Duration, Parameter(help="Delivery delay for messages that set none. Default 0s.")] = (
@@ -67,7 +67,7 @@ class Rules:
         NOT_GIVEN
     )
 
-    def given(self) -> dict[str, Any]:
+    def to_settings(self) -> dict[str, Any]:
         """Return the values keyed by queue setting name."""
         return {
             "delay_ms": self.delay,
@@ -77,9 +77,9 @@ class Rules:
         }
 
 
-@Parameter(name="*", group=SERVING)
+@Parameter(name="*", group=CONSUMERS_GROUP)
 @dataclass(frozen=True)
-class Serving:
+class DispatchFlags:
     """Flags of `plait queue create` that control dispatch to consumers and automatic deletion."""
 
     single_active_consumer: Annotated[
@@ -99,7 +99,7 @@ class Serving:
         NOT_GIVEN
     )
 
-    def given(self) -> dict[str, Any]:
+    def to_settings(self) -> dict[str, Any]:
         """Return the values keyed by queue setting name."""
         rate = self.max_deliver_records_per_s
         return {
@@ -111,9 +111,9 @@ class Serving:
         }
 
 
-@Parameter(name="*", group=SERVING)
+@Parameter(name="*", group=CONSUMERS_GROUP)
 @dataclass(frozen=True)
-class Beside:
+class ConsumerFlags:
     """Flags of `plait consume` that apply only to queues."""
 
     priority: Annotated[

@@ -7,16 +7,16 @@ from typing import Annotated
 
 from cyclopts import Group, Parameter
 
-from plait.cli.common.options import HiddenAlias, header_pair
+from plait.cli.common.options import HiddenAlias, parse_header
 from plait.wire.filters import Filter
 
-READING = Group("Reading (topics only)", sort_key=40)
-WANTED = Group("Filters (topics only)", sort_key=50)
+READ_GROUP = Group("Reading (topics only)", sort_key=40)
+FILTER_GROUP = Group("Filters (topics only)", sort_key=50)
 
 
-@Parameter(name="*", group=WANTED)
+@Parameter(name="*", group=FILTER_GROUP)
 @dataclass(frozen=True)
-class Wanted:
+class FilterFlags:
     """Message filters of `plait consume` and `plait subscription create`."""
 
     header: Annotated[
@@ -30,7 +30,7 @@ class Wanted:
 
     def filter(self) -> Filter | None:
         """Build the filter, or return None if no flag is set. Raises ValueError or SettingInvalid."""
-        pairs = dict(header_pair(each) for each in self.header or ())
+        pairs = dict(parse_header(each) for each in self.header or ())
         if self.pattern_header and not self.pattern:
             raise ValueError("--pattern-header requires --pattern")
         if not pairs and not self.pattern:
@@ -38,9 +38,9 @@ class Wanted:
         return Filter(pairs, pattern=self.pattern, header=self.pattern_header)
 
 
-@Parameter(name="*", group=READING)
+@Parameter(name="*", group=READ_GROUP)
 @dataclass(frozen=True)
-class Reading:
+class ReadFlags:
     """Flags of `plait consume` that select how a topic is read."""
 
     subscription: Annotated[

@@ -31,7 +31,7 @@ class LineInvalid(Exception):
     """An input line cannot be read or parsed. The message gives the line number and the cause."""
 
 
-class Lines:
+class LineReader:
     """Reads lines from a file or pipe without blocking the event loop."""
 
     def __init__(self, descriptor: int) -> None:
@@ -99,12 +99,12 @@ def parse_line(line: bytes, number: int) -> tuple[Message, list[str]]:
     raise LineInvalid(f"line {number} is {problem}")
 
 
-def json_of(message: Received) -> bytes:
+def to_json_line(message: Received) -> bytes:
     """Encode a message as one NDJSON line, without the newline."""
-    return escape_json(msgspec.json.encode(fields_of(message)))
+    return escape_json(msgspec.json.encode(to_json_fields(message)))
 
 
-def fields_of(message: Received) -> dict[str, Any]:
+def to_json_fields(message: Received) -> dict[str, Any]:
     """Return the fields of a message's JSON form."""
     found: dict[str, Any] = {
         "partition": message.partition,
@@ -122,12 +122,12 @@ def fields_of(message: Received) -> dict[str, Any]:
     return found
 
 
-def _members(raw: bytes, what: str) -> list[tuple[str, bytes]]:
+def _members(raw: bytes, label: str) -> list[tuple[str, bytes]]:
     """Split a JSON object into names and raw values. Decoding the values would round numbers."""
     try:
         return [(name.text, bytes(value)) for name, value in _OBJECT.decode(raw).items()]
     except msgspec.ValidationError:
-        raise ValueError(f"{what} must be a JSON object") from None
+        raise ValueError(f"{label} must be a JSON object") from None
 
 
 def _message(fields: dict[str, bytes]) -> Message:
@@ -171,11 +171,11 @@ def _content(raw: bytes) -> bytes | None:
     return None if raw == _NULL else msgspec.json.format(raw, indent=-1)
 
 
-def _from_base64(raw: bytes, what: str) -> bytes:
+def _from_base64(raw: bytes, label: str) -> bytes:
     try:
         return base64.b64decode(msgspec.json.decode(raw, type=str), validate=True)
     except (ValueError, msgspec.ValidationError):
-        raise ValueError(f"{what} must be a base64 string, got {raw.decode():.40}") from None
+        raise ValueError(f"{label} must be a base64 string, got {raw.decode():.40}") from None
 
 
 def _text(name: str, value: bytes) -> dict[str, str]:

@@ -17,12 +17,12 @@ from plait.config.settings import parse_size
 if TYPE_CHECKING:
     from plait.client.reader import Position
 
-CONNECTION = Group("Global options", sort_key=100)
+GLOBAL_GROUP = Group("Global options", sort_key=100)
 DURATION = re.compile(r"\s*(\d+(?:\.\d+)?)\s*(ms|s|m|h|d|w)\s*")
 DURATION_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 
 
-@Parameter(name="*", group=CONNECTION)
+@Parameter(name="*", group=GLOBAL_GROUP)
 @dataclass(frozen=True)
 class Options:
     """Options of every command that connects to a broker."""
@@ -68,10 +68,10 @@ def time_ms(type_: Any, tokens: Sequence[Any]) -> int:
     """Parse an ISO 8601 time (UTC by default) into Unix milliseconds. Raises ValueError."""
     text = tokens[0].value
     try:
-        found = datetime.fromisoformat(text)
+        parsed = datetime.fromisoformat(text)
     except ValueError:
         raise ValueError(f"expected a time such as 2026-01-31T12:00:00Z, got {text!r}") from None
-    return round((found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp() * 1_000)
+    return round((parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)).timestamp() * 1_000)
 
 
 def flags_given(options: Any) -> list[str]:
@@ -80,7 +80,7 @@ def flags_given(options: Any) -> list[str]:
     return [f"--{name.strip('_').replace('_', '-')}" for name in names]
 
 
-def header_pair(text: str) -> tuple[str, bytes]:
+def parse_header(text: str) -> tuple[str, bytes]:
     """Parse a header given as NAME=VALUE. Raises ValueError."""
     name, equals, value = text.partition("=")
     if not equals or not name:
@@ -92,15 +92,15 @@ def header_pair(text: str) -> tuple[str, bytes]:
     return name, os.fsencode(value)
 
 
-def position(text: str | None) -> Position | None:
+def parse_position(text: str | None) -> Position | None:
     """Parse a topic position: "beginning", "end", an offset or an ISO 8601 time. Raises ValueError."""
     if text is None or text in ("beginning", "end"):
         return text  # type: ignore[return-value]  # mypy does not narrow to the literals
     if text.isascii() and text.isdigit():
         return int(text)
     with suppress(ValueError):
-        found = datetime.fromisoformat(text)
-        return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
+        parsed = datetime.fromisoformat(text)
+        return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
     raise ValueError(f"expected beginning, end, an offset or a time such as 2026-01-31T12:00:00Z, got {text!r}")
 
 

@@ -24,44 +24,50 @@ def print_json(value: Any, file: TextIO | None = None) -> None:
 
 def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title: str = "") -> None:
     """Print rows as a table, with numeric columns aligned to the right."""
-    texts = [[shown(row.get(column)) for column in columns] for row in rows]
-    sides = [RIGHT if rows and all(_is_number(row.get(column)) for row in rows) else LEFT for column in columns]
-    heads = [column.replace("_", " ") for column in columns]
+    texts = [[format_cell(row.get(column)) for column in columns] for row in rows]
+    alignments = [
+        RIGHT if rows and all(_is_number(row.get(column)) for row in rows) else LEFT for column in columns
+    ]
+    headings = [column.replace("_", " ") for column in columns]
     title = escape(title)
     if sys.stdout.isatty():
-        _print_rich(texts, heads, sides, title)
+        _print_rich(texts, headings, alignments, title)
     else:
-        sys.stdout.write(plain_table(texts, heads, sides, title))
+        sys.stdout.write(plain_table(texts, headings, alignments, title))
 
 
-def plain_table(texts: Sequence[Sequence[str]], heads: Sequence[str], sides: Sequence[str], title: str) -> str:
+def plain_table(
+    texts: Sequence[Sequence[str]], headings: Sequence[str], alignments: Sequence[str], title: str
+) -> str:
     """Format a plain-text table with two spaces between columns."""
-    lines = [[head.upper() for head in heads], *texts]
-    widths = [max(len(line[at]) for line in lines) for at in range(len(heads))]
+    lines = [[heading.upper() for heading in headings], *texts]
+    widths = [max(len(line[at]) for line in lines) for at in range(len(headings))]
     out = [title] if title else []
     for line in lines:
         cells = [
-            text.rjust(width) if side == RIGHT else text.ljust(width)
-            for text, width, side in zip(line, widths, sides, strict=True)
+            text.rjust(width) if alignment == RIGHT else text.ljust(width)
+            for text, width, alignment in zip(line, widths, alignments, strict=True)
         ]
         out.append("  ".join(cells).rstrip())
     return "\n".join(out) + "\n"
 
 
-def _print_rich(texts: Sequence[Sequence[str]], heads: Sequence[str], sides: Sequence[Any], title: str) -> None:
+def _print_rich(
+    texts: Sequence[Sequence[str]], headings: Sequence[str], alignments: Sequence[Any], title: str
+) -> None:
     from rich import box
     from rich.console import Console
     from rich.table import Table
 
     table = Table(title=title or None, box=box.SIMPLE_HEAD, title_justify="left", pad_edge=False)
-    for head, side in zip(heads, sides, strict=True):
-        table.add_column(head, justify=side, overflow="fold")
+    for heading, alignment in zip(headings, alignments, strict=True):
+        table.add_column(heading, justify=alignment, overflow="fold")
     for line in texts:
         table.add_row(*line)
     Console(markup=False, emoji=False).print(table)
 
 
-def shown(value: Any) -> str:
+def format_cell(value: Any) -> str:
     """Format a table cell, escaping control characters."""
     if value is None:
         return "-"

@@ -13,7 +13,7 @@ from plait.cli.common.options import Options
 from plait.cli.common.output import print_json
 from plait.config import exit_codes
 
-NAME = "plait command line"
+CLIENT_NAME = "plait command line"
 
 
 def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> int:
@@ -23,11 +23,11 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
 
     async def connected() -> None:
         nonlocal reached
-        async with connect(options.server, namespace=options.namespace, name=NAME) as client:
+        async with connect(options.server, namespace=options.namespace, name=CLIENT_NAME) as client:
             reached = True
             await work(client)
 
-    async def bounded() -> None:
+    async def run_with_timeout() -> None:
         if options.timeout is None:
             await _interruptible(connected)
         else:
@@ -35,14 +35,16 @@ def with_client(options: Options, work: Callable[[Client], Awaitable[None]]) -> 
                 await _interruptible(connected)
 
     try:
-        trio.run(bounded)
+        trio.run(run_with_timeout)
     except trio.TooSlowError:
-        told = "the command did not finish" if reached else f"no broker answered at {options.server}"
-        return _end(options, exit_codes.TIMED_OUT, "timed_out", f"{told} within {options.timeout:g} s (--timeout)")
+        problem = "the command did not finish" if reached else f"no broker answered at {options.server}"
+        return _report_error(
+            options, exit_codes.TIMED_OUT, "timed_out", f"{problem} within {options.timeout:g} s (--timeout)"
+        )
     except PlaitError as error:
-        return _end(options, exit_codes.of_error(error.code), error.code, error.message)
+        return _report_error(options, exit_codes.for_error(error.code), error.code, error.message)
     except BaseExceptionGroup as group:
-        return _grouped(options, group)
+        return _handle_exception_group(options, group)
     return exit_codes.DONE
 
 
@@ -55,26 +57,26 @@ async def _interruptible(work: Callable[[], Awaitable[None]]) -> None:
     with trio.open_signal_receiver(signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
 
-            async def wait_for_it() -> None:
+            async def wait_for_sigint() -> None:
                 nonlocal interrupted
                 await signals.__anext__()
                 interrupted = True
                 nursery.cancel_scope.cancel()
 
-            nursery.start_soon(wait_for_it)
+            nursery.start_soon(wait_for_sigint)
             await work()
             nursery.cancel_scope.cancel()
     if interrupted:
         raise KeyboardInterrupt
 
 
-def usage(message: str) -> int:
+def usage_error(message: str) -> int:
     """Print a usage error and return its exit code."""
-    exit_codes.complain(message)
+    exit_codes.print_error(message)
     return exit_codes.USAGE
 
 
-def _grouped(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
+def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
     """Map an exception group to an exit code. Interruptions take precedence; unexpected errors are re-raised."""
     causes = list(_leaves(group))
     for cause in causes:
@@ -82,12 +84,14 @@ def _grouped(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
             raise cause
     for cause in causes:
         if isinstance(cause, PlaitError):
-            return _end(options, exit_codes.of_error(cause.code), cause.code, cause.message)
+            return _report_error(options, exit_codes.for_error(cause.code), cause.code, cause.message)
         if isinstance(cause, UnicodeEncodeError):
-            return usage(f"{cause.object!a:.80} is not valid {cause.encoding} text; check the locale's encoding")
+            return usage_error(
+                f"{cause.object!a:.80} is not valid {cause.encoding} text; check the locale's encoding"
+            )
         if isinstance(cause, OSError):
             exit_codes.drop_output()
-            return _end(options, exit_codes.FAILED, "io_error", f"input or output failed: {cause}")
+            return _report_error(options, exit_codes.FAILED, "io_error", f"input or output failed: {cause}")
     raise group
 
 
@@ -99,9 +103,9 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def _end(options: Options, exit_code: int, code: str, message: str) -> int:
+def _report_error(options: Options, exit_code: int, code: str, message: str) -> int:
     if options.json:
         print_json({"error": code, "message": message}, sys.stderr)
     else:
-        exit_codes.complain(f"{message} [{code}]")
+        exit_codes.print_error(f"{message} [{code}]")
     return exit_code

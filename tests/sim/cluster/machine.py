@@ -14,7 +14,7 @@ import struct
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from replication.machine.interface import Become, Entry, Range, RoleChange
+from replication.machine.interface import Entry, Range, RestoreCallback, RoleChange
 from tests.sim.ledger import KIND_BATCH, KIND_SETTLE, ranges_of
 
 HEAD = struct.Struct(">III")
@@ -59,7 +59,7 @@ class ChainMachine:
         for entry in entries:
             payload = bytes(entry.payload)
             self.index, self.term = entry.index, entry.term
-            head = _ENTRY.pack(entry.index, entry.term, entry.kind, entry.mark, entry.span)
+            head = _ENTRY.pack(entry.index, entry.term, entry.kind, entry.base_offset, entry.record_count)
             self.chain = hashlib.blake2b(self.chain + head + payload, digest_size=16).digest()
             client, sequence, attempt = HEAD.unpack_from(payload)
             counts = sequence == self.clients.get(client, (0, 0))[0] + 1
@@ -70,7 +70,7 @@ class ChainMachine:
                     for mark in range(first, last + 1):
                         self.live.pop(mark, None)
             if entry.kind == KIND_BATCH and counts:
-                for mark in range(entry.mark, entry.mark + entry.span):
+                for mark in range(entry.base_offset, entry.base_offset + entry.record_count):
                     self.live[mark] = None
             self._applied(self, entry, (client, sequence, attempt), counts)
 
@@ -82,7 +82,7 @@ class ChainMachine:
         parts += [_RANGE.pack(first, last) for first, last in live]
         return b"".join(parts)
 
-    def restore(self, state: bytes) -> Become:
+    def restore(self, state: bytes) -> RestoreCallback:
         """See StateMachine."""
         return partial(self.become, state)
 

@@ -55,7 +55,7 @@ class Member:
             raise NotLeader("this replica does not lead; nothing was done")
         settles = self.machine.settleable(keep_every) if keep_every else ()
         payload = encode(client, sequence, attempt, settles, filling)
-        last_mark = self.log.last_mark
+        last_mark = self.log.last_offset
         if settles:
             proposal = Proposal(KIND_SETTLE, last_mark, 0, payload)
         else:

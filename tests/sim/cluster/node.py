@@ -25,7 +25,7 @@ from replication.raft.invariants import check
 from replication.raft.membership import Membership
 from replication.runtime.actor import Actor, Host
 from replication.runtime.environment import Environment
-from replication.snapshots.receiver import Transfers
+from replication.snapshots.receiver import SnapshotTransfers
 from replication.storage.damage import StorageFailed
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
@@ -57,7 +57,7 @@ class GroupBox(Box):
 
     def __init__(self, world: World, name: str, node_id: int, disk: SimDisk, clock: SimClock) -> None:
         super().__init__(world, name, node_id, disk, clock)
-        self.lives_seen: dict[int, incarnations.Life] = {}
+        self.lives_seen: dict[int, incarnations.Incarnation] = {}
         """Lives of other nodes that this one has seen; it does not forget them."""
         self.past: dict[int, int] = {}
         """The marks of the lives that its disk has had (replication/peers/incarnations.py); a disk of its own would keep
@@ -84,7 +84,7 @@ class GroupBox(Box):
         if life is None or life.dead or not life.started or not self.images:
             return False
         others = [box.lives_seen.get(self.node_id) for box in self.world.boxes if box is not self]
-        if not all(seen is not None and seen.number >= life.store.life for seen in others):
+        if not all(seen is not None and seen.number >= life.store.incarnation for seen in others):
             return False
         image, past = random.choice(list(zip(self.images, self._pasts, strict=True)))
         self.restore(image.copy(self.random), past, down_ms)
@@ -101,7 +101,7 @@ class GroupBox(Box):
 
     def begins(self, life: int, seed: int) -> dict[int, int]:
         """A life begins on the disk; all that it has had."""
-        self.past[life] = Random(seed).getrandbits(incarnations.MARK_BITS) | 1
+        self.past[life] = Random(seed).getrandbits(incarnations.TOKEN_BITS) | 1
         return dict(self.past)
 
     def _die(self, life: Process, survival: Survival, down_ms: int, silent: bool) -> None:
@@ -127,7 +127,7 @@ class GroupBox(Box):
         for box in self.world.boxes:
             if box is not self and box.life is not None and box.life.started:
                 box.life.meet()
-                box.life.peers.forget(former)
+                box.life.peers.remove_node(former)
         self.world.events.note("replaced", self.name, f"node={former}", f"by={self.node_id}")
         self.world.events.reached("replica replaced")
 
@@ -187,11 +187,11 @@ class Life:
         environment.tasks.spawn("store", self.store.run)
         self.host = Host(environment.clock, self._actor_failed)
         environment.tasks.spawn("actors", self.host.run)
-        past = self.box.begins(self.store.life, self._seed)
-        identity = Identity(CLUSTER_ID, self.box.node_id, self.store.life, past)
+        past = self.box.begins(self.store.incarnation, self._seed)
+        identity = Identity(CLUSTER_ID, self.box.node_id, self.store.incarnation, past)
         self.peers = Peers(environment, self.host, identity, world.settings.peers)
-        self.peers.lives = self.box.lives_seen
-        self.transfers = Transfers(
+        self.peers.incarnations = self.box.lives_seen
+        self.transfers = SnapshotTransfers(
             environment,
             self.peers,
             self._log_of,
@@ -225,7 +225,7 @@ class Life:
         was here before.
         """
         members = self.world.members
-        if self.store.forgot and (group, replica) in members.seen:
+        if self.store.unattributed_loss and (group, replica) in members.seen:
             members.gone[group, replica] = None
         return (group, replica) not in members.gone
 

@@ -59,11 +59,11 @@ def settings_of(shape: Shape) -> Settings:
         backoff_max_ms=300,
         stall_ms=2_000,
         bulk_silence_ms=2_000,
-        piece_bytes=2_048,
+        chunk_bytes=2_048,
         bulk_frame_bytes=4_096,
     )
     transfers = TransferSettings(
-        piece_bytes=1_500,
+        chunk_bytes=1_500,
         transfers_max=2,
         wait_ms=50,
         timeout_ms=1_000,

@@ -102,7 +102,7 @@ class Checkers:
         members."""
         (at, before), after = members, decode_membership(entry.payload)
         if before.joint:
-            legal = after == before.left()
+            legal = after == before.leave_joint()
         elif after.joint:
             legal = dict(after.outgoing) == dict(before.voters)
         else:

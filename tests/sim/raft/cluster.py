@@ -6,7 +6,7 @@ from random import Random
 
 from replication.raft.membership import Membership
 from replication.raft.messages import Message, SnapshotOffer
-from replication.raft.output import Output, Standing
+from replication.raft.output import Output, RoleState
 from replication.raft.settings import RaftSettings
 from tests.sim.raft.checkers import Checkers
 from tests.sim.raft.replica import Replica, founding_entry
@@ -61,9 +61,9 @@ class Cluster:
         if out.commit > replica.to_apply:
             replica.to_apply = out.commit
             self.apply_soon(replica)
-        if out.standing is not None:
-            self.checkers.stands(replica, ready=out.standing.ready)
-            self.stands(replica, out.standing)
+        if out.role_state is not None:
+            self.checkers.stands(replica, ready=out.role_state.ready)
+            self.stands(replica, out.role_state)
         self._rarely(replica, out)
         if replica.log.pending:
             self.sync_soon(replica)
@@ -71,7 +71,7 @@ class Cluster:
     def _rarely(self, replica: Replica, out: Output) -> None:
         if out.checkpoint:
             self.compact(replica)
-        for target, first_index in out.wanted:
+        for target, first_index in out.to_load:
             self.load_soon(replica, target, first_index)
         if out.install is not None:
             replica.installing = out.install.index
@@ -191,7 +191,7 @@ class Cluster:
         """A snapshot is wanted."""
         raise NotImplementedError
 
-    def stands(self, replica: Replica, standing: Standing) -> None:
+    def stands(self, replica: Replica, standing: RoleState) -> None:
         """Its role changed."""
 
     def read_done(self, replica: Replica, ticket: int, index: int) -> None:

@@ -587,7 +587,7 @@ def progress(player: Player, number: str) -> None:
     """What a leader knows of its followers."""
     for each in player.core(number).progress.values():
         under_way = f", {len(each.window)} under way" * bool(each.window)
-        player.cluster.tell(f"{each.replica}: {each.pace.value}, has {each.match}, next {each.next}{under_way}")
+        player.cluster.tell(f"{each.replica}: {each.mode.value}, has {each.match}, next {each.next}{under_way}")
 
 
 @command

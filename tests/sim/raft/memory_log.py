@@ -109,7 +109,7 @@ class MemoryLog:
     """Implements replication.raft.log.Log; the driver's part is `sync_one`, `compact`, `install`, `crash`."""
 
     __slots__ = (
-        *("cache_entries", "durable", "last_index", "last_mark", "last_term"),
+        *("cache_entries", "durable", "last_index", "last_offset", "last_term"),
         *("pending", "replica", "seen", "snapshot_index", "watcher"),
     )
 
@@ -128,7 +128,7 @@ class MemoryLog:
         self.snapshot_index = self.seen.snapshot.index
         self.last_index = self.seen.last_index
         self.last_term = self.seen.entries[-1].term if self.seen.entries else self.seen.snapshot.term
-        self.last_mark = 0
+        self.last_offset = 0
 
     # ---- what the core uses
 

@@ -110,7 +110,7 @@ def figures(replica: Replica) -> str:
     if core is None:
         return f"  {replica.id}: down, on disk {log.last_index}/{log.last_term}"
     followers = [
-        f"{each.replica}: {each.pace.value} match {each.match} next {each.next}{' damaged' * each.damaged}"
+        f"{each.replica}: {each.mode.value} match {each.match} next {each.next}{' damaged' * each.damaged}"
         for each in core.progress.values()
     ]
     return (

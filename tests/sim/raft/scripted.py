@@ -15,7 +15,7 @@ from random import Random
 
 from replication.machine.interface import Entry
 from replication.raft.messages import Message, SnapshotOffer
-from replication.raft.output import Standing
+from replication.raft.output import RoleState
 from replication.raft.settings import NS_PER_MS, RaftSettings
 from tests.sim.raft import words
 from tests.sim.raft.cluster import LOAD_BYTES, Cluster
@@ -165,7 +165,7 @@ class Scripted(Cluster):
         self.offers[replica.id] = offer
         self.tell(f"{replica.id} wants the snapshot {offer.index}/{offer.index_term} of {offer.source}")
 
-    def stands(self, replica: Replica, standing: Standing) -> None:
+    def stands(self, replica: Replica, standing: RoleState) -> None:
         """See Cluster."""
         if standing.reason:
             assert replica.core is not None

@@ -21,7 +21,7 @@ from replication.machine.interface import Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, Beat, Message, Sleep, SnapshotOffer, VoteAnswer
-from replication.raft.output import Standing
+from replication.raft.output import RoleState
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.replica import Replica
 from tests.sim.raft.swarm import MS, Swarm, draw
@@ -367,7 +367,7 @@ class World(Cluster):
         self.after(replica)
         return True
 
-    def stands(self, replica: Replica, standing: Standing) -> None:
+    def stands(self, replica: Replica, standing: RoleState) -> None:
         """See Cluster."""
         if standing.role is Role.FENCED and standing.reason != DISK_FAILED:
             raise Violation("fenced itself", f"{replica.id}: {standing.reason}")

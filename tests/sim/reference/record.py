@@ -54,8 +54,8 @@ class RecordedLog:
         return self._log.last_term
 
     @property
-    def last_mark(self) -> int:
-        return self._log.last_mark
+    def last_offset(self) -> int:
+        return self._log.last_offset
 
     def term_at(self, index: int) -> int | None:
         """See replication.raft.log.Log."""
@@ -121,9 +121,9 @@ class Recorder:
 
     def taken(self, core: Any, output: Output) -> None:
         """What `take` has just returned."""
-        if not (output.messages or output.reads or output.lost_reads or output.install or output.standing):
+        if not (output.messages or output.reads or output.lost_reads or output.install or output.role_state):
             return
-        standing = output.standing
+        standing = output.role_state
         self._tell(
             Taken(
                 *(self._clock(), core.replica, tuple(map(said, output.messages)), output.commit),

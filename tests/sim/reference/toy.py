@@ -152,7 +152,7 @@ class Toy:
             raise Refused("nothing of this term is committed")
         if self.bug != "second change" and (self.commit < index or former.joint):
             raise Refused("a change is under way")
-        new = former.entering(voters, learners)
+        new = former.begin_change(voters, learners)
         if self.bug == "change in one step":
             new = Membership(dict(voters), dict(learners))
         if new == former:
@@ -362,7 +362,7 @@ class Toy:
     def _committed(self, now_ns: int) -> None:
         index, membership = self.memberships[-1]
         if index <= self.commit and membership.joint:
-            self._append_own([(KIND_MEMBERSHIP, membership.left().encode())])
+            self._append_own([(KIND_MEMBERSHIP, membership.leave_joint().encode())])
         elif index <= self.commit and not (
             self.replica in membership.voters or self.bug == "removed leader stays"
         ):

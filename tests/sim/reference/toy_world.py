@@ -37,7 +37,7 @@ class ToyLog:
         self.pending: deque[tuple[int, int, Sequence[Entry], Vote | None]] = deque()
         self.durable_snapshot, self.durable, self.durable_vote = self.snapshot, list(self.entries), self.vote
 
-    last_mark = 0
+    last_offset = 0
 
     @property
     def snapshot_index(self) -> int:

@@ -37,12 +37,17 @@ def digest(kind: int, mark: int, span: int, payload: Buffer) -> int | bytes:
 
 def stamp(entry: Entry) -> Stamp:
     """An entry's."""
-    return Stamp(entry.index, entry.term, entry.kind, digest(entry.kind, entry.mark, entry.span, entry.payload))
+    return Stamp(
+        entry.index,
+        entry.term,
+        entry.kind,
+        digest(entry.kind, entry.base_offset, entry.record_count, entry.payload),
+    )
 
 
 def proposed(proposal: Proposal) -> tuple[int, int | bytes]:
     """Kind and digest of the entry that the proposal is to become."""
-    return proposal.kind, digest(proposal.kind, proposal.mark, proposal.span, proposal.payload)
+    return proposal.kind, digest(proposal.kind, proposal.base_offset, proposal.record_count, proposal.payload)
 
 
 @dataclass(frozen=True, slots=True)

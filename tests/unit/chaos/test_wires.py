@@ -9,7 +9,7 @@ from random import Random
 import pytest
 import trio
 
-from replication.peers.protocol import CONTROL, Hello, Identity, encode_word
+from replication.peers.protocol import CONTROL, Hello, Identity, encode_handshake
 from tests.chaos.wires import Wires, both
 
 
@@ -30,7 +30,7 @@ async def wired() -> AsyncIterator[tuple[Wires, trio.SocketStream, trio.SocketSt
         own = listeners[0].socket.getsockname()
         port = await wires.serve(nursery, "n2", own, lambda node, door: f"n{node}")
         near = await trio.open_tcp_stream("127.0.0.1", port)
-        hello = encode_word(Hello(Identity("cluster", 1, 1), 5, CONTROL, 2).word())
+        hello = encode_handshake(Hello(Identity("cluster", 1, 1), 5, CONTROL, 2).to_header())
         await near.send_all(hello)
         far = await incoming.receive()
         assert await far.receive_some(len(hello)) == hello

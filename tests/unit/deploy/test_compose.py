@@ -13,7 +13,7 @@ import yaml
 
 from plait.config.secret import cluster_secret
 from plait.config.settings import VARIABLES_OF_OTHERS, fields, load
-from plait.serve import planned
+from plait.serve import plan_startup
 
 ROOT = Path(__file__).resolve().parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
@@ -49,13 +49,13 @@ def test_every_variable_is_a_setting(node: str) -> None:
 
 @pytest.mark.parametrize(("number", "node"), list(enumerate(NODES, 1)))
 def test_a_node_is_one_of_the_founders_and_is_reached_where_it_says(number: int, node: str) -> None:
-    plan = planned(load([], variables(node)))
+    plan = plan_startup(load([], variables(node)))
     found = plan.addresses
     assert found.node_id == number
     assert found.initial == {at: (f"node{at}", 4151) for at in (1, 2, 3)}
-    assert found.native_told == ("127.0.0.1", 4050 + 100 * number)
+    assert found.native_advertised == ("127.0.0.1", 4050 + 100 * number)
     assert COMPOSE["services"][node]["ports"] == [
-        f"127.0.0.1:${{NODE{number}_PORT:-{found.native_told[1]}}}:${{NODE{number}_PORT:-{found.native[1]}}}"
+        f"127.0.0.1:${{NODE{number}_PORT:-{found.native_advertised[1]}}}:${{NODE{number}_PORT:-{found.native[1]}}}"
     ]
     assert found.http == ("0.0.0.0", 4152)
     assert found.peer == ("0.0.0.0", 4151)
@@ -103,6 +103,6 @@ def test_the_unit_of_systemd_and_its_settings_are_right(tmp_path: Path) -> None:
     secret.write_text("sixteen characters\n")
     file = tmp_path / "plait.toml"
     file.write_text(text.replace("/etc/plait/cluster-secret", str(secret)))
-    plan = planned(load(["--config", str(file)], {}))
+    plan = plan_startup(load(["--config", str(file)], {}))
     assert plan.addresses.node_id == 1
     assert plan.secret == b"sixteen characters"

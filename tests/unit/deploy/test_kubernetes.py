@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from plait.config.settings import Settings, fields, load
-from plait.serve import planned
+from plait.serve import plan_startup
 
 ROOT = Path(__file__).resolve().parents[3]
 MANIFESTS = [
@@ -79,11 +79,11 @@ def test_every_argument_is_a_setting() -> None:
 
 def test_each_pod_is_one_of_the_founders_and_later_ones_join() -> None:
     for pod in range(3):
-        found = planned(load(arguments(pod), {})).addresses
+        found = plan_startup(load(arguments(pod), {})).addresses
         assert found.node_id == pod + 1
         assert found.initial == {node: (f"plait-{node - 1}.plait-nodes.shop.svc", 4151) for node in (1, 2, 3)}
-        assert found.native_told == (f"plait-{pod}.plait-nodes.shop.svc", 4150)
-    later = planned(load(arguments(3), {})).addresses
+        assert found.native_advertised == (f"plait-{pod}.plait-nodes.shop.svc", 4150)
+    later = plan_startup(load(arguments(3), {})).addresses
     assert later.initial is None
     assert len(later.join) == 3
 

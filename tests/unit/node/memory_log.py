@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from struct import pack_into
 
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, encode_batch, encode_commands
 from plait.wire.batch import BatchBuilder, assigned, checksum, read_header
 from plait.wire.errors import StorageDamaged
@@ -28,7 +28,7 @@ def batch_entry(
 
 
 def entry_with(
-    index: int, offset: int, batch: bytes, stamp_ms: int = 1, specials: Sequence[Special] = ()
+    index: int, offset: int, batch: bytes, stamp_ms: int = 1, specials: Sequence[RecordAttributes] = ()
 ) -> Entry:
     """An entry with that batch, and with what its records ask for."""
     payload = encode_batch(stamp_ms, (0, 0), assigned(batch, offset, 0), specials)
@@ -71,7 +71,7 @@ class MemoryLog:
     def _from(self, mark: int, max_bytes: int) -> list[Entry]:
         found: list[Entry] = []
         for entry in self.entries:
-            if entry.span and entry.mark + entry.span > mark:
+            if entry.record_count and entry.base_offset + entry.record_count > mark:
                 found.append(entry)
                 max_bytes -= len(entry.payload)
                 if max_bytes <= 0:

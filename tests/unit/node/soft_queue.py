@@ -18,10 +18,10 @@ from node.delivery.record_state import LEASED
 from node.delivery.subscription import Settled
 from node.dispatch import soft_leases as soft_module
 from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Delivered, LeasedRun
-from node.groups.leader_hints import Whereabouts
+from node.groups.leader_hints import LeaderHints
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
-from node.partition.mailbox import Alarm, Attach, ConsumersGone, Leave, Submit
+from node.partition.mailbox import Alarm, Attach, ConsumersGone, Detach, Submit
 from node.partition.publish import Publish
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
@@ -138,7 +138,7 @@ class Queue:
             cast(Tasks, SimpleNamespace(spawn=lambda *_: None)),
             NodePressure(),
             lambda: True,
-            Whereabouts(Catalogue()),
+            LeaderHints(Catalogue()),
             lambda queue, group, batch: rejected(NotImplementedError()),
         )
         self.partition = Partition(context, self._topic(), 0, cast(GroupLog, self.log))
@@ -150,7 +150,7 @@ class Queue:
 
     @property
     def soft(self) -> soft_module.SoftLeases:
-        return self.partition.consumers.soft
+        return self.partition.dispatcher.soft
 
     @property
     def shared(self) -> Any:
@@ -167,10 +167,10 @@ class Queue:
         """Everything that waits is handled, and every alarm rings that is due."""
         for _ in range(TURNS):
             assert not self.wrong, self.wrong
-            if not self.partition.waiting:
+            if not self.partition.mailbox_size:
                 if self.partition.alarm_ns is None or self.partition.alarm_ns > self.clock.monotonic_ns():
                     return
-                self.host.call_off(self.partition)
+                self.host.cancel_alarm(self.partition)
                 self.partition.post(Alarm())
             self.partition.drain()
         assert self.group.full, "it comes to rest"
@@ -256,7 +256,7 @@ class Queue:
 
     def leave(self, name: str) -> None:
         """Its link is broken."""
-        self.partition.post(Leave([name]))
+        self.partition.post(Detach([name]))
         self.turn()
 
     def go(self, name: str) -> None:

@@ -45,7 +45,7 @@ class WishChecker:
 
     def stored(self, partition: str, entry: Entry) -> None:
         """A batch is applied for the first time anywhere."""
-        stamp = max(self._log_ms.get(partition, 0), read_envelope(entry.payload).stamp_ms)
+        stamp = max(self._log_ms.get(partition, 0), read_envelope(entry.payload).log_time_ms)
         self._log_ms[partition] = stamp
         for record in iterate(batch_of(entry.payload)):
             delivery = read_delivery(record.headers) or Delivery()

@@ -14,7 +14,7 @@ import trio
 
 from plait.client.client import Client
 from plait.wire.errors import PlaitError
-from replication.machine.interface import Role, finished, settled
+from replication.machine.interface import Role, gather_steps, run_steps
 from replication.raft.core import RaftCore
 from tests.history.compaction_clients import see_prices
 from tests.history.dispatch_clients import see_served, see_sought
@@ -182,7 +182,7 @@ class Ending:
                     if not life.box.doubtful:
                         yield f"{life.box.name} has fenced group {group}: {found.failure}"
                 else:
-                    (state,) = finished(settled([replica.snapshot()]))
+                    (state,) = run_steps(gather_steps([replica.snapshot()]))
                     states[life.box.name] = found.applied_index, state
             if len(set(states.values())) != 1:
                 at = {name: index for name, (index, _) in states.items()}

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from cluster.catalogue.machine import METADATA_GROUP
-from cluster.placement.assignment import FOUNDERS_MAX
+from cluster.placement.assignment import INITIAL_REPLICAS_MAX
 from replication.machine.interface import Role
 from tests.sim.cluster.brokers.ending import LOOK_S, Ending
 from tests.sim.cluster.brokers.placement_checker import Standing, unrest
@@ -58,7 +58,7 @@ class FleetEnding(Ending):
         if any(node.state == "draining" for node in catalogue.nodes()):
             events.reached("at rest with a drained node")
         for _, assignment in catalogue.assignments.items():
-            if assignment.next_replica > FOUNDERS_MAX + 1:
+            if assignment.next_replica > INITIAL_REPLICAS_MAX + 1:
                 events.reached("replicas that came later")
 
     async def _tidy(self) -> None:
@@ -106,7 +106,7 @@ class FleetEnding(Ending):
         disks: dict[int, list[tuple[int, int]]] = {}
         for life in self._whole():
             assert life.node is not None, "it serves"
-            disks[life.node.node_id] = life.node.groups.known()
+            disks[life.node.node_id] = life.node.groups.stored_replicas()
             leaders |= dict(_led(life))
             for group in life.replicas:
                 core = life.core(group)

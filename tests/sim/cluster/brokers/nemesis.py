@@ -122,7 +122,7 @@ class BrokerNemesis(Nemesis):
             if other is not box:
                 life = other.life
                 node = life.node if life is not None and life.started else None
-                if node is None or node.peers.seen(box.node_id).number < start:
+                if node is None or node.peers.last_incarnation(box.node_id).number < start:
                     return False
         return True
 

@@ -185,7 +185,7 @@ class Operator:
 
 
 def _all(assignment: Assignment) -> list[Replica]:
-    return [*assignment.wanted, *assignment.leaving]
+    return [*assignment.target, *assignment.leaving]
 
 
 async def _resize(name: str, partitions: int, replicas: int, client: Client) -> None:

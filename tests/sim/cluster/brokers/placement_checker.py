@@ -70,7 +70,7 @@ def unrest(
 
 def _group(catalogue: Catalogue, group: int, assignment: Assignment, whole: list[int]) -> Iterator[str]:
     if not assignment.settled:
-        yield f"group {group} is on its way to {assignment.places}"
+        yield f"group {group} is on its way to {assignment.placements}"
         return
     nodes, voters = assignment.nodes, len(assignment.voters)
     everybody = [node.node_id for node in catalogue.nodes()]
@@ -103,7 +103,7 @@ def _members(group: int, assignment: Assignment, leader: Standing | None, whole:
     if members.joint or not leader.certain:
         yield f"group {group} is in a joint step"
     if members.voters != assignment.voters or members.learners != assignment.learners:
-        yield f"group {group} has the members {members}, and is to have {assignment.wanted}"
+        yield f"group {group} has the members {members}, and is to have {assignment.target}"
     if group != METADATA_GROUP and leader.node != assignment.preferred and assignment.preferred in whole:
         yield f"group {group} is led by node {leader.node}, not {assignment.preferred}"
 
@@ -148,8 +148,8 @@ def _better(
 def _is_given(assignment: Assignment | None, node: int, replica: int) -> bool:
     if assignment is None:
         return False
-    known = assignment.founder_on(node) if replica == FOUNDER else replica
-    return any(each.node == node and each.replica == known for each in (*assignment.wanted, *assignment.leaving))
+    known = assignment.initial_replica_on(node) if replica == FOUNDER else replica
+    return any(each.node == node and each.replica == known for each in (*assignment.target, *assignment.leaving))
 
 
 def _odd(count: int) -> int:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from gateways.native.server import NativeGateway
-from node.groups.command_replica import CommandedReplica
+from node.groups.command_replica import CommandReplica
 from node.metadata.controller import ControllerSettings
 from node.node import Node, NodeSettings
 from node.partition.actor import Partition
@@ -118,7 +118,7 @@ class BrokerLife:
         self.started = False
         self.node: Node | None = None
         self.gateway: NativeGateway | None = None
-        self.replicas: dict[int, Partition | CommandedReplica] = {}
+        self.replicas: dict[int, Partition | CommandReplica] = {}
         """By group."""
         self.applied: dict[Partition, int] = {}
         """The last entry that each has applied, or applies now: its group says so only behind that."""
@@ -152,7 +152,7 @@ class BrokerLife:
         found = replica.group if replica is not None else None
         return found.core if found is not None else None
 
-    def opened(self, group: int, replica: Partition | CommandedReplica, log: GroupLog) -> None:
+    def opened(self, group: int, replica: Partition | CommandReplica, log: GroupLog) -> None:
         """A replica is open."""
         self.replicas[group], self.logs[group] = replica, log
         core = self.core(group)
@@ -263,15 +263,15 @@ class BrokerLife:
                     "messages held": len(core.held),
                 }
             found |= {f"group {group} {what}": count for what, count in held.items() if count}
-        if self.node is not None and self.node.lanes.under_way:
-            found["publishes of clients"] = self.node.lanes.under_way
+        if self.node is not None and self.node.forwarder.in_flight:
+            found["publishes of clients"] = self.node.forwarder.in_flight
         if self.gateway is not None and self.gateway.counters.connections_now:
             found["connections"] = self.gateway.counters.connections_now
         return found
 
 
 def _held_by(partition: Partition) -> dict[str, int]:
-    publishing, readers = partition.publishing, partition.readers
+    publishing, readers = partition.publishes, partition.fetches
     return {
         "permits": partition.admission.permits_held,
         "in-flight bytes": partition.admission.in_flight_bytes,
@@ -279,10 +279,10 @@ def _held_by(partition: Partition) -> dict[str, int]:
         "publishes under way": len(publishing._in_flight) + len(publishing.proposals),
         "proposals": len(partition.leader.proposals) if partition.leader is not None else 0,
         "waiting reads": sum(not each[2].promise.abandoned for each in readers._waiting),
-        "consumers": len(partition.consumers.ids()),
+        "consumers": len(partition.dispatcher.ids()),
         "transactions": len(partition.state.transactions.open),
         "leases": sum(shared.window.leased_count for shared in partition.state.shared.values()),
-        "soft leases": len(partition.consumers.soft.holders()),
+        "soft leases": len(partition.dispatcher.soft.holders()),
     }
 
 

@@ -23,29 +23,29 @@ import node.partition.log_cleaner
 import node.partition.retention
 import node.routing.rpc_client
 from cluster.placement.leader_lookup import SEARCH_MS
-from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.overflow import dead_letter_oldest, drop_oldest
 from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import ENTRY_RANGES_MAX
-from node.dispatch.consumer import NOTHING_DELIVERED, UNPLACED, Consumer, Delivered, Grant
-from node.dispatch.dispatcher import ROOM_MAX, Consumers
-from node.dispatch.lease_selector import LeaseChooser
-from node.groups.command_replica import CommandedReplica
-from node.groups.registry import Groups, Machine
+from node.dispatch.consumer import NOTHING_DELIVERED, UNRANKED, Consumer, Delivered, Grant
+from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
+from node.dispatch.lease_selector import LeaseSelector
+from node.groups.command_replica import CommandReplica
+from node.groups.registry import GroupRegistry, Machine
 from node.partition.actor import Partition
-from node.records.cache import RecordSource
+from node.records.cache import RecordCache
 from node.records.entries import KIND_BATCH, KIND_COMMANDS, Command, batch_of, decode_commands, read_envelope
-from node.records.rewrite import condensed
-from node.state.compaction import unpacked
-from node.state.forward_dedup import NO_ORIGIN
+from node.records.rewrite import shrink_entry
+from node.state.compaction import unpack_ranges
+from node.state.forward_dedup import NO_FORWARD_ID
 from node.structures.ranges import Range, subtract
 from plait.wire.batch import iterate, read_header
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Entry
 from replication.raft.membership import Membership
 from replication.runtime.environment import Tasks
-from replication.snapshots.receiver import Transfers
+from replication.snapshots.receiver import SnapshotTransfers
 from tests.history.compaction_ledger import PRICES, Price, Prices
 from tests.history.delivery_options import NAME
 from tests.history.dispatch_clients import SERVED
@@ -90,13 +90,13 @@ class ReplicaChecker(GroupChecker):
     def _count_once(self, entry: Entry) -> None:
         """What a node sends for its clients is stored once, however often it sends it and to whom."""
         envelope = read_envelope(entry.payload)
-        origin = envelope.origin_incarnation, envelope.origin_request
+        origin = envelope.forward_incarnation, envelope.forward_request
         before = self._origins.setdefault(origin, entry.index)
-        if origin != NO_ORIGIN and before != entry.index:
+        if origin != NO_FORWARD_ID and before != entry.index:
             self.broken(f"group {self.group}: publish {origin} is applied at {before} and at {entry.index}")
 
 
-class WatchedGroups(Groups):
+class WatchedGroups(GroupRegistry):
     """Groups whose replicas and cores are looked at."""
 
     async def open(
@@ -104,7 +104,7 @@ class WatchedGroups(Groups):
     ) -> None:
         """See Groups."""
         life = LIFE.get()
-        assert isinstance(machine, Partition | CommandedReplica), "there are no others"
+        assert isinstance(machine, Partition | CommandReplica), "there are no others"
         checker = life.world.checker(group)
         machine.apply = partial(_apply, life, checker, machine, machine.apply)  # type: ignore[method-assign]
         await super().open(group, replica, machine, members, eager=eager)
@@ -112,19 +112,19 @@ class WatchedGroups(Groups):
             life.world.events.reached("lost replica renewed")
         life.opened(group, machine, self.log_of(group, replica))
 
-    def leave(self, group: int) -> None:
+    def unregister(self, group: int) -> None:
         """See Groups."""
         life, opened = LIFE.get(), self.opened.get(group)
         life.replicas.pop(group, None)
         if opened is not None and opened.lost:
             life.lost[group] = opened.replica
-        super().leave(group)
+        super().unregister(group)
 
 
 def _apply(
     life: BrokerLife,
     checker: ReplicaChecker,
-    replica: Partition | CommandedReplica,
+    replica: Partition | CommandReplica,
     apply: Any,
     committed: Iterable[Entry],
 ) -> None:
@@ -165,7 +165,7 @@ def _tell_content(book: Book, number: int, entry: Entry) -> None:
 def _tell_prices(prices: Prices, number: int, entry: Entry) -> None:
     """What a compacted topic's log says."""
     if entry.kind == KIND_BATCH:
-        batch, stamp_ms = batch_of(entry.payload), read_envelope(entry.payload).stamp_ms
+        batch, stamp_ms = batch_of(entry.payload), read_envelope(entry.payload).log_time_ms
         header = read_header(batch)
         whose = (header.producer_id, header.producer_epoch) if header.is_transactional else None
         for record in iterate(batch):
@@ -176,7 +176,7 @@ def _tell_prices(prices: Prices, number: int, entry: Entry) -> None:
         prices.passed(number, stamp_ms)
         for command, *arguments in commands:
             if command == Command.COMPACT:
-                prices.taken(number, unpacked(arguments[0]))
+                prices.taken(number, unpack_ranges(arguments[0]))
             elif command == Command.END_TRANSACTION:
                 prices.ended(number, *arguments[:3])
 
@@ -191,7 +191,7 @@ def _tell_deals(deals: Deals, partition: str, entry: Entry) -> None:
 
 def _thinned(entry: Entry, live: Sequence[Range]) -> Entry:
     """Stands in for `condensed`."""
-    left = condensed(entry, live)
+    left = shrink_entry(entry, live)
     if left is not entry:
         LIFE.get().world.events.reached("batch thinned out")
     return left
@@ -218,7 +218,7 @@ def _watched_overflow(shared: SharedSubscription, now_ms: int, limit: int, next_
             for offset in range(first, last + 1):
                 world.queue.let_go((partition.number, offset), dead=dead)
         world.events.reached("dead letters" if dead else "oldest dropped")
-    return (give_up_oldest if dead else drop_oldest)(shared, now_ms, limit, next_offset)
+    return (dead_letter_oldest if dead else drop_oldest)(shared, now_ms, limit, next_offset)
 
 
 def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
@@ -256,7 +256,7 @@ def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
         elif command == Command.EXTEND:
             for lease_id, first, last in arguments[1]:
                 leases.extended(partition, stamp_ms, lease_id, first, last, stamp_ms + arguments[2])
-        elif command == Command.TAKE_IN_TRANSACTION:
+        elif command == Command.ACK_IN_TRANSACTION:
             producer, epoch, _, items = arguments
             leases.taken(partition, stamp_ms, (producer, epoch), items)
         elif command == Command.END_TRANSACTION:
@@ -268,7 +268,7 @@ def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
             leases.claimed(partition, life.world.wish_checker.log_ms(partition) - arguments[4])
 
 
-class WatchedChooser(LeaseChooser):
+class WatchedChooser(LeaseSelector):
     """One whose choice of what is leased next is looked at."""
 
     partition = ""
@@ -277,7 +277,9 @@ class WatchedChooser(LeaseChooser):
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
         """See LeaseChooser."""
         shared = self._shared
-        waiting = subtract(shared.window.returned_within(0, shared.window.until - 1), list(shared.window.promised))
+        waiting = subtract(
+            shared.window.returned_within(0, shared.window.filtered_until - 1), list(shared.window.reserved)
+        )
         chosen = super().choose(limit, next_offset, ranges_max)
         if chosen and self.partition:
             left = subtract(waiting, chosen)
@@ -289,10 +291,10 @@ def _is_open(shared: SharedSubscription, offset: int) -> bool:
     return any(state.kind != DEAD_LETTER_PENDING for _, _, state in shared.window.runs(offset, offset))
 
 
-class WatchedConsumers(Consumers):
+class WatchedConsumers(Dispatcher):
     """Consumers whose leases are looked at."""
 
-    def __init__(self, name: str, source: RecordSource, tasks: Tasks) -> None:
+    def __init__(self, name: str, source: RecordCache, tasks: Tasks) -> None:
         super().__init__(name, source, tasks)
         self._softly: dict[int, int] = {}
         """By offset, under which lease this leader has handed it out softly."""
@@ -310,19 +312,19 @@ class WatchedConsumers(Consumers):
         stamp_ms: int = 0,
     ) -> None:
         """See Consumers."""
-        is_new = consumer.terms.since_ms == UNPLACED
+        is_new = consumer.options.since_ms == UNRANKED
         super().add(consumer, shared, delivered, stamp_ms)
         if is_new and self._is_served:
             there = self._attached()
             new = next(each for each in there if each.name == consumer.consumer_id)
             LIFE.get().world.turn_checker.came(self._name, new, there)
-        chooser = self._lines[consumer.subscription].chooser
+        chooser = self._pools[consumer.subscription].selector
         assert isinstance(chooser, WatchedChooser), "there are no others"
         if not self._name.startswith(f"{NAME}-"):  # dead letters keep what they asked for
             chooser.partition = self._name
 
     def choose(
-        self, proposed_next: int, mean_record_bytes: int, room: int = ROOM_MAX, *, single: bool = False
+        self, proposed_next: int, mean_record_bytes: int, room: int = UNLIMITED_RECORDS, *, single: bool = False
     ) -> list[Grant]:
         """See Consumers."""
         grants = super().choose(proposed_next, mean_record_bytes, room, single=single)
@@ -340,13 +342,13 @@ class WatchedConsumers(Consumers):
     def _attached(self) -> list[Attached]:
         """The consumers of a queue that are here."""
         found = []
-        for line in self._lines.values():
+        for line in self._pools.values():
             for each in line.consumers.values():
                 has_room = not each.paused and self._credit(line, each) > 0
-                found.append(Attached(each.consumer_id, each.terms.priority, each.terms.since_ms, has_room))
+                found.append(Attached(each.consumer_id, each.options.priority, each.options.since_ms, has_room))
         return found
 
-    def hand_out(self, name: str, subscription: str, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
+    def deliver_lease(self, name: str, subscription: str, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
         """See Consumers."""
         is_soft = self.soft.holds(lease_id)
         for offset in (offset for first, last, _ in runs for offset in range(first, last + 1)):
@@ -369,7 +371,7 @@ class WatchedConsumers(Consumers):
                         LIFE.get().world.wish_checker.granted(self._name, offset, state.leased_ms)
                         if self._is_served:
                             LIFE.get().world.turn_checker.granted(self._name, name, offset, state.leased_ms)
-        super().hand_out(name, subscription, lease_id, runs)
+        super().deliver_lease(name, subscription, lease_id, runs)
 
     def _newest(self, subscription: str) -> SharedSubscription | None:
         """The subscription as the replica has it that has applied most: a leader of the past, which was paused,
@@ -393,19 +395,21 @@ class WatchedConsumers(Consumers):
 def watched(shape: Shape, coordinators: int) -> Iterator[None]:
     """Nodes that are made meanwhile are looked at, and so small that their limits are reached."""
     stand_ins = {
-        (node.node, "Groups"): WatchedGroups,
-        (node.partition.actor, "Consumers"): WatchedConsumers,
-        (node.dispatch.dispatcher, "LeaseChooser"): WatchedChooser,
-        (node.groups.registry, "Transfers"): partial(Transfers, settings=settings_of(shape).transfers),
+        (node.node, "GroupRegistry"): WatchedGroups,
+        (node.partition.actor, "Dispatcher"): WatchedConsumers,
+        (node.dispatch.dispatcher, "LeaseSelector"): WatchedChooser,
+        (node.groups.registry, "SnapshotTransfers"): partial(
+            SnapshotTransfers, settings=settings_of(shape).transfers
+        ),
         (node.routing.rpc_client, "SEARCH_MS"): shape.search_ms or SEARCH_MS,
         (node.partition.retention, "RELEASE_INTERVAL_MS"): RELEASE_MS,
         (node.node, "COORDINATORS"): coordinators,
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
-        (node.delivery.overflow, give_up_oldest.__name__): partial(_watched_overflow, dead=True),
+        (node.delivery.overflow, dead_letter_oldest.__name__): partial(_watched_overflow, dead=True),
         (node.partition.retention, "condensed"): _thinned,
         (node.partition.log_cleaner, "KEYS_MAX"): 8,
-        (node.partition.log_cleaner, "PIECE_BYTES"): 2_000,
+        (node.partition.log_cleaner, "CHUNK_BYTES"): 2_000,
         (node.partition.log_cleaner, "PASS_INTERVAL_MS"): 200,
         (node.partition.fetch, "STRIP_BYTES"): 2_000,
     }

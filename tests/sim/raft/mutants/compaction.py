@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from node.partition.log_cleaner import Cleaner, Keys
-from node.state.compaction import Compacted
+from node.partition.log_cleaner import LogCleaner, OffsetMap
+from node.state.compaction import CompactionState
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 NO_LAG = "if not lag_ms:\n            return "
@@ -14,7 +14,7 @@ MUTANTS = (
         "the newest of a key is taken",
         (),
         "Compaction takes a record that nothing has replaced.",
-        (edit(Keys.sweep, ("> offset or", ">= offset or")),),
+        (edit(OffsetMap.sweep, ("> offset or", ">= offset or")),),
         Layer.QUEUES,
         workload="compaction",
     ),
@@ -22,7 +22,7 @@ MUTANTS = (
         "tombstones go at once",
         (),
         "Who reads slowly does not hear that a key was removed.",
-        (edit(Keys.sweep, ("offset < ripe", "True")),),
+        (edit(OffsetMap.sweep, ("offset < expired_before", "True")),),
         Layer.QUEUES,
         workload="compaction",
     ),
@@ -30,7 +30,7 @@ MUTANTS = (
         "a restored replica shows what was taken",
         (),
         "The gaps are not in the snapshot: what compaction has taken comes back.",
-        (edit(Compacted.restored, ("unpack(edges)", 'unpack(b"")')),),
+        (edit(CompactionState.restored, ("unpack(edges)", 'unpack(b"")')),),
         Layer.QUEUES,
         workload="compaction",
     ),
@@ -38,7 +38,7 @@ MUTANTS = (
         "keys that did not fit count as compacted",
         (),
         "A pass that had no room for all keys takes the tombstones of those that it did not learn.",
-        (edit(Cleaner._learn, ("offset if keys.full else until", "until")),),
+        (edit(LogCleaner._build_offset_map, ("offset if keys.full else until", "until")),),
         Layer.QUEUES,
         workload="compaction",
     ),
@@ -46,7 +46,7 @@ MUTANTS = (
         "what is not decided replaces others",
         (),
         "Compaction goes by records of a transaction that may be given up.",
-        (edit(Cleaner._old_enough, (NO_LAG + "state.readable_next", NO_LAG + "state.next_offset")),),
+        (edit(LogCleaner._cleanable_end, (NO_LAG + "state.readable_next", NO_LAG + "state.next_offset")),),
         Layer.QUEUES,
         workload="compaction",
     ),
@@ -54,7 +54,7 @@ MUTANTS = (
         "what was given up replaces others",
         (),
         "Compaction goes by records that nobody can see.",
-        (edit(Cleaner._read, ("if aborted:", "if False:")),),
+        (edit(LogCleaner._read, ("if aborted:", "if False:")),),
         Layer.QUEUES,
         workload="compaction",
     ),

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from node.delivery.attributes import Specials
+from node.delivery.attributes import AttributeIndex
 from node.delivery.inflight_window import InflightWindow
-from node.delivery.overflow import give_up_oldest
+from node.delivery.overflow import dead_letter_oldest
 from node.delivery.subscription import SharedSubscription
 from node.partition.browse_cursor import by_offset
-from node.records.delivery_options import specials_of
-from node.state.dead_letter_outbox import Outbox, kept
+from node.records.delivery_options import resolve_attributes
+from node.state.dead_letter_outbox import Outbox, kept_headers
 from node.state.dedup import DedupTable
 from node.state.machine import PartitionState
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
@@ -18,7 +18,11 @@ MUTANTS = (
         "delayed messages come at once",
         (),
         "A message that is to come later is placed as one that is ready.",
-        (edit(SharedSubscription.place, ("later = special.deliver_at_ms > stamp_ms", "later = False")),),
+        (
+            edit(
+                SharedSubscription.add_records, ("delayed = attrs.deliver_at_ms > log_time_ms", "delayed = False")
+            ),
+        ),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -26,7 +30,7 @@ MUTANTS = (
         "a restored replica forgets what is to come later",
         (),
         "The schedule is not in the snapshot: nobody knows when its messages are due.",
-        (edit(Specials.snapshot, ("self.schedule.snapshot()", "Timetable().snapshot()")),),
+        (edit(AttributeIndex.snapshot, ("self.schedule.snapshot()", "DeadlineIndex().snapshot()")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -34,7 +38,7 @@ MUTANTS = (
         "what has expired is leased",
         (),
         "A lease takes what it is told to, however late.",
-        (edit(Specials.leasable, ("if when_ms <= stamp_ms]", "if when_ms < 0]")),),
+        (edit(AttributeIndex.leasable, ("if when_ms <= log_time_ms]", "if when_ms < 0]")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -53,7 +57,7 @@ MUTANTS = (
         "groups are not kept",
         (),
         "All messages of a group can be leased at once.",
-        (edit(Specials.lanes, ("if not traits.group:", "if True:")),),
+        (edit(AttributeIndex.priority_runs, ("if not ordering.group:", "if True:")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -65,8 +69,8 @@ MUTANTS = (
             edit(
                 SharedSubscription.requeue,
                 (
-                    "self.window.enter(first, last, returned(state, stamp_ms, delay_ms, counts))",
-                    "self.window.enter(first, last, returned(state, stamp_ms, delay_ms, counts)); "
+                    "self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))",
+                    "self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery)); "
                     "self.window.advance_groups(first, last)",
                 ),
             ),
@@ -78,7 +82,7 @@ MUTANTS = (
         "an id is never known again",
         (),
         "Two messages with one id are both delivered.",
-        (edit(DedupTable.record, ("return known[1]", "return None")),),
+        (edit(DedupTable.record, ("return entry[1]", "return None")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -86,7 +90,11 @@ MUTANTS = (
         "no end of deliveries",
         (),
         "A message comes back however often it was delivered.",
-        (edit(SharedSubscription.requeue, ("if most and counts", "if False and counts")),),
+        (
+            edit(
+                SharedSubscription.requeue, ("if max_deliveries and count_delivery", "if False and count_delivery")
+            ),
+        ),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -94,7 +102,7 @@ MUTANTS = (
         "what is rejected is gone",
         (),
         "A message that its consumer gives up does not reach the dead-letter queue.",
-        (edit(SharedSubscription._give_up, ("if self.rules.dead_letters if", "if False if")),),
+        (edit(SharedSubscription._dead_letter_or_discard, ("if self.rules.dead_letters if", "if False if")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -104,7 +112,7 @@ MUTANTS = (
         "A full queue makes room, and its dead-letter queue gets nothing of that.",
         (
             edit(
-                give_up_oldest,
+                dead_letter_oldest,
                 ("shared.dead_letter(first, last, UNDELIVERED, OVERFLOW)", "window.finish(first, last)"),
             ),
         ),
@@ -123,7 +131,7 @@ MUTANTS = (
         "a dead letter is moved again",
         (),
         "What is known to be in the dead-letter queue stays in the outbox.",
-        (edit(Outbox.done, ("self._waiting.popleft()", "self._waiting[0]")),),
+        (edit(Outbox.complete, ("self._waiting.popleft()", "self._waiting[0]")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -131,7 +139,7 @@ MUTANTS = (
         "dead letters expire in the queue of the dead",
         (),
         "A dead letter still asks for the times that it had in its own queue.",
-        (edit(kept, ("if header[0] not in ONCE", "if True")),),
+        (edit(kept_headers, ("if header[0] not in ONCE", "if True")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -139,7 +147,7 @@ MUTANTS = (
         "what is given up is forgotten",
         (),
         "Messages that are given up are dead-letter pending for ever: the outbox does not hear of them.",
-        (edit(PartitionState._after, ("if shared.given_up_now:", "if False:")),),
+        (edit(PartitionState._after_command, ("if shared.new_dead_letters:", "if False:")),),
         Layer.QUEUES,
         workload="wishes",
     ),
@@ -147,7 +155,7 @@ MUTANTS = (
         "time to live counts from the wrong moment",
         (),
         "A message expires so long after it is stored, though it could not be delivered until then.",
-        (edit(specials_of, ("deliver_at_ms + ttl_ms", "stamp_ms - 1 + ttl_ms // 2")),),
+        (edit(resolve_attributes, ("deliver_at_ms + ttl_ms", "log_time_ms - 1 + ttl_ms // 2")),),
         Layer.QUEUES,
         workload="wishes",
     ),

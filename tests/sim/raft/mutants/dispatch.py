@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from node.delivery.inflight_window import InflightWindow
-from node.dispatch.dispatcher import Consumers, _Line
-from node.partition.delivery_policy import Serving
+from node.dispatch.dispatcher import Dispatcher, _ConsumerPool
+from node.partition.delivery_policy import DeliveryPolicy
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -12,7 +12,7 @@ MUTANTS = (
         "the last consumer is the active one",
         (),
         "A queue with a single active consumer serves whoever came last.",
-        (edit(_Line.active, ("min(takers", "max(takers")),),
+        (edit(_ConsumerPool.active, ("min(takers", "max(takers")),),
         Layer.QUEUES,
         workload="serving",
     ),
@@ -20,7 +20,7 @@ MUTANTS = (
         "the next consumer is active at once",
         (),
         "A queue with a single active consumer serves another one while the former still holds messages.",
-        (edit(_Line.active, ("if any(name != first.consumer_id", "if any(False")),),
+        (edit(_ConsumerPool.active, ("if any(name != first.consumer_id", "if any(False")),),
         Layer.QUEUES,
         workload="serving",
     ),
@@ -28,7 +28,7 @@ MUTANTS = (
         "paused queues are served",
         (),
         "A queue that is paused gives its consumers what comes.",
-        (edit(Serving.room, ("if self.paused:", "if False:")),),
+        (edit(DeliveryPolicy.allowance, ("if self.paused:", "if False:")),),
         Layer.QUEUES,
         workload="serving",
     ),
@@ -36,7 +36,7 @@ MUTANTS = (
         "priorities of consumers are not looked at",
         (),
         "Consumers share what there is, whatever their priorities.",
-        (edit(Consumers._choose_line, ("if not line.ranked:", "if True:")),),
+        (edit(Dispatcher._choose_in_pool, ("if not pool.ranked:", "if True:")),),
         Layer.QUEUES,
         workload="serving",
     ),

@@ -25,7 +25,7 @@ MUTANTS = (
         "candidate asks before its own vote is on disk",
         (1, 4),
         "Requests for votes leave at once: a candidate that crashes may vote for another in the same term.",
-        (edit(elections._ask, ("core.send_durable(request)", "core.send(request)")),),
+        (edit(elections._request_votes, ("core.send_durable(request)", "core.send(request)")),),
     ),
     Mutant(
         "vote never written",
@@ -118,7 +118,7 @@ MUTANTS = (
         "An answer that comes a second time counts for a voter that has said nothing.",
         (
             edit(
-                elections.count,
+                elections.record_vote,
                 (
                     "core.votes.setdefault(voter, granted)",
                     "spare = min(core.membership.voters.keys() - core.votes.keys(), default=voter)\n"
@@ -133,14 +133,14 @@ MUTANTS = (
         "Candidates ask learners too, and count whoever answers.",
         (
             edit(
-                elections._ask,
+                elections._request_votes,
                 (
                     "{voter: None for voters in core.membership.voter_sets() for voter in voters}",
                     "core.membership.members()",
                 ),
             ),
             edit(
-                quorum.ballot,
+                quorum.tally,
                 ("granted = sum(votes.get(voter, False) for voter in voters)", "granted = sum(votes.values())"),
             ),
         ),
@@ -149,7 +149,7 @@ MUTANTS = (
         "half of the voters elect",
         (19,),
         "Of four voters, two are enough for a candidate.",
-        (edit(quorum.ballot, ("if granted * 2 <= len(voters):", "if granted * 2 < len(voters):")),),
+        (edit(quorum.tally, ("if granted * 2 <= len(voters):", "if granted * 2 < len(voters):")),),
     ),
     Mutant(
         "pre-votes of an older round count",
@@ -177,7 +177,7 @@ MUTANTS = (
         "A replica that is asked whether it would vote takes the term over that is asked for.",
         (
             edit(
-                elections.may_follow,
+                elections.on_higher_term,
                 (
                     "        if message.pre:\n",
                     "        if message.pre:\n            core.follow(now_ns, message.term, 0)\n",
@@ -200,7 +200,7 @@ MUTANTS = (
         "voters do not stand by their leader",
         (32, 33),
         "A voter that hears its leader helps a candidate all the same.",
-        (edit(elections._hears_leader, ("if request.transfer or core.leader", "if True or core.leader")),),
+        (edit(elections._has_active_leader, ("if request.transfer or core.leader", "if True or core.leader")),),
     ),
     Mutant(
         "leader does not watch its quorum",
@@ -275,7 +275,7 @@ MUTANTS = (
         "hands over to one that lacks entries",
         (49,),
         "A leader asks a follower to lead before that has everything.",
-        (edit(leader._may_take_over, (" and progress.match == core.log.last_index", "")),),
+        (edit(leader._maybe_send_timeout_now, (" and progress.match == core.log.last_index", "")),),
     ),
     Mutant(
         "two leaders of a term are put up with",
@@ -284,7 +284,7 @@ MUTANTS = (
         (
             edit(elections._would_vote, ("return core.vote == request.source", "return True")),
             edit(
-                follower.hear,
+                follower.accept_leader,
                 (
                     '        core.fence(now_ns, f"replicas',
                     '        core.follow(now_ns, core.term, leader); (f"replicas',

@@ -5,8 +5,8 @@ from __future__ import annotations
 from cluster.catalogue.machine import Catalogue
 from cluster.placement import placer, rebalance
 from cluster.placement.assignment import Assignment
-from cluster.placement.rebalance import Fleet
-from node.groups.reassignment import Moving
+from cluster.placement.rebalance import ClusterLoad
+from node.groups.reassignment import Reassigner
 from node.metadata.controller import Controller
 from node.replicas import Replicas
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
@@ -23,7 +23,7 @@ MUTANTS = (
         "data goes before the group has gone over",
         (),
         "A node deletes what it has of a group that is told to go elsewhere, and has not gone yet.",
-        (edit(Catalogue.replica_is_gone, ("(*assignment.wanted, *assignment.leaving)", "assignment.wanted")),),
+        (edit(Catalogue.replica_is_gone, ("(*assignment.target, *assignment.leaving)", "assignment.target")),),
         Layer.FLEETS,
     ),
     Mutant(
@@ -32,7 +32,7 @@ MUTANTS = (
         "The catalogue is told that a group has the wanted members before it has them.",
         (
             edit(
-                Moving._is_there,
+                Reassigner._matches_assignment,
                 ("return same and not members.joint and group.members_committed", "return same or True"),
             ),
         ),
@@ -44,7 +44,7 @@ MUTANTS = (
         (),
         "A node that is to leave is removed at once: its replicas are still members, and nobody moves them.",
         (
-            edit(Controller._watch, (" and not self._catalogue.assignments.replicas_on(node.node_id)", "")),
+            edit(Controller._check_nodes, (" and not self._catalogue.assignments.replicas_on(node.node_id)", "")),
             edit(
                 Catalogue._remove_node,
                 (
@@ -60,7 +60,7 @@ MUTANTS = (
         "drained nodes keep what they have",
         (),
         "Nodes that are to hand over count as good places for replicas and leaders.",
-        (edit(Fleet.__init__, ('if node.state == "active" and not node.dead', "if not node.dead")),),
+        (edit(ClusterLoad.__init__, ('if node.state == "active" and not node.dead', "if not node.dead")),),
         Layer.FLEETS,
         ("drain", "join"),
     ),
@@ -70,7 +70,7 @@ MUTANTS = (
         "Nodes open a topic's partitions when it is made, and not those that come later.",
         (
             edit(
-                Replicas._act,
+                Replicas._apply_change,
                 ("case CreateTopic() | ResizeTopic() | ChangeTopic() if", "case CreateTopic() | ChangeTopic() if"),
             ),
         ),
@@ -81,7 +81,7 @@ MUTANTS = (
         "replicas stay where they are",
         (),
         "A node that comes gets replicas of new groups only, whatever the others have.",
-        (edit(rebalance.improved, ("chosen = _evened(chosen, fleet)", "pass")),),
+        (edit(rebalance.plan_reassignment, ("chosen = _best_swap(chosen, cluster)", "pass")),),
         Layer.FLEETS,
         ("join", "node dead", "drain", "activate", "other replicas"),
     ),
@@ -91,10 +91,10 @@ MUTANTS = (
         "Of a group's nodes the one that has most is looked at, also when another one could give something.",
         (
             edit(
-                rebalance._evened,
+                rebalance._best_swap,
                 (
-                    "if not fleet.is_whole(node):",
-                    "if node != max(chosen, key=lambda each: fleet.sites[each].replicas):",
+                    "if not cluster.is_healthy(node):",
+                    "if node != max(chosen, key=lambda each: cluster.loads[each].replicas):",
                 ),
             ),
         ),
@@ -109,8 +109,8 @@ MUTANTS = (
             edit(
                 rebalance._leader,
                 (
-                    "if now in able and _preferred(fleet, now) - _preferred(fleet, least) < UNEVEN:",
-                    "if now in able:",
+                    "if current in candidates and _preferred(cluster, current) - _preferred(cluster, least_loaded) < IMBALANCE_THRESHOLD:",
+                    "if current in candidates:",
                 ),
             ),
         ),
@@ -121,7 +121,12 @@ MUTANTS = (
         "racks count for new groups only",
         (),
         "Replicas that share a rack stay so when another rack has a node for them.",
-        (edit(rebalance._closer, ("return crowd", "return 0 if crowd.get(taker.rack, 0) < here else crowd")),),
+        (
+            edit(
+                rebalance._rack_overlap_delta,
+                ("return rack_counts", "return 0 if rack_counts.get(recipient.rack, 0) < here else rack_counts"),
+            ),
+        ),
         Layer.FLEETS,
         ("join", "node dead"),
     ),
@@ -130,8 +135,11 @@ MUTANTS = (
         (),
         "Replicas go to the nodes that have least, whatever rack those are in, and are moved for no other reason.",
         (
-            edit(placer._rank, ("crowd.get(site.rack, 0), site.replicas,", "0, site.replicas,")),
-            edit(rebalance._closer, ("return crowd.get(taker.rack, 0) - here if taker.rack else 0", "return 0")),
+            edit(placer._rank, ("rack_counts.get(load.rack, 0), load.replicas,", "0, load.replicas,")),
+            edit(
+                rebalance._rack_overlap_delta,
+                ("return rack_counts.get(recipient.rack, 0) - here if recipient.rack else 0", "return 0"),
+            ),
         ),
         Layer.FLEETS,
         ("join", "node dead", "machine lost", "remove", "more partitions", "other replicas"),

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from node.delivery import record_state
-from node.delivery.priority_queue import Ready
+from node.delivery.priority_queue import ReadyQueue
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.lease_selector import LeaseChooser
+from node.dispatch.lease_selector import LeaseSelector
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -13,7 +13,7 @@ MUTANTS = (
         "leases end too soon",
         (),
         "A message goes to somebody else while its consumer holds it.",
-        (edit(SharedSubscription._bring_back, ("first_due(stamp_ms)", "first_due(stamp_ms + 800)")),),
+        (edit(SharedSubscription._requeue_due, ("first_due(log_time_ms)", "first_due(log_time_ms + 800)")),),
         Layer.QUEUES,
         workload="leases",
     ),
@@ -26,7 +26,7 @@ MUTANTS = (
                 SharedSubscription.ack,
                 (
                     "self.window.leave(first, last, state)\n            self.window.finish(first, last)",
-                    "self.requeue(first, last, state, stamp_ms)",
+                    "self.requeue(first, last, state, log_time_ms)",
                 ),
             ),
         ),
@@ -54,8 +54,8 @@ MUTANTS = (
         (),
         "What is ready is leased in the order in which it was published.",
         (
-            edit(Ready.add, ("if priority == 0:", "if True:")),
-            edit(Ready.remove_of, ("if priority == 0:", "if True:")),
+            edit(ReadyQueue.add, ("if priority == 0:", "if True:")),
+            edit(ReadyQueue.remove_at_priority, ("if priority == 0:", "if True:")),
         ),
         Layer.QUEUES,
         workload="wishes",
@@ -66,7 +66,7 @@ MUTANTS = (
         "A message that is returned loses its place to those that were never delivered.",
         (
             edit(
-                LeaseChooser.choose,
+                LeaseSelector.choose,
                 (
                     "chosen = shared.window.ready.take(limit, ranges_max)",
                     "chosen = [] if plain and shared.window.end < next_offset else shared.window.ready.take(limit, ranges_max)",

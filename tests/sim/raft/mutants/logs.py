@@ -67,7 +67,7 @@ MUTANTS = (
         "beats carry the leader's commit",
         (15,),
         "A beat tells a follower to commit what it is not known to have.",
-        (edit(leader._beat, ("min(core.commit, progress.match)", "core.commit")),),
+        (edit(leader._send_heartbeat, ("min(core.commit, progress.match)", "core.commit")),),
     ),
     Mutant(
         "stale append cuts the log",
@@ -75,7 +75,7 @@ MUTANTS = (
         "What stands behind the entries of an append is cut off, also where it does not contradict them.",
         (
             edit(
-                follower._take_over,
+                follower._merge_entries,
                 (
                     "    known = 0\n",
                     "    known = 0\n    last = max(entries[-1].index, core.commit)\n"
@@ -90,7 +90,7 @@ MUTANTS = (
         "A follower that drops conflicting entries drops the one before them too.",
         (
             edit(
-                follower._take_over,
+                follower._merge_entries,
                 ("core.truncate_after(entry.index - 1)", "core.truncate_after(entry.index - 2)"),
             ),
         ),
@@ -124,7 +124,7 @@ MUTANTS = (
         "entries that contradict are kept",
         (14, 15),
         "A follower takes its own entry at an index for the leader's.",
-        (edit(follower._take_over, ("if term == entry.term:", "if term is not None:")),),
+        (edit(follower._merge_entries, ("if term == entry.term:", "if term is not None:")),),
     ),
     Mutant(
         "refusal taken for progress",
@@ -132,7 +132,7 @@ MUTANTS = (
         "A leader believes that a follower has the entries where their logs may agree.",
         (
             edit(
-                leader._refused,
+                leader._on_rejected,
                 (
                     "    progress.next = max(agree, progress.match) + 1\n",
                     "    progress.match = max(agree, progress.match)\n    progress.next = progress.match + 1\n"
@@ -165,31 +165,35 @@ MUTANTS = (
         "late refusal taken for loss",
         (18,),
         "A refusal that was sent before the follower caught up makes the leader believe that it lost entries.",
-        (edit(leader._refused, ("known = answer.sequence > progress.confirmed_sequence", "known = True")),),
+        (edit(leader._on_rejected, ("known = answer.sequence > progress.confirmed_sequence", "known = True")),),
     ),
     Mutant(
         "quorum from an unsorted list",
         (19,),
         "What a majority has is read from the voters in the order of their ids.",
-        (edit(quorum._of_one, ("sorted(map(value_of, voters))", "[value_of(voter) for voter in voters]")),),
+        (
+            edit(
+                quorum._majority_value, ("sorted(map(value_of, voters))", "[value_of(voter) for voter in voters]")
+            ),
+        ),
     ),
     Mutant(
         "half of the voters commit",
         (19,),
         "Of four voters, two that have an entry are enough.",
-        (edit(quorum._of_one, ("(len(voters) - 1) // 2", "len(voters) // 2")),),
+        (edit(quorum._majority_value, ("(len(voters) - 1) // 2", "len(voters) // 2")),),
     ),
     Mutant(
         "proposal of another term appended",
         (25,),
         "What was decided by the leader of one term is appended in the next.",
-        (edit(RaftCore.check_leads, ("or self.term != expected_term", "")),),
+        (edit(RaftCore.require_leader, ("or self.term != expected_term", "")),),
     ),
     Mutant(
         "window not freed after a loss",
         (27, 28),
         "Appends that are never answered keep the follower's window full.",
-        (edit(leader._look_after, ("if progress.window and progress.acked_ns <= late:", "if False:")),),
+        (edit(leader._retry_unanswered, ("if progress.window and progress.acked_ns <= late:", "if False:")),),
     ),
     Mutant(
         "question never repeated",
@@ -197,7 +201,7 @@ MUTANTS = (
         "A probe or an offer that was lost is waited for for ever.",
         (
             edit(
-                leader._look_after,
+                leader._retry_unanswered,
                 ("elif progress.probed_ns is None or progress.probed_ns <= late:", "elif False:"),
             ),
         ),

@@ -12,8 +12,8 @@ MUTANTS = (
         (46,),
         "While two sets of voters stand, a majority of the new one is enough.",
         (
-            edit(quorum.agreed, ("for voters in voter_sets", "for voters in list(voter_sets)[:1]")),
-            edit(quorum.ballot, ("for voters in voter_sets:", "for voters in list(voter_sets)[:1]:")),
+            edit(quorum.quorum_value, ("for voters in voter_sets", "for voters in list(voter_sets)[:1]")),
+            edit(quorum.tally, ("for voters in voter_sets:", "for voters in list(voter_sets)[:1]:")),
         ),
     ),
     Mutant(
@@ -21,8 +21,8 @@ MUTANTS = (
         (46,),
         "While two sets of voters stand, a majority of the former one is enough.",
         (
-            edit(quorum.agreed, ("for voters in voter_sets", "for voters in list(voter_sets)[-1:]")),
-            edit(quorum.ballot, ("for voters in voter_sets:", "for voters in list(voter_sets)[-1:]:")),
+            edit(quorum.quorum_value, ("for voters in voter_sets", "for voters in list(voter_sets)[-1:]")),
+            edit(quorum.tally, ("for voters in voter_sets:", "for voters in list(voter_sets)[-1:]:")),
         ),
     ),
     Mutant(
@@ -30,8 +30,8 @@ MUTANTS = (
         (45,),
         "While two sets of voters stand, a majority of their union is enough.",
         (
-            edit(quorum.agreed, ("for voters in voter_sets", "for voters in [set().union(*voter_sets)]")),
-            edit(quorum.ballot, ("for voters in voter_sets:", "for voters in [set().union(*voter_sets)]:")),
+            edit(quorum.quorum_value, ("for voters in voter_sets", "for voters in [set().union(*voter_sets)]")),
+            edit(quorum.tally, ("for voters in voter_sets:", "for voters in [set().union(*voter_sets)]:")),
         ),
     ),
     Mutant(

@@ -44,10 +44,10 @@ MUTANTS = (
         "The state machine does not get the snapshot that its log begins with.",
         (
             edit(
-                driver.Group._installed,
+                driver.Group._on_installed,
                 (
-                    "            become()\n",
-                    "            del become\n",
+                    "            restore()\n",
+                    "            del restore\n",
                 ),
             ),
         ),
@@ -74,11 +74,11 @@ MUTANTS = (
         "A producer that sends a batch again has it in the topic twice.",
         (
             edit(
-                publish.Publishing._is_repetition,
+                publish.PublishHandler._handle_duplicate,
                 ("if header.producer_id < 0:", "if True:"),
             ),
             edit(
-                publish.Publishing._begin_sequence,
+                publish.PublishHandler._begin_sequence,
                 ("if publish.header.producer_id < 0:", "if True:"),
             ),
         ),
@@ -92,8 +92,8 @@ MUTANTS = (
             edit(
                 producers.ProducerTable.restored,
                 (
-                    "for producer_id, epoch, stamp_ms, *flat in unpack_rows(producers):",
-                    "for producer_id, epoch, stamp_ms, *flat in ():",
+                    "for producer_id, epoch, log_time_ms, *flat in unpack_rows(producers):",
+                    "for producer_id, epoch, log_time_ms, *flat in ():",
                 ),
             ),
         ),
@@ -103,7 +103,7 @@ MUTANTS = (
         "permits leak",
         (70,),
         "A publish that is done still counts as being under way.",
-        (edit(publish.Publishing._give_back, ("if publish.permit is not None:", "if False:")),),
+        (edit(publish.PublishHandler._release_permit, ("if publish.permit is not None:", "if False:")),),
         Layer.BROKERS,
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replication.raft import follower, leader, quiescence
 from replication.raft.core import RaftCore
-from replication.raft.read_index import Reads
+from replication.raft.read_index import PendingReads
 from tests.sim.raft.mutants.mutant import Mutant, edit
 
 MUTANTS = (
@@ -14,7 +14,7 @@ MUTANTS = (
         "A leader answers reads because it led a moment ago: while it was paused another one was elected.",
         (
             edit(
-                leader.collect,
+                leader.flush,
                 (
                     "        _confirm_reads(core)\n",
                     "        core.output.reads += core.reads.confirmed(core.reads.round)\n",
@@ -28,7 +28,7 @@ MUTANTS = (
         "A new leader answers reads with what it knew to be committed before.",
         (
             edit(
-                leader.collect,
+                leader.flush,
                 ("if core.reads.asked and core.commit >= core.first_of_term:", "if core.reads.asked:"),
             ),
         ),
@@ -39,7 +39,7 @@ MUTANTS = (
         "Answers to a question that was asked before the read began speak for it.",
         (
             edit(
-                Reads.ask,
+                PendingReads.add,
                 (
                     "self._asked.append(self._tickets)",
                     "(self._rounds[-1][2] if self._rounds else self._asked).append(self._tickets)",
@@ -51,7 +51,7 @@ MUTANTS = (
         "rounds of reads are not told apart",
         (39,),
         "Every round has the same number: an old answer confirms a new read.",
-        (edit(Reads.begin, ("self.round += 1", "self.round = 1")),),
+        (edit(PendingReads.begin, ("self.round += 1", "self.round = 1")),),
     ),
     Mutant(
         "reads kept when leadership ends",
@@ -65,7 +65,7 @@ MUTANTS = (
         "A new leader does not open its term with an entry.",
         (
             edit(
-                leader.begin,
+                leader.become_leader,
                 (
                     "    append(core, now_ns, [Entry(core.first_of_term, core.term, KIND_NOOP",
                     "    ([Entry(core.first_of_term, core.term, KIND_NOOP",
@@ -173,7 +173,7 @@ MUTANTS = (
         "conflict with the snapshot's own entry asked about for ever",
         (29, 55),
         "A leader does not offer its snapshot to whoever contradicts the last entry that is in it.",
-        (edit(leader._refused, ("if not answer.damaged:", "if False:")),),
+        (edit(leader._on_rejected, ("if not answer.damaged:", "if False:")),),
     ),
     Mutant(
         "no snapshot offered",

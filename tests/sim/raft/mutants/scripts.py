@@ -56,7 +56,7 @@ MUTANTS = (
         "loss not noticed",
         (63,),
         "A leader ignores that a follower does not have what it had acknowledged.",
-        (edit(leader._refused, ("if known and not answer.damaged:", "if False:")),),
+        (edit(leader._on_rejected, ("if known and not answer.damaged:", "if False:")),),
         Layer.SCRIPTS,
     ),
     Mutant(
@@ -78,7 +78,7 @@ MUTANTS = (
         "candidate does not wait for its disk",
         (65,),
         "Whoever has a slow disk begins another term before it has voted in the last one, and so for ever.",
-        (edit(elections.leader_is_silent, ('if core.candidate == "real"', 'if core.candidate == "none"')),),
+        (edit(elections.on_election_timeout, ('if core.candidate == "real"', 'if core.candidate == "none"')),),
         Layer.SCRIPTS,
     ),
 )

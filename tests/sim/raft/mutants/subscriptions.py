@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from cluster.consumer_groups.membership import GroupMembership
-from node.coordinator.offsets import StreamPositions
-from node.partition.filter_scan import Sifting
+from node.coordinator.offsets import OffsetStore
+from node.partition.filter_scan import FilterScanner
 from node.records import filtering
-from node.state.subscriptions import Subscribed
+from node.state.subscriptions import TopicSubscription
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
 MUTANTS = (
@@ -14,7 +14,7 @@ MUTANTS = (
         "a restored replica takes a subscription for an older one",
         (),
         "Which subscription it is gets lost with a snapshot: the next leader begins it anew.",
-        (edit(Subscribed.restored, ("cls(subscription_id,", "cls(0,")),),
+        (edit(TopicSubscription.restored, ("cls(subscription_id,", "cls(0,")),),
         Layer.QUEUES,
         workload="leases",
     ),
@@ -22,7 +22,7 @@ MUTANTS = (
         "subscriptions go on one message too far",
         (),
         "Whoever goes on where a subscription was committed misses the next message.",
-        (edit(StreamPositions.keep, ("(offset, self.last_stamp_ms)", "(offset + 1, self.last_stamp_ms)")),),
+        (edit(OffsetStore.store, ("(offset, self.last_log_time_ms)", "(offset + 1, self.last_log_time_ms)")),),
         Layer.BROKERS,
     ),
     Mutant(
@@ -33,8 +33,8 @@ MUTANTS = (
             edit(
                 GroupMembership._grant,
                 (
-                    "if place not in group.holders and place in group.targets",
-                    "if place in group.targets and group.holders.get(place) != group.targets[place]",
+                    "if topic_partition not in group.owners and topic_partition in group.targets",
+                    "if topic_partition in group.targets and group.owners.get(topic_partition) != group.targets[topic_partition]",
                 ),
             ),
         ),
@@ -44,7 +44,7 @@ MUTANTS = (
         "filters let everything through",
         (),
         "Whoever wants some of the messages is given all those of a batch that has one.",
-        (edit(filtering.places_in, ("if matcher.matches(record):", "if True:")),),
+        (edit(filtering.find_matches, ("if matcher.matches(record):", "if True:")),),
         Layer.QUEUES,
         workload="transactions",
     ),
@@ -54,8 +54,8 @@ MUTANTS = (
         "A subscription with a filter passes over messages that it wants.",
         (
             edit(
-                Sifting._sift,
-                ("extend(unwanted, max(low, first), high)", "extend(unwanted, max(low, first), high + 1)"),
+                FilterScanner._scan,
+                ("extend(unmatched, max(low, first), high)", "extend(unmatched, max(low, first), high + 1)"),
             ),
         ),
         Layer.QUEUES,

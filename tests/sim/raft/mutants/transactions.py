@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from cluster.transactions import table
 from cluster.transactions.table import TransactionTable
-from node.coordinator.transaction_coordinator import Deciding
-from node.partition.fetch import Readers
+from node.coordinator.transaction_coordinator import TransactionCoordinator
+from node.partition.fetch import FetchHandler
 from node.state.transactions import Transactions
 from tests.sim.raft.mutants.mutant import Layer, Mutant, edit
 
@@ -17,7 +17,7 @@ MUTANTS = (
         "what is not decided is read",
         (),
         "Readers of a topic are given what a transaction has published so far.",
-        (edit(Transactions.stable, ("if first is None", "if True")),),
+        (edit(Transactions.last_stable_offset, ("if first is None", "if True")),),
         Layer.QUEUES,
         workload="transactions",
     ),
@@ -25,7 +25,7 @@ MUTANTS = (
         "what was given up is read",
         (),
         "Readers of a topic are given what a transaction has published that was given up.",
-        (edit(Readers._is_gone, ("return True", "return False")),),
+        (edit(FetchHandler._is_removed, ("return True", "return False")),),
         Layer.QUEUES,
         workload="transactions",
     ),
@@ -41,7 +41,7 @@ MUTANTS = (
         "whoever has the name can commit",
         (),
         "A transaction that was replaced by another one of its name commits that one instead.",
-        (edit(table._is, ("return (transaction", "return True or (transaction")),),
+        (edit(table._same_epoch, ("return (transaction", "return True or (transaction")),),
         Layer.QUEUES,
         workload="transactions",
     ),
@@ -49,7 +49,7 @@ MUTANTS = (
         "a name that is used again leaves the former transaction open",
         (),
         "Nobody tells the partitions of a transaction that was left behind that it is over.",
-        (edit(TransactionTable._begin, ("elif former.state == ONGOING:", "elif False:")),),
+        (edit(TransactionTable._begin, ("elif previous.state == ONGOING:", "elif False:")),),
         Layer.QUEUES,
         workload="transactions",
     ),
@@ -57,7 +57,7 @@ MUTANTS = (
         "a decision is told once",
         (),
         "A partition that could not be told what a transaction comes to never hears of it.",
-        (edit(Deciding._heard, ("self._again.append((key, group))", "pass")),),
+        (edit(TransactionCoordinator._on_notified, ("self._retries.append((key, group))", "pass")),),
         Layer.QUEUES,
         kinds=("partition", "bridge", "one way"),
         workload="transactions",
@@ -66,7 +66,7 @@ MUTANTS = (
         "a new coordinator carries out nothing",
         (),
         "What was decided and not told everywhere when its leader died stays so.",
-        (edit(Deciding.stands, ("self.post(name, always=True)", "pass")),),
+        (edit(TransactionCoordinator.on_role_change, ("self.post(name, always=True)", "pass")),),
         Layer.QUEUES,
         workload="transactions",
     ),

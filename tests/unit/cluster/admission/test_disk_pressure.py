@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-from cluster.admission.disk_pressure import EASE_MS, Scarcity, at_least
+from cluster.admission.disk_pressure import RECOVERY_MS, DiskPressure, at_least
 from cluster.admission.limits import Storage
 
 MS = 1_000_000
 
 
 def degrees(*looks: tuple[int, Storage]) -> list[str]:
-    scarcity, found = Scarcity(), []
+    scarcity, found = DiskPressure(), []
     for at_ms, storage in looks:
-        before = scarcity.degree
-        assert scarcity.look(at_ms * MS, storage) == (scarcity.degree != before)
-        found.append(scarcity.degree)
+        before = scarcity.level
+        assert scarcity.update(at_ms * MS, storage) == (scarcity.level != before)
+        found.append(scarcity.level)
     return found
 
 
 def test_it_is_short_at_once_and_for_a_while_after_it_was() -> None:
-    assert degrees((0, "none"), (1, "low"), (2, "none"), (EASE_MS, "none"), (EASE_MS + 2, "none")) == [
+    assert degrees((0, "none"), (1, "low"), (2, "none"), (RECOVERY_MS, "none"), (RECOVERY_MS + 2, "none")) == [
         "none",
         "low",
         "low",
@@ -33,7 +33,7 @@ def test_what_goes_to_and_fro_counts_as_short() -> None:
 
 
 def test_it_gets_worse_at_once_and_better_by_the_worst_that_was_seen_meanwhile() -> None:
-    assert degrees((0, "low"), (1, "critical"), (2, "low"), (3, "none"), (EASE_MS + 2, "none")) == [
+    assert degrees((0, "low"), (1, "critical"), (2, "low"), (3, "none"), (RECOVERY_MS + 2, "none")) == [
         "low",
         "critical",
         "critical",

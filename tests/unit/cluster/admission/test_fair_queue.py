@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.admission.fair_queue import QUANTUM_BYTES, WAITING_PUBLISHES_MAX, FairLine, Waiter
+from cluster.admission.fair_queue import QUANTUM_BYTES, WAITING_PUBLISHES_MAX, FairQueue, Waiter
 
 CAP_BYTES = 4 * QUANTUM_BYTES
 
@@ -16,7 +16,7 @@ def waiter(ticket: int, producer: str, size_bytes: int = 1, deadline_ns: int = 0
     return Waiter(ticket, owner, producer, 1, size_bytes, min(size_bytes, CAP_BYTES), deadline_ns)
 
 
-def serve(line: FairLine) -> Waiter:
+def serve(line: FairQueue) -> Waiter:
     first = line.next()
     assert first is not None
     assert line.next() is first
@@ -30,7 +30,7 @@ SIZES = st.lists(st.integers(1, 2 * CAP_BYTES), min_size=1, max_size=30)
 @given(st.dictionaries(st.sampled_from("abcd"), SIZES, min_size=1))
 @settings(deadline=None)
 def test_each_producers_publishes_are_served_in_order_and_all_of_them(sizes):
-    line = FairLine()
+    line = FairQueue()
     asked = [(producer, size) for producer, of_one in sizes.items() for size in of_one]
     for ticket, (producer, size) in enumerate(asked):
         line.add(waiter(ticket, producer, size))
@@ -46,7 +46,7 @@ def test_each_producers_publishes_are_served_in_order_and_all_of_them(sizes):
 @given(st.dictionaries(st.sampled_from("abcd"), SIZES, min_size=2))
 @settings(deadline=None)
 def test_while_two_wait_they_are_given_the_same_but_for_a_quantum_and_a_publish_each(sizes):
-    line = FairLine()
+    line = FairQueue()
     ticket = 0
     left = Counter({producer: len(of_one) for producer, of_one in sizes.items()})
     for producer, of_one in sizes.items():
@@ -63,7 +63,7 @@ def test_while_two_wait_they_are_given_the_same_but_for_a_quantum_and_a_publish_
 
 
 def test_many_small_publishes_of_one_do_not_starve_a_large_one_of_another():
-    line = FairLine()
+    line = FairQueue()
     for ticket in range(1_000):
         line.add(waiter(ticket, "small", 10_000))
     line.add(waiter(1_000, "large", CAP_BYTES))
@@ -72,7 +72,7 @@ def test_many_small_publishes_of_one_do_not_starve_a_large_one_of_another():
 
 
 def test_what_was_saved_up_for_a_cancelled_publish_is_not_kept():
-    line = FairLine()
+    line = FairQueue()
     line.add(waiter(1, "a", CAP_BYTES))
     line.add(waiter(2, "b", CAP_BYTES))
     line.next()
@@ -84,7 +84,7 @@ def test_what_was_saved_up_for_a_cancelled_publish_is_not_kept():
 
 
 def test_who_left_is_not_found_again():
-    line = FairLine()
+    line = FairQueue()
     line.add(waiter(1, "a"))
     assert line.remove(1) is not None
     assert line.remove(1) is None
@@ -93,18 +93,18 @@ def test_who_left_is_not_found_again():
 
 
 def test_deadlines_are_kept_in_order_and_only_for_those_who_wait():
-    line = FairLine()
+    line = FairQueue()
     for ticket, deadline_ns in [(1, 30), (2, 10), (3, 20)]:
         line.add(waiter(ticket, "a", deadline_ns=deadline_ns))
     assert line.next_deadline_ns() == 10
     line.remove(2)
     assert line.next_deadline_ns() == 20
-    assert [each.ticket for each in line.expired(25)] == [3]
+    assert [each.ticket for each in line.pop_expired(25)] == [3]
     assert line.next_deadline_ns() == 30
 
 
 def test_a_busy_line_does_not_remember_all_who_ever_stood_in_it():
-    line = FairLine()
+    line = FairQueue()
     for ticket in range(10 * WAITING_PUBLISHES_MAX):
         line.add(waiter(ticket, "a", deadline_ns=10**12 + ticket))
         serve(line)

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from cluster.admission.limits import Backlog, NodePressure, PartitionLimits
-from cluster.admission.outcomes import Admit, Answer, Evict, Permit, Refuse, Wait
+from cluster.admission.outcomes import Admit, Evict, Permit, Refuse, Wait, WaitResult
 from cluster.admission.partition import PartitionAdmission
 from cluster.model.topic_settings import OVERFLOWS
 
@@ -60,7 +60,7 @@ class Histories(RuleBasedStateMachine):
             assert self.limits.overflow in ("drop-oldest", "dead-letter")
         self.in_flight.append(outcome.permit)
 
-    def take_answers(self, answers: list[Answer]) -> None:
+    def take_answers(self, answers: list[WaitResult]) -> None:
         for answer in answers:
             _, deadline_ns = self.waits.pop(answer.ticket)  # KeyError: answered twice, or after it was cancelled
             assert isinstance(answer.outcome, Refuse) or deadline_ns > self.now_ns
@@ -169,8 +169,12 @@ class Histories(RuleBasedStateMachine):
                 self.take_answers(self.admission.tick(self.now_ns, self.backlog()))
         assert not self.waits
         assert (self.admission.permits_held, self.admission.waiting) == (0, 0)
-        assert (self.admission.in_flight_bytes, self.node.in_flight_bytes, self.node.room.size_bytes) == (0, 0, 0)
-        assert (self.node.room.nodes, self.node.room.clients) == ({}, {})
+        assert (self.admission.in_flight_bytes, self.node.in_flight_bytes, self.node.wait_budget.size_bytes) == (
+            0,
+            0,
+            0,
+        )
+        assert (self.node.wait_budget.nodes, self.node.wait_budget.clients) == ({}, {})
 
 
 Histories.TestCase.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)

@@ -8,7 +8,7 @@ from cluster.admission import fair_queue as waiting
 from cluster.admission import limits, wait_budget
 from cluster.admission import partition as admission
 from cluster.admission.limits import NO_BACKLOG, Backlog, NodePressure, PartitionLimits
-from cluster.admission.outcomes import Admit, Answer, Evict, Refuse, Wait
+from cluster.admission.outcomes import Admit, Evict, Refuse, Wait, WaitResult
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
 from cluster.model.topic_settings import settings_from
@@ -51,7 +51,7 @@ def reason_of(outcome) -> str:
     return outcome.reason
 
 
-def tickets(answers: list[Answer], kind=Admit) -> list[int]:
+def tickets(answers: list[WaitResult], kind=Admit) -> list[int]:
     assert all(isinstance(answer.outcome, kind) for answer in answers), answers
     return [answer.ticket for answer in answers]
 
@@ -116,8 +116,8 @@ def test_permits_given_back_one_by_one_serve_nobody_before_the_next_tick():
     first, second = partition.publish(records=3), partition.publish(records=3)
     wait = partition.publish(records=1, wait_ms=1_000)
     partition.backlog = Backlog(10, 10)  # both are applied
-    partition.admission.give_back(0, first.permit)
-    partition.admission.give_back(0, second.permit)
+    partition.admission.release_permit(0, first.permit)
+    partition.admission.release_permit(0, second.permit)
     assert partition.admission.next_deadline_ns() == 0
     (answer,) = partition.tick()
     assert answer.ticket == wait.ticket
@@ -196,7 +196,7 @@ def test_the_end_of_leadership_frees_everything_and_names_who_waited():
     wait = partition.publish(wait_ms=1_000)
     assert partition.admission.close() == [wait.ticket]
     assert (partition.admission.permits_held, partition.admission.waiting) == (0, 0)
-    assert (partition.node.in_flight_bytes, partition.node.room.size_bytes) == (0, 0)
+    assert (partition.node.in_flight_bytes, partition.node.wait_budget.size_bytes) == (0, 0)
 
 
 # rates
@@ -434,7 +434,7 @@ def test_a_tightened_limit_is_never_nothing_and_never_more(percent):
     node = NodePressure()
     node.memory_percent = percent
     for cap in (1, 7, 8, 10_000):
-        assert 1 <= node.tightened(cap) <= cap
+        assert 1 <= node.effective_limit(cap) <= cap
 
 
 def test_partitions_share_the_nodes_limit():
@@ -474,7 +474,7 @@ def test_publishes_that_wait_for_consumers_leave_half_of_the_waiting_room_to_oth
 
 
 def test_publishes_by_way_of_one_node_have_a_share_of_what_waits(monkeypatch):
-    monkeypatch.setattr(wait_budget, "THROUGH_PUBLISHES_MAX", 4)
+    monkeypatch.setattr(wait_budget, "PEER_WAITING_PUBLISHES_MAX", 4)
     node = NodePressure()
     full, other = full_partitions(node, 2)
     waits = [full.publish(wait_ms=1_000, through=2) for _ in range(2)]
@@ -491,9 +491,9 @@ def test_publishes_by_way_of_one_node_have_a_share_of_what_waits(monkeypatch):
     assert tickets(busy.release(held)) == [behind[0].ticket]
     busy.admission.close()
     full.tick(1_000 * MS)
-    assert node.room.nodes.keys() == {3}
+    assert node.wait_budget.nodes.keys() == {3}
     other.admission.close()
-    assert (node.room.nodes, node.room.size_bytes) == ({}, 0)
+    assert (node.wait_budget.nodes, node.wait_budget.size_bytes) == ({}, 0)
 
 
 def test_a_client_has_a_share_of_what_waits_for_consumers(monkeypatch):
@@ -508,7 +508,7 @@ def test_a_client_has_a_share_of_what_waits_for_consumers(monkeypatch):
     assert isinstance(busy.publish(wait_ms=1_000), Wait)
     for partition in (full, other, busy):
         partition.admission.close()
-    assert (node.room.clients, node.room.size_bytes) == ({}, 0)
+    assert (node.wait_budget.clients, node.wait_budget.size_bytes) == ({}, 0)
 
 
 def test_what_waits_for_memory_is_as_long_as_what_waits_for_consumers(monkeypatch):
@@ -528,7 +528,7 @@ def test_a_clients_share_is_of_bytes_too_and_a_large_publish_may_wait_alone(monk
 
 
 def test_their_bytes_have_a_share_too(monkeypatch):
-    monkeypatch.setattr(wait_budget, "THROUGH_BYTES_MAX", 100)
+    monkeypatch.setattr(wait_budget, "PEER_WAITING_BYTES_MAX", 100)
     (full,) = full_partitions(NodePressure(), 1)
     assert isinstance(full.publish(60, wait_ms=1_000, through=2), Wait)
     assert reason_of(full.publish(1, wait_ms=1_000, through=2)) == "link_queue"
@@ -539,7 +539,7 @@ def test_their_bytes_have_a_share_too(monkeypatch):
 
 def test_a_majority_without_space_refuses_at_once():
     partition = Partition()
-    partition.node.scarce[2] = "low"
+    partition.node.peer_disk_pressure[2] = "low"
     assert isinstance(partition.publish(), Admit)
     partition.replicas_storage = "low"
     refused = partition.publish(wait_ms=1_000)
@@ -551,7 +551,7 @@ def test_a_majority_without_space_refuses_at_once():
 
 def test_a_queue_that_drops_its_oldest_goes_on_where_a_majority_is_low_and_drops_as_much_as_comes():
     partition = Partition(overflow="drop-oldest")
-    partition.node.scarce[2], partition.replicas_storage = "low", "low"
+    partition.node.peer_disk_pressure[2], partition.replicas_storage = "low", "low"
     assert reason_of(partition.publish()) == "replicas_full"
     partition.backlog = Backlog(10, 1_000)
     evicting = partition.publish(100, 2)
@@ -565,12 +565,12 @@ def test_on_a_full_disk_a_publish_waits_while_its_partition_is_about_to_be_led_e
     partition = Partition()
     partition.node.storage = "critical"
     assert reason_of(partition.publish(wait_ms=1_000)) == "storage_full"
-    partition.node.leaving[GROUP] = None
+    partition.node.transferring[GROUP] = None
     assert reason_of(partition.publish()) == "storage_full"
     waits = [partition.publish(wait_ms=1_000) for _ in range(2)]
     assert all(isinstance(each, Wait) for each in waits)
     assert partition.tick(admission.NODE_RETRY_MS * MS) == []
-    partition.node.leaving.clear()  # nobody can lead it after all
+    partition.node.transferring.clear()  # nobody can lead it after all
     answers = partition.tick(admission.NODE_RETRY_MS * MS)
     assert tickets(answers, Refuse) == [each.ticket for each in waits]
     assert {reason_of(answer.outcome) for answer in answers} == {"storage_full"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.admission.rates import DRAIN_KNOWN_NS, NS_PER_S, DrainMeter, TokenBucket
+from cluster.admission.rates import DRAIN_WARMUP_NS, NS_PER_S, DrainMeter, TokenBucket
 
 RATES = st.integers(1, 10**10)
 
@@ -57,7 +57,7 @@ def test_a_drain_meter_says_nothing_before_it_has_seen_something():
     meter = DrainMeter()
     assert meter.estimate_ns(1_000, 0) == 0
     meter.admitted(0)
-    meter.drained(10, DRAIN_KNOWN_NS - 1, busy=False)
+    meter.drained(10, DRAIN_WARMUP_NS - 1, busy=False)
     assert meter.estimate_ns(1_000, 10**9) == 0
 
 

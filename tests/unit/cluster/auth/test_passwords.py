@@ -8,29 +8,36 @@ from hashlib import pbkdf2_hmac, sha256
 
 import pytest
 
-from cluster.auth.passwords import HASH_CHARACTERS_MAX, ITERATIONS_DEFAULT, SALT_BYTES, check_hash, hashed, matches
+from cluster.auth.passwords import (
+    HASH_CHARACTERS_MAX,
+    ITERATIONS_DEFAULT,
+    SALT_BYTES,
+    check_hash,
+    hash_password,
+    verify_password,
+)
 from plait.wire import errors
 
 
 def test_the_right_password_matches_and_others_do_not():
-    kept = hashed("grün & blau", b"0123456789abcdef")
-    assert matches("grün & blau", kept)
-    assert not matches("gruen & blau", kept)
-    assert not matches("", kept)
-    assert not matches("grün & blau", "")
+    kept = hash_password("grün & blau", b"0123456789abcdef")
+    assert verify_password("grün & blau", kept)
+    assert not verify_password("gruen & blau", kept)
+    assert not verify_password("", kept)
+    assert not verify_password("grün & blau", "")
     assert check_hash(kept) == kept
     assert len(kept) <= HASH_CHARACTERS_MAX
     assert str(ITERATIONS_DEFAULT) in kept
 
 
 def test_the_same_password_with_another_salt_is_another_hash():
-    assert hashed("a", b"1" * SALT_BYTES, 1_000) != hashed("a", b"2" * SALT_BYTES, 1_000)
+    assert hash_password("a", b"1" * SALT_BYTES, 1_000) != hash_password("a", b"2" * SALT_BYTES, 1_000)
 
 
 def test_what_is_kept_checks_a_client_of_scram():
     """The example of RFC 7677, 3."""
     salt = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
-    kept = hashed("pencil", salt, 4_096)
+    kept = hash_password("pencil", salt, 4_096)
     stored, server = kept.split("$")[2].split(":")
     message = (
         b"n=user,r=rOprNGfwEbeRWgbNEkqO,"
@@ -50,7 +57,7 @@ def test_what_is_kept_checks_a_client_of_scram():
 @pytest.mark.parametrize("password", ["", "x" * 1_025, "\ud800"])
 def test_some_texts_are_no_passwords(password):
     with pytest.raises(errors.BadRequest):
-        hashed(password, b"salt")
+        hash_password(password, b"salt")
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import cbor2
 import pytest
 
-from cluster.auth.passwords import hashed
+from cluster.auth.passwords import hash_password
 from cluster.auth.users import PATTERN_CHARACTERS_MAX, TAGS_MAX, Permissions, User, check_pattern
 from cluster.model.commands import CommandUnknown, decode_command, encode_command
 from cluster.model.definition_commands import (
@@ -18,7 +18,7 @@ from cluster.model.definition_commands import (
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import House, modern
 
-SECRET = hashed("open sesame", b"salt", 1_000)
+SECRET = hash_password("open sesame", b"salt", 1_000)
 
 
 def user(name: str = "kim", password: str = SECRET, *tags: str, keep: bool = False) -> PutUser:
@@ -42,7 +42,7 @@ def test_a_password_may_be_kept_changed_and_taken_away(house):
     house.value(user())
     assert house.changes(user("kim", "", "management", keep=True))
     assert house.catalogue.definitions.users.get("kim") == User("kim", SECRET, ("management",))
-    house.value(user("kim", hashed("another", b"salt", 1_000)))
+    house.value(user("kim", hash_password("another", b"salt", 1_000)))
     house.value(user("kim", ""))
     assert house.catalogue.definitions.users.get("kim") == User("kim", "")
     house.value(user("new", "", keep=True))

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from cluster.model.commands import ChangeTopic, CreateTopic
-from cluster.model.features import DEPTH_FEATURE
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import House, modern
 
@@ -26,7 +26,7 @@ def test_what_is_named_is_changed_and_the_rest_stays() -> None:
     assert changed.settings.max_backlog_records == 7
     assert (changed.topic_id, changed.groups) == (before.topic_id, before.groups)
     assert house.catalogue.topic("orders") == changed == house.restored().topic("orders")
-    assert house.catalogue.features_used == DEPTH_FEATURE
+    assert house.catalogue.features_used == EXTENDED_OPERATIONS_FEATURE
 
 
 def test_creating_it_with_the_settings_of_now_is_fine_and_with_the_former_ones_is_not() -> None:
@@ -39,7 +39,7 @@ def test_creating_it_with_the_settings_of_now_is_fine_and_with_the_former_ones_i
 def test_the_same_values_again_change_nothing() -> None:
     house = house_with_a_queue(lease_ms=500)
     assert not house.changes(ChangeTopic("orders", {"lease_ms": 500}, 5))
-    assert house.catalogue.features_used < DEPTH_FEATURE
+    assert house.catalogue.features_used < EXTENDED_OPERATIONS_FEATURE
 
 
 @pytest.mark.parametrize(

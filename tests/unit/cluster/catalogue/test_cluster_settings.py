@@ -35,7 +35,7 @@ def test_values_are_changed_together_and_go_back_to_their_defaults():
     assert shared.values == ClusterSettings(dead_after_s=5)
     assert shared.is_changed("max_backlog_bytes")  # it was told so: it follows no later default
     assert shared.change({}, ["dead_after_s", "max_backlog_bytes"])
-    assert shared.plain() == {}
+    assert shared.to_snapshot() == {}
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_new_topics_have_as_many_replicas_as_the_cluster_says():
 
     def replicas(name: str, **settings: int) -> int:
         topic = house.value(CreateTopic("queue", name, settings, 5))
-        return len(house.catalogue.assignment(topic.groups[0]).wanted)
+        return len(house.catalogue.assignment(topic.groups[0]).target)
 
     assert replicas("before") == 3
     house.value(ChangeClusterSettings({"default_replicas": 5}, [], 5))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cluster.auth.passwords import hashed
+from cluster.auth.passwords import hash_password
 from cluster.catalogue.machine import Catalogue
 from cluster.exchanges.table import PREDECLARED
 from cluster.model.commands import Bootstrap, CreateTopic, DeleteTopic, RegisterNode, encode_command
@@ -30,7 +30,7 @@ QUEUES = st.sampled_from(["q", "v.q", "plait.subscriptions", "none"])
 KEYS = st.sampled_from(["", "k"])
 ARGUMENTS = st.sampled_from([{}, {"x-match": "any", "n": 1}, {"n": 1.0}, {"alternate-exchange": "b"}, {"n": None}])
 USERS = st.sampled_from(["kim", "sam"])
-HASHES = st.sampled_from(["", hashed("one", b"salt", 1_000), "no hash"])
+HASHES = st.sampled_from(["", hash_password("one", b"salt", 1_000), "no hash"])
 PATTERNS = st.sampled_from(["", ".*"])
 STAMPS = st.integers(0, 100)
 ENDS = st.one_of(st.tuples(st.just("queue"), QUEUES), st.tuples(st.just("exchange"), EXCHANGES))
@@ -84,7 +84,7 @@ def check_consistent(catalogue: Catalogue) -> None:
             source = exchanges.get(host, binding.source)
             assert source is not None
             assert binding.source != ""
-            assert binding in table.of_source(host, binding.source)
+            assert binding in table.from_exchange(host, binding.source)
             if binding.to == "queue":
                 assert catalogue.topic(binding.destination) is not None
                 assert binding in table.to_queue(binding.destination)

@@ -10,14 +10,14 @@ from cluster.model.commands import (
     Bootstrap,
     ChangeNode,
     Command,
+    CompleteReassignment,
     CreateTopic,
-    Declare,
     DeleteTopic,
     Reassign,
     RegisterNode,
     RemoveNode,
     ResizeTopic,
-    WentOver,
+    SetLiveness,
     decode_command,
     encode_command,
 )
@@ -74,7 +74,7 @@ def test_a_removed_node_never_comes_back(house):
     places = [[each.node, int(each.votes)] for each in assignment.wanted if each.node != 4]
     house.value(Reassign(c.METADATA_GROUP, assignment.epoch, places, [], 8))
     house.refused(RemoveNode(4, 9), errors.Unavailable)  # it is still on its way out
-    house.value(WentOver(c.METADATA_GROUP, assignment.epoch + 1, 10))
+    house.value(CompleteReassignment(c.METADATA_GROUP, assignment.epoch + 1, 10))
     house.value(RemoveNode(4, 11))
     assert house.catalogue.node_was_removed(4)
     error = house.refused(RegisterNode(4, "n4", 12), errors.AlreadyExists)
@@ -122,7 +122,7 @@ def test_an_assignment_is_changed_only_from_what_it_is(house):
     first = house.catalogue.assignment(group)
     house.value(Reassign(group, 1, [[1, 1], [2, 1], [4, 1]], [], 7))
     house.refused(Reassign(group, 1, [[1, 1], [2, 1], [3, 1]], [], 8), errors.Unavailable)
-    house.refused(WentOver(group, 1, 8), errors.Unavailable)
+    house.refused(CompleteReassignment(group, 1, 8), errors.Unavailable)
     house.refused(Reassign(99, 1, [[1, 1]], [], 8), errors.NotFound)
     house.refused(Reassign(group, 2, [[1, 0]], [], 8), errors.BadRequest)
     house.refused(Reassign(group, 2, [[1, 1], [1, 1]], [], 8), errors.BadRequest)
@@ -130,7 +130,7 @@ def test_an_assignment_is_changed_only_from_what_it_is(house):
     assert list(house.catalogue.assignments.unsettled) == [c.METADATA_GROUP, group]
     moved = first.replica_on(3).replica
     assert not house.catalogue.replica_is_gone(group, moved)
-    house.value(WentOver(group, 2, 9))
+    house.value(CompleteReassignment(group, 2, 9))
     assert list(house.catalogue.assignments.unsettled) == [c.METADATA_GROUP]
     assert house.catalogue.replica_is_gone(group, moved)
     assert not house.catalogue.replica_is_gone(group, 9)  # that one was never given out
@@ -160,11 +160,11 @@ def test_partitions_are_added_and_never_taken_away(house):
 
 
 def test_the_dead_are_declared_in_the_incarnation_that_was_silent(house):
-    assert house.value(Declare(2, 1, True, 5)).dead
+    assert house.value(SetLiveness(2, 1, True, 5)).dead
     house.do(RegisterNode(2, "n2", 6, 2, "n2:1", "n2:2", "", 1))
     assert not house.catalogue.node(2).dead
-    assert not house.value(Declare(2, 1, True, 7)).dead
-    house.refused(Declare(9, 1, True, 7), errors.NotFound)
+    assert not house.value(SetLiveness(2, 1, True, 7)).dead
+    house.refused(SetLiveness(9, 1, True, 7), errors.NotFound)
 
 
 def test_the_cluster_knows_what_all_its_nodes_know(house):
@@ -184,8 +184,8 @@ COMMANDS: list[Command] = [
     RemoveNode(1, 2),
     ResizeTopic("t", 3, 2, 1, [4]),
     Reassign(1, 2, [[1, 1], [2, 0]], [2], 3),
-    WentOver(1, 2, 3),
-    Declare(1, 2, True, 3),
+    CompleteReassignment(1, 2, 3),
+    SetLiveness(1, 2, True, 3),
 ]
 
 

@@ -8,9 +8,15 @@ import pytest
 from cluster.catalogue import machine as c
 from cluster.catalogue import subscriptions
 from cluster.catalogue.subscriptions import Subscription
-from cluster.model.commands import CreateTopic, Declare, DeleteTopic, RegisterNode, ResizeTopic, feature_of
-from cluster.model.features import DEPTH_FEATURE, FEATURES
-from cluster.model.subscription_commands import Attend, Depart, Subscribe, Unsubscribe, Vanish
+from cluster.model.commands import CreateTopic, DeleteTopic, RegisterNode, ResizeTopic, SetLiveness, feature_of
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, FEATURES
+from cluster.model.subscription_commands import (
+    ExpireSubscription,
+    RegisterConsumer,
+    Subscribe,
+    UnregisterConsumer,
+    Unsubscribe,
+)
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import House, modern
 
@@ -69,7 +75,7 @@ def test_the_same_again_is_the_same_and_other_settings_are_refused(house: House)
         (Subscribe("events", "s", {"filter": {}}, 5), errors.SettingInvalid),
         (Subscribe("events", "s", {"lease": 1}, 5), errors.SettingInvalid),
         (Unsubscribe("events", "s", 5), errors.NotFound),
-        (Attend(99, "1.1.1", 5), errors.NotFound),
+        (RegisterConsumer(99, "1.1.1", 5), errors.NotFound),
     ],
 )
 def test_what_cannot_be_is_refused_and_changes_nothing(
@@ -83,20 +89,20 @@ def test_they_go_with_their_topic(house: House) -> None:
     house.value(Subscribe("events", "passing", {"durable": False}, 5))
     house.value(DeleteTopic("events", 0, 6))
     assert not house.catalogue.subscriptions
-    assert list(house.catalogue.subscriptions.unattended(lambda consumer: False)) == []
+    assert list(house.catalogue.subscriptions.unused(lambda consumer: False)) == []
 
 
 def test_one_that_is_not_durable_goes_with_the_last_consumer_that_cancels(house: House) -> None:
     house.value(Subscribe("events", "billing", {"durable": False}, 5))
     number = house.catalogue.version
-    assert house.changes(Attend(number, "1.1.1", 6))
-    assert not house.changes(Attend(number, "1.1.1", 6)), "it was sent again"
-    assert house.changes(Attend(number, "1.1.2", 6))
-    assert house.changes(Depart(number, "1.1.1", True, 7))
-    assert not house.changes(Depart(number, "1.1.1", True, 7))
+    assert house.changes(RegisterConsumer(number, "1.1.1", 6))
+    assert not house.changes(RegisterConsumer(number, "1.1.1", 6)), "it was sent again"
+    assert house.changes(RegisterConsumer(number, "1.1.2", 6))
+    assert house.changes(UnregisterConsumer(number, "1.1.1", True, 7))
+    assert not house.changes(UnregisterConsumer(number, "1.1.1", True, 7))
     assert found(house) is not None
     assert house.restored().subscriptions.by_id(number) == found(house)
-    assert house.changes(Depart(number, "1.1.2", True, 8))
+    assert house.changes(UnregisterConsumer(number, "1.1.2", True, 8))
     assert found(house) is None
 
 
@@ -104,14 +110,14 @@ def test_one_whose_last_consumer_is_cut_off_stays_until_it_has_been_alone_for_lo
     house.value(Subscribe("events", "billing", {"durable": False}, 5))
     number = house.catalogue.version
     catalogue = house.catalogue
-    house.value(Attend(number, "1.1.1", 6))
-    house.value(Depart(number, "1.1.1", False, 7))
-    assert [each.attended for each in catalogue.subscriptions.unattended(catalogue.consumer_may_live)] == [1]
-    house.value(Attend(number, "1.1.2", 8))
-    house.value(Depart(number, "1.1.2", False, 9))
-    assert not house.changes(Vanish(number, 1, 10)), "somebody was there since"
+    house.value(RegisterConsumer(number, "1.1.1", 6))
+    house.value(UnregisterConsumer(number, "1.1.1", False, 7))
+    assert [each.registrations for each in catalogue.subscriptions.unused(catalogue.consumer_is_live)] == [1]
+    house.value(RegisterConsumer(number, "1.1.2", 8))
+    house.value(UnregisterConsumer(number, "1.1.2", False, 9))
+    assert not house.changes(ExpireSubscription(number, 1, 10)), "somebody was there since"
     assert found(house) is not None
-    assert house.changes(Vanish(number, 2, 10))
+    assert house.changes(ExpireSubscription(number, 2, 10))
     assert found(house) is None
 
 
@@ -119,14 +125,14 @@ def test_consumers_of_dead_nodes_and_of_earlier_lives_do_not_keep_it(house: Hous
     house.value(Subscribe("events", "billing", {"durable": False}, 5))
     number = house.catalogue.version
     catalogue = house.catalogue
-    house.value(Attend(number, "1.1.1", 6))
-    assert not house.changes(Vanish(number, 1, 7))
-    house.value(Declare(1, 1, True, 8))
-    assert len(list(catalogue.subscriptions.unattended(catalogue.consumer_may_live))) == 1
-    house.value(Declare(1, 1, False, 9))
-    assert list(catalogue.subscriptions.unattended(catalogue.consumer_may_live)) == [], "it was only cut off"
+    house.value(RegisterConsumer(number, "1.1.1", 6))
+    assert not house.changes(ExpireSubscription(number, 1, 7))
+    house.value(SetLiveness(1, 1, True, 8))
+    assert len(list(catalogue.subscriptions.unused(catalogue.consumer_is_live))) == 1
+    house.value(SetLiveness(1, 1, False, 9))
+    assert list(catalogue.subscriptions.unused(catalogue.consumer_is_live)) == [], "it was only cut off"
     house.value(RegisterNode(1, "n1", 10, 2, features=FEATURES))
-    assert house.changes(Vanish(number, 1, 11))
+    assert house.changes(ExpireSubscription(number, 1, 11))
 
 
 def test_there_are_bounds(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,11 +144,11 @@ def test_there_are_bounds(house: House, monkeypatch: pytest.MonkeyPatch) -> None
 def test_older_nodes_can_read_snapshots_while_there_are_none(house: House) -> None:
     assert cbor2.loads(house.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
     command = Subscribe("events", "one", {}, 5)
-    assert feature_of(command) == DEPTH_FEATURE
+    assert feature_of(command) == EXTENDED_OPERATIONS_FEATURE
     old = House()
     old.refused(command, errors.Unavailable)
     house.value(command)
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.DEPTH_SNAPSHOT_FORMAT
-    assert house.restored().features_used == DEPTH_FEATURE
+    assert cbor2.loads(house.catalogue.snapshot())[0] == c.SECTIONS_SNAPSHOT_FORMAT
+    assert house.restored().features_used == EXTENDED_OPERATIONS_FEATURE
     house.value(Unsubscribe("events", "one", 5))
     assert cbor2.loads(house.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT

@@ -10,16 +10,16 @@ import pytest
 from cluster.catalogue import machine as c
 from cluster.catalogue.cluster_settings import ClusterSettings
 from cluster.model.commands import (
+    ActivateFeatures,
     AddNode,
     Command,
     CreateTopic,
     RegisterNode,
-    UseFeatures,
     encode_command,
     feature_of,
 )
 from cluster.model.definition_commands import ChangeClusterSettings, CreateVirtualHost, DeclareExchange, PutUser
-from cluster.model.features import DEFINITIONS_FEATURE, DEPTH_FEATURE, FEATURES, SPECIALS_FEATURE
+from cluster.model.features import ATTRIBUTES_FEATURE, DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES
 from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import House, modern
 
@@ -105,11 +105,11 @@ def test_once_it_is_used_no_node_is_let_in_that_does_not_know_it():
 
 def test_what_came_with_depth_may_be_written_when_the_catalogue_says_so_and_no_older_node_comes_in_then():
     house = modern()
-    old = DEPTH_FEATURE - 1
-    assert (house.catalogue.features_known, house.catalogue.features) == (FEATURES, old)
+    old = EXTENDED_OPERATIONS_FEATURE - 1
+    assert (house.catalogue.features_supported, house.catalogue.features) == (FEATURES, old)
     assert house.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
-    assert house.changes(UseFeatures(FEATURES, 6))
-    assert not house.changes(UseFeatures(FEATURES, 7))
+    assert house.changes(ActivateFeatures(FEATURES, 6))
+    assert not house.changes(ActivateFeatures(FEATURES, 7))
     assert house.catalogue.features == house.restored().features == FEATURES
     house.refused(RegisterNode(2, "a", 8, 1, features=old), errors.BadRequest)
     house.refused(AddNode(55, "b", "b:2", "b:1", "", old, 8), errors.BadRequest)
@@ -117,10 +117,10 @@ def test_what_came_with_depth_may_be_written_when_the_catalogue_says_so_and_no_o
 
 def test_nothing_is_said_to_be_used_that_a_node_does_not_know():
     house = modern()
-    old = DEPTH_FEATURE - 1
+    old = EXTENDED_OPERATIONS_FEATURE - 1
     house.value(AddNode(44, "a", "a:2", "a:1", "", old, 5))
     house.value(RegisterNode(2, "a", 6, 1, features=old))
-    house.refused(UseFeatures(FEATURES, 7), errors.Unavailable)
+    house.refused(ActivateFeatures(FEATURES, 7), errors.Unavailable)
     assert (house.catalogue.features, house.catalogue.features_used) == (old, 0)
     house.value(RegisterNode(2, "a", 8, 2, features=1))
     assert house.catalogue.features == 1, "older versions go by what all know now, and so does this one with them"
@@ -134,7 +134,7 @@ def test_what_a_command_without_effect_is_about_is_not_used():
 
 def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
     new = CreateTopic("queue", "q", {"delay_ms": 5}, 6)
-    assert feature_of(new) == SPECIALS_FEATURE
+    assert feature_of(new) == ATTRIBUTES_FEATURE
     catalogue = restored()
     assert isinstance(catalogue.apply_command(100, encode_command(new)).error, errors.Unavailable)
     house = modern()
@@ -143,5 +143,5 @@ def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
     house.value(new)
     assert cbor2.loads(house.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
     restored_catalogue = house.restored()
-    assert restored_catalogue.features_used == SPECIALS_FEATURE
+    assert restored_catalogue.features_used == ATTRIBUTES_FEATURE
     assert restored_catalogue.topic("q").settings.delay_ms == 5

@@ -5,16 +5,16 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.consumer_groups.assignor import Place, assign
+from cluster.consumer_groups.assignor import TopicPartition, assign
 
 MEMBERS = ["ann", "ben", "cat", "dan", "eve"]
 
 
-def loads(targets: dict[Place, str], members: set[str]) -> list[int]:
+def loads(targets: dict[TopicPartition, str], members: set[str]) -> list[int]:
     return sorted(sum(name == each for name in targets.values()) for each in members)
 
 
-def fewest_moves(before: dict[Place, str], places: int, members: set[str]) -> int:
+def fewest_moves(before: dict[TopicPartition, str], places: int, members: set[str]) -> int:
     """Every balanced outcome gives some members one more than others: best to those who have most."""
     had = sorted((sum(name == each for name in before.values()) for each in members), reverse=True)
     least, more = divmod(places, len(members))
@@ -29,7 +29,7 @@ def fewest_moves(before: dict[Place, str], places: int, members: set[str]) -> in
 def test_members_of_the_same_topics_differ_by_one_at_most_and_little_moves(
     casts: list[set[str]], partitions: dict[int, int]
 ) -> None:
-    targets: dict[Place, str] = {}
+    targets: dict[TopicPartition, str] = {}
     for members in casts:
         before = {place: name for place, name in targets.items() if name in members}
         targets = assign(dict.fromkeys(members, partitions), partitions, targets, targets)

@@ -14,18 +14,18 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from cluster.consumer_groups import membership
-from cluster.consumer_groups.assignor import Place
+from cluster.consumer_groups.assignor import TopicPartition
 from cluster.consumer_groups.commands import (
     AcknowledgeAssignment,
     CommitAsMember,
     GroupCommand,
     JoinGroup,
     LeaveGroup,
-    TopicGrew,
+    PartitionsAdded,
     decode_group_command,
     encode_group_command,
 )
-from cluster.consumer_groups.membership import Assigned, Group, GroupMembership
+from cluster.consumer_groups.membership import Group, GroupMembership, MemberAssignment
 from cluster.model.commands import CommandUnknown
 from plait.wire.errors import LimitReached, StaleGeneration
 
@@ -34,11 +34,13 @@ NAMES = ["ann", "ben", "cat", "dan"]
 BOTH = ((1, 5), (2, 2))
 
 
-def join(machine: GroupMembership, member: str, topics: tuple[tuple[int, int], ...] = ((1, 4),)) -> Assigned:
+def join(
+    machine: GroupMembership, member: str, topics: tuple[tuple[int, int], ...] = ((1, 4),)
+) -> MemberAssignment:
     return machine.join(JoinGroup(G, member, "test", topics, 1_000, 1))[0]
 
 
-def partitions(assigned: Assigned) -> list[int]:
+def partitions(assigned: MemberAssignment) -> list[int]:
     return [partition for _, partition in assigned.partitions]
 
 
@@ -104,11 +106,11 @@ def test_a_commit_counts_for_what_is_held_since_then() -> None:
 
 def test_whoever_is_no_member_cannot_commit_while_there_are_some() -> None:
     machine = GroupMembership()
-    machine.check_single(G, 1)
+    machine.check_standalone_commit(G, 1)
     join(machine, "ann")
     with pytest.raises(StaleGeneration):
-        machine.check_single(G, 1)
-    machine.check_single(G, 2)
+        machine.check_standalone_commit(G, 1)
+    machine.check_standalone_commit(G, 2)
 
 
 def test_new_partitions_are_shared_out_and_a_topic_that_is_gone_leaves() -> None:
@@ -116,13 +118,13 @@ def test_new_partitions_are_shared_out_and_a_topic_that_is_gone_leaves() -> None
     join(machine, "ann", BOTH)
     join(machine, "ben", BOTH)
     acknowledge(machine, "ann")
-    assert {member for _, member in machine.resize(TopicGrew(1, 9, 1))} == {"ann", "ben"}
+    assert {member for _, member in machine.resize(PartitionsAdded(1, 9, 1))} == {"ann", "ben"}
     told = [machine.assigned(G, member).partitions for member in ("ann", "ben")]
     assert sorted(len(each) for each in told) == [5, 6]
-    machine.forget_topic(1)
+    machine.remove_topic(1)
     left = [place for member in ("ann", "ben") for place in machine.assigned(G, member).partitions]
     assert {place for place in left if place[0] == 1} == set()
-    assert machine.resize(TopicGrew(1, 12, 1)) == []
+    assert machine.resize(PartitionsAdded(1, 12, 1)) == []
     assert machine.topics() == {2: 2}
 
 
@@ -164,9 +166,9 @@ def test_a_restored_replica_counts_the_changes_of_all_groups_as_the_others_do(
                     known = found.members[member].generation if member in found.members else 0
                     told.append(machine.acknowledge(AcknowledgeAssignment(group, member, known, stamp)))
                 case 4:
-                    told.append(machine.resize(TopicGrew(topic, sizes[topic] + 1, stamp)))
+                    told.append(machine.resize(PartitionsAdded(topic, sizes[topic] + 1, stamp)))
                 case _:
-                    told.append(machine.forget_topic(topic))
+                    told.append(machine.remove_topic(topic))
         sizes[topic] += step == 4
         assert told[0] == told[1]
         assert steady.snapshot() == reborn.snapshot()
@@ -181,7 +183,7 @@ def test_a_restored_replica_counts_the_changes_of_all_groups_as_the_others_do(
         JoinGroup(G, "ann", "größe", BOTH, 1_000, 5),
         LeaveGroup(G, "ann", True, 5),
         AcknowledgeAssignment(G, "ann", 7, 5),
-        TopicGrew(3, 4, 5),
+        PartitionsAdded(3, 4, 5),
         CommitAsMember(G, "ann", 7, b"\x01commit"),
     ],
 )
@@ -199,8 +201,8 @@ def test_an_unknown_command_is_not_skipped(payload: bytes) -> None:
 class Client:
     """A member as it sees itself."""
 
-    knows: Assigned
-    reads: set[Place]
+    knows: MemberAssignment
+    reads: set[TopicPartition]
     """What it works on: what it was told, and what it has not let go of yet."""
     acknowledged: list[int] = field(default_factory=list)
     """Acknowledgements that were sent; they may arrive at any time, and again."""
@@ -256,16 +258,16 @@ class Groups(RuleBasedStateMachine):
     def grows(self, topic: int, more: int) -> None:
         if topic in self.topics:
             self.topics[topic] += more
-            self.machine.resize(TopicGrew(topic, self.topics[topic], self.time()))
+            self.machine.resize(PartitionsAdded(topic, self.topics[topic], self.time()))
 
     @precondition(lambda self: 2 in self.topics and len(self.clients) > 2)
     @rule()
     def topic_goes(self) -> None:
         del self.topics[2]
-        self.machine.forget_topic(2)
+        self.machine.remove_topic(2)
         for client in self.clients.values():
             client.reads = {place for place in client.reads if place[0] != 2}
-            client.knows = Assigned(
+            client.knows = MemberAssignment(
                 client.knows.generation, tuple(place for place in client.knows.partitions if place[0] != 2)
             )
 

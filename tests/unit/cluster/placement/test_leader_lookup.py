@@ -6,15 +6,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.placement.leader_lookup import (
-    REST_MS_MAX,
-    REST_MS_MIN,
+    BACKOFF_MS_MAX,
+    BACKOFF_MS_MIN,
     STICKY_BYTES,
-    Ask,
+    Backoff,
     Leader,
+    LeaderSearch,
     LeaderTable,
     PartitionChooser,
-    Rest,
-    Search,
+    TryNode,
 )
 from plait.wire.partitioning import partition_for_key
 
@@ -46,62 +46,62 @@ def test_partitions_without_a_leader_are_avoided_while_there_are_others():
 def test_old_news_about_leaders_changes_nothing():
     table = LeaderTable()
     assert table.leader(5) is None
-    assert table.heard(5, Leader(1, term=3))
-    assert not table.heard(5, Leader(2, term=3))
-    assert not table.heard(5, Leader(2, term=2))
+    assert table.record_hint(5, Leader(1, term=3))
+    assert not table.record_hint(5, Leader(2, term=3))
+    assert not table.record_hint(5, Leader(2, term=2))
     assert table.leader(5) == Leader(1, 3)
-    assert table.heard(5, Leader(2, term=4))
-    table.lost(5, term=3)
+    assert table.record_hint(5, Leader(2, term=4))
+    table.invalidate(5, term=3)
     assert table.leader(5) == Leader(2, 4)
 
 
 def test_a_lost_leader_does_not_come_back_by_old_news():
     table = LeaderTable()
-    table.heard(5, Leader(1, term=3))
-    table.lost(5, term=3)
+    table.record_hint(5, Leader(1, term=3))
+    table.invalidate(5, term=3)
     assert table.leader(5) is None
-    assert not table.heard(5, Leader(1, term=3))
-    assert table.heard(5, Leader(1, term=4))
+    assert not table.record_hint(5, Leader(1, term=3))
+    assert table.record_hint(5, Leader(1, term=4))
 
 
 def test_a_deleted_group_is_forgotten():
     table = LeaderTable()
-    table.heard(5, Leader(1, term=3))
+    table.record_hint(5, Leader(1, term=3))
     table.forget(5)
     assert table.leader(5) is None
 
 
 def test_who_answers_as_leader_is_believed_against_older_news_only() -> None:
     table = LeaderTable()
-    table.heard(7, Leader(2, 5))
-    table.lost(7, 5)
-    assert not table.heard(7, Leader(2, 5)), "it was there and did not lead"
-    table.proved(7, 2, 5)
+    table.record_hint(7, Leader(2, 5))
+    table.invalidate(7, 5)
+    assert not table.record_hint(7, Leader(2, 5)), "it was there and did not lead"
+    table.confirm(7, 2, 5)
     assert table.leader(7) == Leader(2, 5)
-    table.proved(7, 3, 4)
+    table.confirm(7, 3, 4)
     assert table.leader(7) == Leader(2, 5)
 
 
 def test_a_search_asks_the_hint_then_the_leader_then_everybody_once_and_then_rests() -> None:
-    search = Search()
+    search = LeaderSearch()
     replicas = (1, 2, 3)
-    assert search.next(3, replicas) == Ask(3)
-    assert search.next(3, replicas) == Ask(1)
-    assert search.next(2, replicas) == Ask(2), "a hint comes first"
-    assert search.next(3, replicas) == Rest(REST_MS_MIN), "a hint that points back changes nothing"
-    assert search.next(3, replicas) == Ask(3)
+    assert search.next(3, replicas) == TryNode(3)
+    assert search.next(3, replicas) == TryNode(1)
+    assert search.next(2, replicas) == TryNode(2), "a hint comes first"
+    assert search.next(3, replicas) == Backoff(BACKOFF_MS_MIN), "a hint that points back changes nothing"
+    assert search.next(3, replicas) == TryNode(3)
 
 
 def test_it_rests_longer_each_time_up_to_a_bound() -> None:
-    search = Search()
-    rests = [step.rest_ms for _ in range(20) if isinstance(step := search.next(0, ()), Rest)]
-    assert rests[:3] == [REST_MS_MIN, 2 * REST_MS_MIN, 4 * REST_MS_MIN]
-    assert rests[-1] == REST_MS_MAX
+    search = LeaderSearch()
+    rests = [step.backoff_ms for _ in range(20) if isinstance(step := search.next(0, ()), Backoff)]
+    assert rests[:3] == [BACKOFF_MS_MIN, 2 * BACKOFF_MS_MIN, 4 * BACKOFF_MS_MIN]
+    assert rests[-1] == BACKOFF_MS_MAX
 
 
 def test_a_node_that_says_that_it_leads_since_later_is_asked_once_more() -> None:
-    search = Search()
-    assert search.next(1, ()) == Ask(1)
-    search.retract(1)
-    assert search.next(1, ()) == Ask(1)
-    assert isinstance(search.next(1, ()), Rest)
+    search = LeaderSearch()
+    assert search.next(1, ()) == TryNode(1)
+    search.allow_retry(1)
+    assert search.next(1, ()) == TryNode(1)
+    assert isinstance(search.next(1, ()), Backoff)

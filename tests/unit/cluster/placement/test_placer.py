@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.placement.placer import METADATA_VOTERS_MAX, Site, metadata_voters, pick, place, shape
+from cluster.placement.placer import METADATA_VOTERS_MAX, NodeLoad, metadata_voters, pick, place, replica_counts
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ from cluster.placement.placer import METADATA_VOTERS_MAX, Site, metadata_voters,
     ],
 )
 def test_how_many_replicas_vote_and_learn(wanted, nodes, expected):
-    assert shape(wanted, nodes) == expected
+    assert replica_counts(wanted, nodes) == expected
 
 
 def test_the_catalogue_has_one_voter_then_three_then_five():
@@ -34,7 +34,7 @@ def test_the_catalogue_has_one_voter_then_three_then_five():
 
 
 def test_the_least_loaded_nodes_are_chosen_and_leaders_are_even():
-    sites = [Site(node, "", 0, 0) for node in (1, 2, 3, 4)]
+    sites = [NodeLoad(node, "", 0, 0) for node in (1, 2, 3, 4)]
     chosen = [place(None, sites) for _ in range(8)]
     assert {site.replicas for site in sites} == {6}
     assert {site.preferred for site in sites} == {2}
@@ -43,22 +43,33 @@ def test_the_least_loaded_nodes_are_chosen_and_leaders_are_even():
 
 
 def test_racks_are_spread_over_first():
-    sites = [Site(1, "a", 0, 0), Site(2, "a", 0, 0), Site(3, "a", 0, 0), Site(4, "b", 50, 0), Site(5, "c", 50, 0)]
+    sites = [
+        NodeLoad(1, "a", 0, 0),
+        NodeLoad(2, "a", 0, 0),
+        NodeLoad(3, "a", 0, 0),
+        NodeLoad(4, "b", 50, 0),
+        NodeLoad(5, "c", 50, 0),
+    ]
     assert {each.node for each in place(3, sites)} == {1, 4, 5}
     assert [site.node for site in pick(1, sites[:4], [sites[0]])] == [4]
 
 
 def test_nodes_without_a_rack_crowd_nobody():
-    sites = [Site(1, "", 0, 0), Site(2, "", 1, 0), Site(3, "b", 2, 0)]
+    sites = [NodeLoad(1, "", 0, 0), NodeLoad(2, "", 1, 0), NodeLoad(3, "b", 2, 0)]
     assert [site.node for site in pick(2, sites, [])] == [1, 2]
 
 
 def test_with_fewer_nodes_there_are_fewer_replicas():
-    assert place(5, [Site(1, "", 0, 0)]) == [(1, True)]
-    assert place(None, [Site(1, "", 0, 0), Site(2, "", 0, 0)]) == [(1, True), (2, False)]
+    assert place(5, [NodeLoad(1, "", 0, 0)]) == [(1, True)]
+    assert place(None, [NodeLoad(1, "", 0, 0), NodeLoad(2, "", 0, 0)]) == [(1, True), (2, False)]
 
 
 def test_nodes_that_are_down_fill_up_what_others_leave_and_do_not_lead():
-    sites = [Site(1, "a", 0, 0, down=True), Site(2, "b", 0, 0, down=True), Site(3, "c", 9, 9), Site(4, "c", 9, 9)]
+    sites = [
+        NodeLoad(1, "a", 0, 0, down=True),
+        NodeLoad(2, "b", 0, 0, down=True),
+        NodeLoad(3, "c", 9, 9),
+        NodeLoad(4, "c", 9, 9),
+    ]
     assert [each.node for each in place(2, sites)] == [3, 4]
     assert [each.node for each in place(3, sites)] == [4, 3, 1]

@@ -8,10 +8,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.model.nodes import Node
-from cluster.placement.assignment import Assignment, Place, founded, metadata_founded
+from cluster.placement.assignment import Assignment, Placement, initial_assignment, initial_metadata_assignment
 from cluster.placement.assignment_table import Assignments
-from cluster.placement.placer import place, shape
-from cluster.placement.rebalance import UNEVEN, Fleet, improved, metadata_places
+from cluster.placement.placer import place, replica_counts
+from cluster.placement.rebalance import (
+    IMBALANCE_THRESHOLD,
+    ClusterLoad,
+    plan_metadata_reassignment,
+    plan_reassignment,
+)
 
 
 def node(number: int, state: str = "active", *, dead: bool = False, rack: str = "") -> Node:
@@ -28,14 +33,14 @@ class World:
         self.wanted: dict[int, int | None] = {}
         self.moves = 0
 
-    def fleet(self) -> Fleet:
-        return Fleet(self.nodes, self.assignments.sites(self.nodes), self.up)
+    def fleet(self) -> ClusterLoad:
+        return ClusterLoad(self.nodes, self.assignments.node_loads(self.nodes), self.up)
 
     def create(self, count: int, wanted: int | None = None) -> None:
         able = [each for each in self.nodes if each.state == "active" and each.node_id in self.up]
         for _ in range(count):
             group = len(self.wanted) + 1
-            self.assignments.keep(group, founded(place(wanted, self.assignments.sites(able))))
+            self.assignments.put(group, initial_assignment(place(wanted, self.assignments.node_loads(able))))
             self.wanted[group] = wanted
 
     def settle(self, rounds: int = 30) -> None:
@@ -44,10 +49,10 @@ class World:
             fleet, changed = self.fleet(), 0
             for group, wanted in self.wanted.items():
                 assignment = self.get(group)
-                better = improved(assignment, wanted, fleet)
+                better = plan_reassignment(assignment, wanted, fleet)
                 if better is not None:
                     changed += 1
-                    self.assignments.keep(group, assignment.reassigned(better).went_over())
+                    self.assignments.put(group, assignment.reassigned(better).completed())
             self.moves += changed
             if not changed:
                 return
@@ -59,7 +64,7 @@ class World:
         return found
 
     def loads(self) -> dict[int, int]:
-        return {site.node: site.replicas for site in self.assignments.sites(self.nodes)}
+        return {site.node: site.replicas for site in self.assignments.node_loads(self.nodes)}
 
 
 def test_what_is_well_placed_stays():
@@ -73,13 +78,13 @@ def test_one_node_two_three():
     world = World([node(1)])
     world.create(1)
     world.nodes.append(node(2))
-    assert improved(world.get(1), None, world.fleet()) is None  # it is not up
+    assert plan_reassignment(world.get(1), None, world.fleet()) is None  # it is not up
     world.up = [1, 2]
     world.settle()
-    assert world.get(1).places == ((1, True), (2, False))
+    assert world.get(1).placements == ((1, True), (2, False))
     world.nodes.append(node(3))
     world.settle()
-    assert world.get(1).places == ((1, True), (2, False))
+    assert world.get(1).placements == ((1, True), (2, False))
     world.up = [1, 2, 3]
     world.settle()
     assert set(world.get(1).nodes) == {1, 2, 3}
@@ -94,7 +99,10 @@ def test_a_new_node_gets_its_share_of_replicas_and_of_leaders():
     world.settle()
     assert world.loads() == {1: 9, 2: 9, 3: 9, 4: 9}
     led = [world.get(group).preferred for group in world.wanted]
-    assert max(led.count(each) for each in (1, 2, 3, 4)) - min(led.count(each) for each in (1, 2, 3, 4)) <= UNEVEN
+    assert (
+        max(led.count(each) for each in (1, 2, 3, 4)) - min(led.count(each) for each in (1, 2, 3, 4))
+        <= IMBALANCE_THRESHOLD
+    )
     assert world.moves <= 15
 
 
@@ -175,13 +183,13 @@ def test_a_rack_without_a_name_is_no_reason_to_move():
 
 
 def metadata(world: World, assignment: Assignment) -> Assignment:
-    better = metadata_places(assignment, world.fleet())
-    return assignment if better is None else assignment.reassigned(better, numbered=True).went_over()
+    better = plan_metadata_reassignment(assignment, world.fleet())
+    return assignment if better is None else assignment.reassigned(better, numbered=True).completed()
 
 
 def test_every_node_learns_the_catalogue_and_some_vote():
     world = World([node(number) for number in range(1, 8)])
-    assignment = metadata_founded({number: number == 1 for number in range(1, 8)})
+    assignment = initial_metadata_assignment({number: number == 1 for number in range(1, 8)})
     assignment = metadata(world, assignment)
     assert len(assignment.voters) == 5
     assert len(assignment.learners) == 2
@@ -195,31 +203,31 @@ def test_every_node_learns_the_catalogue_and_some_vote():
 
 def test_a_voter_that_is_dead_stays_one_where_nobody_can_take_its_place():
     world = World([node(1), node(2), node(3, dead=True)])
-    assignment = metadata_founded({1: True, 2: True, 3: True})
-    assert metadata_places(assignment, world.fleet()) is None
+    assignment = initial_metadata_assignment({1: True, 2: True, 3: True})
+    assert plan_metadata_reassignment(assignment, world.fleet()) is None
 
 
 def test_a_leaving_node_keeps_the_catalogue_until_it_has_nothing_else():
     world = World([node(1), node(2), node(3), node(4, "leaving")])
-    catalogue = metadata_founded({1: True, 2: True, 3: True, 4: False})
-    world.assignments.keep(0, catalogue)
-    world.assignments.keep(9, founded([Place(4, True)]))
-    assert metadata_places(catalogue, world.fleet()) is None
+    catalogue = initial_metadata_assignment({1: True, 2: True, 3: True, 4: False})
+    world.assignments.put(0, catalogue)
+    world.assignments.put(9, initial_assignment([Placement(4, True)]))
+    assert plan_metadata_reassignment(catalogue, world.fleet()) is None
     world.assignments.drop(9)
-    assert metadata_places(catalogue, world.fleet()) == [(1, True), (2, True), (3, True)]
+    assert plan_metadata_reassignment(catalogue, world.fleet()) == [(1, True), (2, True), (3, True)]
 
 
 def test_a_node_that_is_taken_back_while_it_leaves_has_the_catalogue_again():
     world = World([node(1), node(2), node(3, "leaving")])
-    world.assignments.keep(0, metadata_founded({1: True, 2: True, 3: True}))
+    world.assignments.put(0, initial_metadata_assignment({1: True, 2: True, 3: True}))
     catalogue = metadata(world, world.assignments.get(0))
     assert list(catalogue.nodes) == [1, 2]
     world.nodes[2] = node(3)
-    world.assignments.keep(0, catalogue)
+    world.assignments.put(0, catalogue)
     catalogue = metadata(world, catalogue)
     assert catalogue.voters == {1: 1, 2: 2, 3: 3}
-    world.assignments.keep(0, catalogue)
-    assert metadata_places(catalogue, world.fleet()) is None
+    world.assignments.put(0, catalogue)
+    assert plan_metadata_reassignment(catalogue, world.fleet()) is None
 
 
 STATES = st.sampled_from(["active", "active", "active", "draining", "leaving"])
@@ -242,12 +250,12 @@ def test_whatever_happens_it_comes_to_rest_with_what_is_possible(first, later, t
     staying = [each for each in world.nodes if each.state != "leaving"]
     for group, wanted in world.wanted.items():
         assignment = world.get(group)
-        voters, learners = shape(wanted, len(staying))
+        voters, learners = replica_counts(wanted, len(staying))
         good = set(assignment.nodes) & whole
         assert len(good) >= min(voters + learners, len(whole))
         assert not set(assignment.nodes) & {each.node_id for each in world.nodes if each.state == "leaving"}
         assert assignment.preferred in whole
-        assert (len(assignment.voters), len(assignment.learners)) == shape(wanted, len(assignment.nodes))
+        assert (len(assignment.voters), len(assignment.learners)) == replica_counts(wanted, len(assignment.nodes))
         assert not set(exchanges(world, assignment, whole))
 
 
@@ -258,5 +266,7 @@ def exchanges(world: World, assignment: Assignment, whole: set[int]) -> Iterator
         others = [racks[each] for each in assignment.nodes if each != giver and racks[each]]
         for taker in whole - set(assignment.nodes):
             there, here = others.count(racks[taker]), others.count(racks[giver])
-            if (racks[taker] and there < here) or (there <= here and loads[giver] - loads[taker] >= UNEVEN):
+            if (racks[taker] and there < here) or (
+                there <= here and loads[giver] - loads[taker] >= IMBALANCE_THRESHOLD
+            ):
                 yield giver, taker

@@ -22,24 +22,24 @@ from cluster.transactions.table import (
     EPOCH_MAX,
     FENCED,
     OUTCOMES_KEPT,
-    TRANSACTION_QUIET_MS_LEAST,
-    Begun,
+    TRANSACTION_IDLE_MS_MIN,
     Decision,
+    ProducerEpoch,
     TransactionTable,
 )
 from plait.wire.errors import BadRequest, LimitReached, OutcomeUnknown, ProducerFenced, TransactionAborted
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 
 W = "worker"
 
 
-def begin(table: TransactionTable, name: str = W, now_ms: int = 1, fresh: int = 7) -> Begun | None:
+def begin(table: TransactionTable, name: str = W, now_ms: int = 1, fresh: int = 7) -> ProducerEpoch | None:
     begun = table.apply(BeginTransaction(name, fresh, 5_000, now_ms))
-    assert begun is None or isinstance(begun, Begun)
+    assert begun is None or isinstance(begun, ProducerEpoch)
     return begun
 
 
-def end(table: TransactionTable, begun: Begun, committed: bool, why: str = "") -> Decision:
+def end(table: TransactionTable, begun: ProducerEpoch, committed: bool, why: str = "") -> Decision:
     decision = table.apply(EndTransaction(W, *begun, committed, why, 2))
     assert isinstance(decision, Decision)
     return decision
@@ -63,7 +63,7 @@ def test_one_that_has_been_nowhere_ends_at_once() -> None:
     first = begin(table)
     assert first is not None
     assert end(table, first, False, "it was asked for") == (False, "it was asked for", True)
-    assert not table.unended
+    assert not table.active
 
 
 def test_beginning_gives_up_what_was_left_behind_and_fences_who_has_it() -> None:
@@ -109,7 +109,7 @@ def test_an_id_goes_on_with_another_producer_when_its_epochs_are_used_up() -> No
     first = begin(table)
     assert first is not None
     table._by_name[W].epoch = EPOCH_MAX
-    end(table, Begun(7, EPOCH_MAX), True)
+    end(table, ProducerEpoch(7, EPOCH_MAX), True)
     assert begin(table, fresh=8) == (8, 0)
 
 
@@ -121,8 +121,8 @@ def test_ids_that_nobody_uses_are_forgotten_and_too_many_are_refused(monkeypatch
     end(table, made, True)
     begin(table, "other")
     with pytest.raises(LimitReached):
-        begin(table, "third", now_ms=TRANSACTION_QUIET_MS_LEAST)
-    assert begin(table, "third", now_ms=TRANSACTION_QUIET_MS_LEAST + 10) is not None
+        begin(table, "third", now_ms=TRANSACTION_IDLE_MS_MIN)
+    assert begin(table, "third", now_ms=TRANSACTION_IDLE_MS_MIN + 10) is not None
     assert table.names() == ["other", "third"]
 
 
@@ -131,12 +131,12 @@ def test_one_that_goes_on_for_long_keeps_nobody_from_being_forgotten(monkeypatch
     table = TransactionTable()
     begin(table, "slow")
     for number in range(9):
-        name, now_ms = f"once-{number}", 1 + number * TRANSACTION_QUIET_MS_LEAST
+        name, now_ms = f"once-{number}", 1 + number * TRANSACTION_IDLE_MS_MIN
         made = begin(table, name, now_ms, fresh=10 + number)
         assert made is not None
         table.apply(EndTransaction(name, *made, True, "", now_ms))
-        other = finished(TransactionTable.restored(finished(table.snapshot())))
-        assert finished(other.snapshot()) == finished(table.snapshot())
+        other = run_steps(TransactionTable.restored(run_steps(table.snapshot())))
+        assert run_steps(other.snapshot()) == run_steps(table.snapshot())
         table = other
     assert table.names() == ["slow", "once-7", "once-8"]
 
@@ -149,12 +149,12 @@ def test_who_was_forgotten_begins_as_somebody_else_and_what_is_late_is_refused(
     first = begin(table)
     assert first is not None
     end(table, first, True)
-    begin(table, "other", now_ms=TRANSACTION_QUIET_MS_LEAST + 10)
+    begin(table, "other", now_ms=TRANSACTION_IDLE_MS_MIN + 10)
     with pytest.raises(TransactionAborted):
         table.apply(JoinTransaction(W, *first, (4,), 1))
     with pytest.raises(OutcomeUnknown):
         end(table, first, True)
-    table.become(TransactionTable())
+    table.restore(TransactionTable())
     assert begin(table, fresh=9) == (9, 0)
     with pytest.raises(ProducerFenced):
         table.apply(JoinTransaction(W, *first, (4,), 1))
@@ -173,13 +173,13 @@ def test_a_transaction_has_a_bounded_number_of_partitions(monkeypatch: pytest.Mo
 
 def test_what_has_ended_begins_nowhere_as_long_as_it_could() -> None:
     fences = Fences()
-    assert fences.refuse(10, 7, 0, 50) is None
+    assert fences.check_open(10, 7, 0, 50) is None
     fences.end(10, 7, 0, 50)
-    assert fences.refuse(10, 7, 0, 50) is not None
-    assert fences.refuse(10, 7, 1, 90) is None
+    assert fences.check_open(10, 7, 0, 50) is not None
+    assert fences.check_open(10, 7, 1, 90) is None
     fences.end(60, 8, 0, 100)
     assert len(fences) == 1, "the first could not come any more"
-    assert fences.refuse(60, 7, 0, 50) is not None
+    assert fences.check_open(60, 7, 0, 50) is not None
 
 
 def test_an_end_that_is_remembered_for_long_has_no_others_remembered_for_longer() -> None:
@@ -189,22 +189,22 @@ def test_an_end_that_is_remembered_for_long_has_no_others_remembered_for_longer(
         long = stamp_ms % 1_000 == 0
         fences.end(stamp_ms, stamp_ms, 0, stamp_ms + (1_000_000 if long else 100))
     assert len(fences) < 250
-    assert fences.refuse(5_000, 0, 0, 1_000_000) is not None
-    snapshot = finished(fences.snapshot())
-    assert finished(finished(Fences.restored(snapshot)).snapshot()) == snapshot
+    assert fences.check_open(5_000, 0, 0, 1_000_000) is not None
+    snapshot = run_steps(fences.snapshot())
+    assert run_steps(run_steps(Fences.restored(snapshot)).snapshot()) == snapshot
 
 
 def test_where_the_clock_is_ahead_one_may_begin_by_that_clock_and_its_end_is_remembered_as_long() -> None:
     hour_ms = 3_600_000
     fences = Fences()
-    refused = fences.refuse(hour_ms, 7, 0, 50)
+    refused = fences.check_open(hour_ms, 7, 0, 50)
     assert refused is not None
     until_ms = refused.details["clock_ms"] + LATE_MS
-    assert fences.refuse(hour_ms + 5, 7, 0, until_ms) is None
+    assert fences.check_open(hour_ms + 5, 7, 0, until_ms) is None
     fences.end(hour_ms + 9, 7, 0, 50)
     for late_ms in (9, LATE_MS, LATE_MS + 1):
         fences.end(hour_ms + late_ms, 100 + late_ms, 0, 50)
-        refused = fences.refuse(hour_ms + late_ms, 7, 0, until_ms)
+        refused = fences.check_open(hour_ms + late_ms, 7, 0, until_ms)
         assert refused is not None, f"it would begin {late_ms} ms later, and nobody would end it"
 
 

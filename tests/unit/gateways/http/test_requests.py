@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from gateways.http.limits import HttpLimits
-from gateways.http.requests import Refusal, Request, RequestReader
+from gateways.http.requests import HttpError, Request, RequestReader
 
 GET = b"GET %s HTTP/1.1\r\nHost: x\r\n\r\n"
 LIMITS = HttpLimits(target_bytes_max=50, head_bytes_max=200, pipelined_max=3)
@@ -64,12 +64,12 @@ def test_requests_byte_by_byte(data: bytes, request_: Request) -> None:
 )
 def test_what_is_no_request_is_refused_for_good(data: bytes, status: int) -> None:
     one = reader()
-    with pytest.raises(Refusal) as found:
+    with pytest.raises(HttpError) as found:
         give(one, data)
     assert found.value.status == status
-    with pytest.raises(Refusal):
+    with pytest.raises(HttpError):
         one.feed(GET % b"/")
-    with pytest.raises(Refusal) as at_once:
+    with pytest.raises(HttpError) as at_once:
         reader().feed(data)
     assert at_once.value.status == status
 
@@ -77,15 +77,15 @@ def test_what_is_no_request_is_refused_for_good(data: bytes, status: int) -> Non
 def test_what_came_whole_before_is_answered_first() -> None:
     one = reader()
     assert one.feed(GET % b"/" + b"nonsense\r\n\r\n") == [Request("GET", "/", True)]
-    assert one.refusal is not None
-    assert one.refusal.status == 400
+    assert one.error is not None
+    assert one.error.status == 400
 
 
 def test_a_pipeline_has_a_bound() -> None:
     assert len(reader().feed(GET % b"/" * 3)) == 3
     one = reader()
     one.feed(GET % b"/" * 4)
-    assert one.refusal is not None
+    assert one.error is not None
 
 
 def test_nothing_is_read_behind_an_upgrade() -> None:

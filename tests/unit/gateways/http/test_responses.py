@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateways.http.responses import Answer, encode, http_date, json_answer
+from gateways.http.responses import Response, encode, http_date, json_response
 
 
 class _Socket:
@@ -29,7 +29,7 @@ def read(data: bytes, method: str = "GET") -> HTTPResponse:
 
 
 def test_an_answer_is_read_back() -> None:
-    found = read(encode(json_answer(405, {"a": 1}, {"Allow": "GET"}), 0, keep_alive=True))
+    found = read(encode(json_response(405, {"a": 1}, {"Allow": "GET"}), 0, keep_alive=True))
     assert (found.status, found.reason, found.read()) == (405, "Method Not Allowed", b'{"a":1}\n')
     assert found.getheader("Allow") == "GET"
     assert found.getheader("Connection") == "keep-alive"
@@ -37,7 +37,7 @@ def test_an_answer_is_read_back() -> None:
 
 
 def test_head_has_everything_but_the_body() -> None:
-    answer = Answer(200, "text/plain", b"hello")
+    answer = Response(200, "text/plain", b"hello")
     data = encode(answer, 0, keep_alive=False, with_body=False)
     assert data.endswith(b"\r\n\r\n")
     assert read(data, "HEAD").getheader("Content-Length") == "5"

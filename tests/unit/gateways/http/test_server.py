@@ -13,7 +13,7 @@ import trio
 from trio.testing import MockClock
 
 from gateways.http.limits import HttpLimits
-from gateways.http.routes import Pages
+from gateways.http.routes import HttpRoutes
 from gateways.http.server import HttpGateway
 from node.monitoring.health import SERVING, Health
 from tests.sim.disk import SimDisk
@@ -73,7 +73,7 @@ async def served(scrape: Any = figures, **limits: Any) -> AsyncIterator[Served]:
     async with trio.open_nursery() as nursery:
         world = sim_environment(nursery, 1, SimDisk(Random(1)), network=internet.network("broker"))
         health = Health()
-        gateway = HttpGateway(world.environment, Pages(health, scrape), "127.0.0.1", 0, HttpLimits(**limits))
+        gateway = HttpGateway(world.environment, HttpRoutes(health, scrape), "127.0.0.1", 0, HttpLimits(**limits))
         _, port = await gateway.start()
         nursery.start_soon(gateway.run)
         yield Served(gateway, health, internet, port)

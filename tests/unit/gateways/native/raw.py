@@ -20,11 +20,11 @@ class RawClient:
         """Send requests, all with the same payload, in one piece."""
         await self.stream.send_all(b"".join(frame(request, payload) for request in requests))
 
-    async def hear(self) -> messages.Answer | None:
+    async def hear(self) -> messages.Response | None:
         """The next thing that the broker says; None when it has closed (or reset) the connection."""
         while True:
             for head, payload in self._reader.frames():
-                return messages.parse_answer(head, payload)
+                return messages.parse_response(head, payload)
             try:
                 data = await self.stream.receive_some(65_536)
             except trio.BrokenResourceError:
@@ -33,7 +33,7 @@ class RawClient:
                 return None
             self._reader.feed(bytes(data))
 
-    async def ask(self, request: messages.Request, payload: bytes = b"") -> messages.Answer | None:
+    async def ask(self, request: messages.Request, payload: bytes = b"") -> messages.Response | None:
         """Send a request and hear the next thing that is said."""
         await self.send(request, payload=payload)
         return await self.hear()

@@ -175,7 +175,7 @@ class Talk:
         if hello:
             assert isinstance(self.say(messages.Hello(1))[0], messages.Welcome)
 
-    def output_waits(self) -> None:
+    def output_ready(self) -> None:
         self.events.append("output")
 
     def reading_resumed(self) -> None:
@@ -184,19 +184,19 @@ class Talk:
     def session_closing(self) -> None:
         self.events.append("closing")
 
-    def defect(self, error: Exception) -> None:
+    def on_internal_error(self, error: Exception) -> None:
         self.defects.append(error)
 
-    def say(self, *requests: messages.Request, payload: bytes = b"") -> list[messages.Answer]:
+    def say(self, *requests: messages.Request, payload: bytes = b"") -> list[messages.Response]:
         """Send requests in one chunk; what is answered now."""
         self.session.receive(b"".join(frame(request, payload) for request in requests))
         return self.heard()
 
-    def heard(self) -> list[messages.Answer]:
+    def heard(self) -> list[messages.Response]:
         """Everything that waits in the outbox."""
-        while data := self.session.outbox.take():
+        while data := self.session.write_buffer.take():
             self._reader.feed(bytes(data))
-        return [messages.parse_answer(head, payload) for head, payload in self._reader.frames()]
+        return [messages.parse_response(head, payload) for head, payload in self._reader.frames()]
 
 
 def frame(request: messages.Request, payload: bytes = b"") -> bytes:
@@ -209,7 +209,7 @@ def batch(*values: bytes) -> bytes:
     return encode_batch(values or (b"one",), 1_700_000_000_000)
 
 
-def errors(answers: Sequence[messages.Answer]) -> list[tuple[int, str]]:
+def errors(answers: Sequence[messages.Response]) -> list[tuple[int, str]]:
     """(correlation, code) of the ERROR frames."""
     return [(each.correlation, each.code) for each in answers if isinstance(each, messages.Failed)]
 

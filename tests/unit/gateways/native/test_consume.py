@@ -54,7 +54,7 @@ def test_what_is_leased_is_delivered_without_a_copy_of_the_records() -> None:
     consuming = Consuming()
     first = leased(b"one", b"two", lease_id=8, deliveries=3)
     consuming.deliver(1, [first, leased(b"three")])
-    assert any(part is first.run.body for part in consuming.talk.session.outbox._buffers)
+    assert any(part is first.run.body for part in consuming.talk.session.write_buffer._buffers)
     (answer,) = consuming.talk.heard()
     assert isinstance(answer, Deliver)
     assert (answer.tag, answer.partition) == (5, 1)

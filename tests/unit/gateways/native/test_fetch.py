@@ -41,7 +41,7 @@ def question(talk: Talk, partition: int, max_bytes: int) -> Asked:
     return next(each for each in reversed(calls) if each.arguments[1::2][:2] == (partition, max_bytes))
 
 
-def numbers(answers: list[messages.Answer]) -> list[int]:
+def numbers(answers: list[messages.Response]) -> list[int]:
     return [each.correlation for each in answers if isinstance(each, Ok)]
 
 
@@ -68,7 +68,7 @@ def test_nobody_reads_while_the_client_does_not() -> None:
     give(question(talk, 2, 10).promise, FOUND)
     for partition in (3, 4):
         give(question(talk, partition, 0).promise, SOMETHING)
-    assert talk.session.outbox.crowded
+    assert talk.session.write_buffer.full
     assert len(asked(talk)) == 3
     assert numbers(talk.heard()) == [2]
     assert asked(talk, 3) == [(3, 10, 0)]
@@ -97,7 +97,7 @@ def test_refusals_do_not_hold_up_the_line_however_many_there_are() -> None:
     talk.broker.answers = {"fetch": NotFound("deleted")}
     give(question(talk, 3, 10).promise, NotFound("deleted"))
     assert errors(talk.heard()) == [(number, "not_found") for number in range(3, 252)]
-    assert talk.session.fetching.reading == 0
+    assert talk.session.fetch_budget.queued_reads == 0
 
 
 def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
@@ -109,13 +109,13 @@ def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
     give(question(talk, 2, 0).promise, SOMETHING)
     give(question(talk, 2, 10).promise, FOUND)
     assert first.value is FOUND
-    assert talk.session.fetching.reading == 1
+    assert talk.session.fetch_budget.queued_reads == 1
     fetch(1, 50)
-    assert talk.session.fetching.reading == 0
+    assert talk.session.fetch_budget.queued_reads == 0
     give(question(talk, 2, 0).promise, SOMETHING)
-    assert talk.session.fetching.reading == 1
+    assert talk.session.fetch_budget.queued_reads == 1
     give(talk.broker.calls("subscriptions.fetch")[0].promise, FOUND)
-    assert talk.session.fetching.reading == 0
+    assert talk.session.fetch_budget.queued_reads == 0
     assert numbers(talk.heard()) == [2]
 
 

@@ -125,7 +125,7 @@ def test_idle_lanes_are_dropped_when_there_are_many() -> None:
     talk.broker.answers = {"publish": Published()}
     for number in range(3_000):
         publish(talk, number + 2, name=f"topic-{number}")
-    assert len(talk.session.publishing._lanes) <= 1_024
+    assert len(talk.session.publishing._queues) <= 1_024
     assert correlations(talk) == list(range(2, 3_002))
 
 

@@ -319,7 +319,7 @@ async def test_a_defect_in_one_session_does_not_touch_the_others(autojump_clock:
         assert await one.fails() == (0, "internal")
         assert await one.hear() is None
         assert await two.is_served()
-        assert house.counters.defects == 1
+        assert house.counters.internal_errors == 1
 
 
 async def test_a_gateway_that_stops_answers_what_is_under_way_and_tells_everybody(

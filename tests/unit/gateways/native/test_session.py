@@ -291,7 +291,7 @@ def test_only_so_many_fetches_wait() -> None:
     give(talk.broker.asked[0].promise, Fetched(0, 0, 0, []))
     assert len(talk.heard()) == 1
     assert talk.say(fetch) == []
-    assert talk.session.fetches_waiting == 2
+    assert talk.session.long_polls == 2
 
 
 # pausing

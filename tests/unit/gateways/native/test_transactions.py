@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.transactions.table import Begun, Decision
+from cluster.transactions.table import Decision, ProducerEpoch
 from plait.wire.errors import Unavailable
 from plait.wire.messages import Ok
 from plait.wire.transactions import BeginTransaction, EndTransaction
@@ -11,7 +11,7 @@ from tests.unit.gateways.native.scripted import Talk, error_of, errors
 
 def test_one_connection_begins_so_many_and_has_to_end_some_before_it_begins_others() -> None:
     talk = Talk(transactions_max=2)
-    talk.broker.answers = {"transactions.begin": Begun(7, 0), "transactions.end": Decision(True, "", True)}
+    talk.broker.answers = {"transactions.begin": ProducerEpoch(7, 0), "transactions.end": Decision(True, "", True)}
     answers = talk.say(*(BeginTransaction(2 + n, f"worker-{n}", 5_000) for n in range(3)))
     assert errors(answers) == [(4, "limit_reached")]
     assert errors(talk.say(BeginTransaction(5, "worker-1", 5_000))) == [], "the same again is no other one"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateways.native.write_buffer import JOIN_BYTES_MAX, SEND_BYTES, Outbox
+from gateways.native.write_buffer import JOIN_BYTES_MAX, SEND_BYTES, WriteBuffer
 
 
-class Watched(Outbox):
+class Watched(WriteBuffer):
     def __init__(self, high_bytes: int = 1000, low_bytes: int = 100) -> None:
         self.events: list[str] = []
         super().__init__(
@@ -55,14 +55,14 @@ def test_it_is_crowded_above_the_high_mark_until_below_the_low_one() -> None:
     piece = bytes(JOIN_BYTES_MAX + 1)
     for _ in range(2):
         outbox.append([piece])
-    assert not outbox.crowded
+    assert not outbox.full
     outbox.append([piece])
-    assert outbox.crowded
+    assert outbox.full
     outbox.take()
     outbox.take()
-    assert outbox.crowded
+    assert outbox.full
     outbox.take()
-    assert not outbox.crowded
+    assert not outbox.full
     assert outbox.events == ["first", "crowded", "relieved"]
 
 
@@ -87,4 +87,4 @@ def test_bytes_come_out_in_order_and_are_counted(frames: list[list[int]], data: 
         got += piece
     assert got == put
     assert outbox.size_bytes == 0
-    assert not outbox.crowded
+    assert not outbox.full

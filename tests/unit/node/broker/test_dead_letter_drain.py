@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from cluster.model.commands import CreateTopic
-from cluster.model.subscription_commands import Attend, Depart, Subscribe
+from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer
 from node.broker.subscriptions import TopicSubscriptions
-from node.partition.describe import Figures
+from node.partition.describe import PartitionStats
 from replication.runtime.actor import Promise
 from tests.unit.cluster.logged_catalogue import modern
 
@@ -30,16 +30,18 @@ async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_alo
     house.value(Subscribe("events", "passing", {"durable": False, "dead_letter": "failed"}, 4))
     number = house.catalogue.version
     for consumer in ("1.1.1", "1.1.2"):
-        house.value(Attend(number, consumer, 5))
+        house.value(RegisterConsumer(number, consumer, 5))
 
-    def overtaken(command: Depart) -> Promise[Any]:
+    def overtaken(command: UnregisterConsumer) -> Promise[Any]:
         """Since the partition has answered, the other one has given up what it could, and left."""
-        house.value(Depart(number, "1.1.2", False, 6))
+        house.value(UnregisterConsumer(number, "1.1.2", False, 6))
         return answered(house.value(command))
 
-    figures = Figures({}, {"passing": (1, leased, attached)})
+    figures = PartitionStats({}, {"passing": (1, leased, attached)})
     metadata: Any = SimpleNamespace(catalogue=house.catalogue, ask=overtaken, confirm=answered(None).wait)
     routes: Any = SimpleNamespace(stopped=False, ask=lambda group, question: answered(figures))
     unused: Any = None
-    await TopicSubscriptions(metadata, unused, routes, unused, unused)._tell(Depart(number, "1.1.1", True, 6))
+    await TopicSubscriptions(metadata, unused, routes, unused, unused)._submit_with_retry(
+        UnregisterConsumer(number, "1.1.1", True, 6)
+    )
     assert (house.catalogue.subscriptions.by_id(number) is not None) == stays

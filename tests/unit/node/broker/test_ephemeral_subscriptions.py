@@ -10,14 +10,14 @@ import trio
 from trio.testing import MockClock
 
 from cluster.model.commands import Command, CreateTopic
-from cluster.model.subscription_commands import Attend, Depart, Subscribe
-from node.broker.ephemeral_subscriptions import VANISH_MS, Vanishing
+from cluster.model.subscription_commands import RegisterConsumer, Subscribe, UnregisterConsumer
+from node.broker.ephemeral_subscriptions import GRACE_PERIOD_MS, EphemeralSubscriptions
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host, Promise, rejected
 from tests.unit.cluster.logged_catalogue import House, modern
 from tests.unit.replication.runtime.test_actor import TrioClock
 
-ALMOST_S = VANISH_MS / 1_000 - 2
+ALMOST_S = GRACE_PERIOD_MS / 1_000 - 2
 
 
 class Cluster:
@@ -30,7 +30,7 @@ class Cluster:
         self.house.value(Subscribe("events", "lasting", {}, 4))
         self.number = self.house.catalogue.version - 1
         self.letters_wait = False
-        self.vanishing = Vanishing(host, self.house.catalogue, self.submit)
+        self.vanishing = EphemeralSubscriptions(host, self.house.catalogue, self.submit)
 
     def submit(self, command: Command) -> Promise[Any]:
         if self.letters_wait:
@@ -41,7 +41,7 @@ class Cluster:
 
     def do(self, command: Command) -> Any:
         value = self.house.value(command)
-        self.vanishing.look()
+        self.vanishing.reconcile()
         return value
 
     @property
@@ -62,7 +62,7 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 async def test_one_that_nobody_consumes_goes_and_the_durable_ones_stay(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.vanishing.standing(True)
+        it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
         assert it.names == ["passing", "lasting"]
         await trio.sleep(5)
@@ -72,24 +72,24 @@ async def test_one_that_nobody_consumes_goes_and_the_durable_ones_stay(autojump_
 
 async def test_a_consumer_that_was_there_meanwhile_begins_the_time_anew(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.vanishing.standing(True)
+        it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
-        it.do(Attend(it.number, "1.1.1", 5))
-        it.do(Depart(it.number, "1.1.1", False, 6))
+        it.do(RegisterConsumer(it.number, "1.1.1", 5))
+        it.do(UnregisterConsumer(it.number, "1.1.1", False, 6))
         await trio.sleep(ALMOST_S)
         assert it.names == ["passing", "lasting"]
-        it.do(Attend(it.number, "1.1.2", 7))
+        it.do(RegisterConsumer(it.number, "1.1.2", 7))
         await trio.sleep(10 * ALMOST_S)
         assert it.names == ["passing", "lasting"]
 
 
 async def test_a_new_leader_begins_to_wait_anew(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.vanishing.standing(True)
+        it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
-        it.vanishing.standing(False)
+        it.vanishing.on_leadership(False)
         await trio.sleep(ALMOST_S)
-        it.vanishing.standing(True)
+        it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
         assert it.names == ["passing", "lasting"]
         await trio.sleep(5)
@@ -99,7 +99,7 @@ async def test_a_new_leader_begins_to_wait_anew(autojump_clock: MockClock) -> No
 async def test_one_whose_dead_letters_wait_stays_until_they_are_out(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         it.letters_wait = True
-        it.vanishing.standing(True)
+        it.vanishing.on_leadership(True)
         await trio.sleep(10 * ALMOST_S)
         assert it.names == ["passing", "lasting"]
         it.letters_wait = False

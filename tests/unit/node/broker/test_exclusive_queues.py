@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from cluster.model.commands import Command, CreateTopic, Declare, DeleteTopic
-from node.broker.exclusive_queues import DELETES_MAX, LETTERS_OUT_MS, Exclusives
-from node.groups.leader_hints import Whereabouts
+from cluster.model.commands import Command, CreateTopic, DeleteTopic, SetLiveness
+from node.broker.exclusive_queues import DELETES_MAX, DRAIN_TIMEOUT_MS, ExclusiveQueues
+from node.groups.leader_hints import LeaderHints
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host, Promise, rejected
 from tests.unit.cluster.logged_catalogue import modern
@@ -32,11 +32,11 @@ class Node:
         self.letters_wait = False
         self.clock = Hands()
         self.host = Host(self.clock, lambda actor, error: None)  # type: ignore[arg-type]  # all that it needs of a clock
-        self.exclusives = Exclusives(
+        self.exclusives = ExclusiveQueues(
             self.host,
             self.house.catalogue,
             lambda: (node_id, 1),
-            Whereabouts(self.house.catalogue).newest_start,
+            LeaderHints(self.house.catalogue).min_live_incarnation,
             lambda: self.leads,
             self.submit,
             self.part,
@@ -103,7 +103,7 @@ def test_a_queue_waits_for_its_dead_letters_but_not_for_ever() -> None:
         if queue == "a":
             node.letters_wait = False
             assert node.turn() == []
-    node.clock.now_ns += LETTERS_OUT_MS * 1_000_000 - 1
+    node.clock.now_ns += DRAIN_TIMEOUT_MS * 1_000_000 - 1
     assert node.turn() == ["b"]
     node.clock.now_ns += 1
     assert node.turn() == []
@@ -144,11 +144,11 @@ def test_queues_that_wait_for_their_dead_letters_keep_no_others_waiting() -> Non
 def test_whoever_leads_the_catalogue_deletes_those_of_dead_nodes() -> None:
     node = Node(node_id=2, leads=False)
     node.create("a", "1.1.native/1")
-    node.exclusives.look()
+    node.exclusives.reconcile()
     assert node.turn() == ["a"], "node 1 lives"
-    node.house.value(Declare(1, 1, True, 9))
-    node.exclusives.look()
+    node.house.value(SetLiveness(1, 1, True, 9))
+    node.exclusives.reconcile()
     assert node.turn() == ["a"], "it is for another one to do that"
     node.leads = True
-    node.exclusives.look()
+    node.exclusives.reconcile()
     assert node.turn() == []

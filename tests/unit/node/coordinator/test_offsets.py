@@ -9,22 +9,22 @@ from hypothesis import strategies as st
 from node.coordinator import offsets
 from node.coordinator.offsets import (
     CommandUnknown,
-    CommitPositions,
+    CommitOffsets,
     ForgetSubscription,
     ForgetTopic,
-    PositionCommand,
-    StreamPositions,
+    OffsetCommand,
+    OffsetStore,
     decode_command,
     encode_command,
 )
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import BadRequest, LimitReached, NameInvalid
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 
 NAMES = st.sampled_from(["audit", "billing", "größe"])
 TOPICS = st.integers(1, 3)
 COMMITS = st.builds(
-    CommitPositions,
+    CommitOffsets,
     NAMES,
     TOPICS,
     st.lists(st.tuples(st.integers(0, 3), st.integers(0, HIGHEST_OFFSET)), max_size=4).map(tuple),
@@ -35,25 +35,25 @@ COMMANDS = st.one_of(
 )
 
 
-def positions_after(*commands: PositionCommand) -> StreamPositions:
-    positions = StreamPositions()
+def positions_after(*commands: OffsetCommand) -> OffsetStore:
+    positions = OffsetStore()
     for index, command in enumerate(commands, 1):
         positions.apply_command(index, encode_command(command))
     return positions
 
 
 @given(COMMANDS)
-def test_a_command_comes_out_of_the_log_as_it_went_in(command: PositionCommand) -> None:
+def test_a_command_comes_out_of_the_log_as_it_went_in(command: OffsetCommand) -> None:
     assert decode_command(encode_command(command)) == command
 
 
 @given(st.lists(COMMANDS, max_size=20))
-def test_positions_are_what_a_dict_would_hold(commands: list[PositionCommand]) -> None:
-    positions = StreamPositions()
+def test_positions_are_what_a_dict_would_hold(commands: list[OffsetCommand]) -> None:
+    positions = OffsetStore()
     slow: dict[tuple[str, int, int], int] = {}
     for index, command in enumerate(commands, 1):
         positions.apply_command(index, encode_command(command))
-        if isinstance(command, CommitPositions):
+        if isinstance(command, CommitOffsets):
             for partition, offset in command.positions:
                 slow[command.subscription, command.topic_id, partition] = offset
         elif isinstance(command, ForgetTopic):
@@ -73,55 +73,55 @@ def test_positions_are_what_a_dict_would_hold(commands: list[PositionCommand]) -
             for partition, offset in stored.items()
         }
         assert found == slow
-    reborn = finished(StreamPositions.restored(finished(positions.snapshot())))
-    assert finished(reborn.snapshot()) == finished(positions.snapshot())
+    reborn = run_steps(OffsetStore.from_snapshot(run_steps(positions.snapshot())))
+    assert run_steps(reborn.snapshot()) == run_steps(positions.snapshot())
     assert len(reborn) == len(positions)
 
 
 def test_a_position_may_go_back() -> None:
     positions = positions_after(
-        CommitPositions("audit", 1, ((0, 50), (1, 7)), 100), CommitPositions("audit", 1, ((0, 10),), 200)
+        CommitOffsets("audit", 1, ((0, 50), (1, 7)), 100), CommitOffsets("audit", 1, ((0, 10),), 200)
     )
     assert positions.positions("audit", 1) == [(0, 10), (1, 7)]
-    assert positions.last_stamp_ms == 200
+    assert positions.last_log_time_ms == 200
     assert positions.positions("nobody", 1) == []
 
 
 def test_equal_positions_have_equal_snapshots_whatever_their_order() -> None:
-    some = CommitPositions("audit", 1, ((1, 7), (0, 50)), 100)
-    others = CommitPositions("billing", 2, ((0, 3),), 100)
-    forgotten = (CommitPositions("gone", 9, ((0, 1),), 50), ForgetTopic(9))
-    assert finished(positions_after(*forgotten, others, some).snapshot()) == finished(
+    some = CommitOffsets("audit", 1, ((1, 7), (0, 50)), 100)
+    others = CommitOffsets("billing", 2, ((0, 3),), 100)
+    forgotten = (CommitOffsets("gone", 9, ((0, 1),), 50), ForgetTopic(9))
+    assert run_steps(positions_after(*forgotten, others, some).snapshot()) == run_steps(
         positions_after(some, others).snapshot()
     )
 
 
 def test_stamps_never_fall() -> None:
     positions = positions_after(
-        CommitPositions("audit", 1, ((0, 1),), 200), CommitPositions("audit", 1, ((0, 2),), 100)
+        CommitOffsets("audit", 1, ((0, 1),), 200), CommitOffsets("audit", 1, ((0, 2),), 100)
     )
-    assert positions.last_stamp_ms == 200
+    assert positions.last_log_time_ms == 200
 
 
 @pytest.mark.parametrize(("partitions", "fits"), [(3, True), (4, True), (5, False)])
 def test_positions_are_bounded(monkeypatch: pytest.MonkeyPatch, partitions: int, fits: bool) -> None:
     monkeypatch.setattr(offsets, "POSITIONS_MAX", 4)
-    commit = CommitPositions("audit", 1, tuple((n, 0) for n in range(partitions)), 1)
+    commit = CommitOffsets("audit", 1, tuple((n, 0) for n in range(partitions)), 1)
     if fits:
         positions = positions_after(commit)
         assert len(positions) == partitions
         positions.apply_command(2, encode_command(commit))  # no new ones
     else:
-        positions = StreamPositions()
+        positions = OffsetStore()
         with pytest.raises(LimitReached):
             positions.apply_command(1, encode_command(commit))
-        assert finished(positions.snapshot()) == finished(StreamPositions().snapshot())
+        assert run_steps(positions.snapshot()) == run_steps(OffsetStore().snapshot())
 
 
 @pytest.mark.parametrize(("count", "fits"), [(2, True), (3, True), (4, False)])
 def test_one_commit_is_bounded(monkeypatch: pytest.MonkeyPatch, count: int, fits: bool) -> None:
     monkeypatch.setattr(offsets, "COMMIT_POSITIONS_MAX", 3)
-    commit = CommitPositions("audit", 1, tuple((n, 0) for n in range(count)), 1)
+    commit = CommitOffsets("audit", 1, tuple((n, 0) for n in range(count)), 1)
     if fits:
         encode_command(commit)
     else:
@@ -132,7 +132,7 @@ def test_one_commit_is_bounded(monkeypatch: pytest.MonkeyPatch, count: int, fits
 @pytest.mark.parametrize("position", [(-1, 0), (1 << 32, 0), (0, -1), (0, HIGHEST_OFFSET + 1)])
 def test_what_is_no_position_is_refused_before_it_is_proposed(position: tuple[int, int]) -> None:
     with pytest.raises(BadRequest):
-        encode_command(CommitPositions("audit", 1, (position,), 1))
+        encode_command(CommitOffsets("audit", 1, (position,), 1))
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256, "é" * 128, "\ud800"])
@@ -143,14 +143,14 @@ def test_a_name_that_cannot_be_stored_is_refused(name: str) -> None:
 
 def test_a_name_of_the_greatest_length_is_taken() -> None:
     longest = "x" * offsets.SUBSCRIPTION_NAME_BYTES_MAX
-    assert positions_after(CommitPositions(longest, 1, ((0, 1),), 1)).subscriptions(1) == [longest]
+    assert positions_after(CommitOffsets(longest, 1, ((0, 1),), 1)).subscriptions(1) == [longest]
 
 
 def test_a_command_of_a_newer_version_stops_the_replica() -> None:
     with pytest.raises(CommandUnknown):
-        StreamPositions().apply_command(1, b"\x09" + bytes(8))
+        OffsetStore().apply_command(1, b"\x09" + bytes(8))
 
 
 def test_a_snapshot_of_a_newer_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format"):
-        finished(StreamPositions.restored(b"\x83\x04\x00\x80"))
+        run_steps(OffsetStore.from_snapshot(b"\x83\x04\x00\x80"))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.transactions.commands import SettlePositions, StagePositions, encode_transaction_command
+from cluster.transactions.commands import SettleOffsets, StageOffsets, encode_transaction_command
 from node.coordinator.group_coordinator import CoordinatorState
-from node.coordinator.offsets import ANY_SEEK, CommitPositions, encode_command
+from node.coordinator.offsets import ANY_SEEK, CommitOffsets, encode_command
 from plait.wire.errors import TransactionAborted
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 
 TOPIC = 7
 UNTIL_MS = 90_000
@@ -19,18 +19,18 @@ def coordinator() -> CoordinatorState:
 
 
 def seek(state: CoordinatorState, index: int, offset: int) -> None:
-    command = CommitPositions("billing", TOPIC, ((0, offset),), 1, is_seek=True)
+    command = CommitOffsets("billing", TOPIC, ((0, offset),), 1, is_seek=True)
     state.apply_command(index, encode_command(command))
 
 
 def stage(state: CoordinatorState, index: int, offset: int, sought: int = ANY_SEEK) -> None:
-    commit = encode_command(CommitPositions("billing", TOPIC, ((0, offset),), UNTIL_MS, sought))
-    command = StagePositions(3, 0, UNTIL_MS, commit, "", 0, 10)
+    commit = encode_command(CommitOffsets("billing", TOPIC, ((0, offset),), UNTIL_MS, sought))
+    command = StageOffsets(3, 0, UNTIL_MS, commit, "", 0, 10)
     state.apply_command(index, encode_transaction_command(command))
 
 
 def settle(state: CoordinatorState, index: int, committed: bool = True) -> None:
-    command = SettlePositions(3, 0, committed, UNTIL_MS, 20)
+    command = SettleOffsets(3, 0, committed, UNTIL_MS, 20)
     state.apply_command(index, encode_transaction_command(command))
 
 
@@ -42,7 +42,7 @@ def test_a_seek_counts_against_the_positions_of_a_transaction_that_had_not_heard
     seek(state, 3, 0)
     if restored:
         state, before = coordinator(), state
-        finished(state.restore(finished(before.snapshot())))()
+        run_steps(state.restore(run_steps(before.snapshot())))()
     settle(state, 4)
     assert state.positions.positions("billing", TOPIC) == [(0, 0)]
 
@@ -57,10 +57,10 @@ def test_positions_count_that_know_of_the_last_seek() -> None:
 
 def test_a_replica_that_was_restored_knows_the_time_though_nothing_else_is_left() -> None:
     state, restored = coordinator(), coordinator()
-    command = SettlePositions(3, 0, True, UNTIL_MS, UNTIL_MS + 1)
+    command = SettleOffsets(3, 0, True, UNTIL_MS, UNTIL_MS + 1)
     state.apply_command(1, encode_transaction_command(command))
-    finished(restored.restore(finished(state.snapshot())))()
+    run_steps(restored.restore(run_steps(state.snapshot())))()
     for each in (state, restored):
         with pytest.raises(TransactionAborted):  # by a leader whose clock is behind
             stage(each, 2, 60)
-    assert finished(restored.snapshot()) == finished(state.snapshot())
+    assert run_steps(restored.snapshot()) == run_steps(state.snapshot())

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from node.coordinator import seek_watchers
-from node.coordinator.offsets import CommitPositions, StreamPositions, decode_command, encode_command
-from node.coordinator.seek_watchers import Position, SeekWaits
+from node.coordinator.offsets import CommitOffsets, OffsetStore, decode_command, encode_command
+from node.coordinator.seek_watchers import Position, SeekWatchers
 from plait.wire.errors import LimitReached, NotLeader, StaleGeneration
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from replication.runtime.actor import Promise
 
 PLACE = ("billing", 7)
@@ -18,24 +18,26 @@ class Waits:
     """The waits, and the positions that they tell."""
 
     def __init__(self) -> None:
-        self.positions = StreamPositions()
+        self.positions = OffsetStore()
         self.index = 0
-        self.waits = SeekWaits(
-            lambda name, topic: Position(self.positions.sought(name, topic), self.positions.positions(name, topic))
+        self.waits = SeekWatchers(
+            lambda name, topic: Position(
+                self.positions.seek_epoch(name, topic), self.positions.positions(name, topic)
+            )
         )
 
     def ask(self, known: int, until_ns: int = 100) -> Promise[Position]:
         promise: Promise[Position] = Promise()
-        self.waits.ask(PLACE, known, until_ns, 0, promise)
+        self.waits.watch(PLACE, known, until_ns, 0, promise)
         return promise
 
     def commit(self, offset: int, sought: int = -1, *, is_seek: bool = False) -> int:
         self.index += 1
-        command = CommitPositions(*PLACE, ((0, offset),), 5, sought, is_seek)
+        command = CommitOffsets(*PLACE, ((0, offset),), 5, sought, is_seek)
         assert decode_command(encode_command(command)) == command
         self.positions.apply_command(self.index, encode_command(command))
         if is_seek:
-            self.waits.sought(PLACE)
+            self.waits.notify(PLACE)
         return self.index
 
 
@@ -46,7 +48,7 @@ def test_who_knows_of_the_last_seek_waits_for_the_next_one() -> None:
     assert not first.done
     sought = it.commit(3, is_seek=True)
     assert first.result() == second.result() == Position(sought, [(0, 3)])
-    assert it.ask(0).result().sought == sought
+    assert it.ask(0).result().seek_epoch == sought
     assert not it.ask(sought).done
 
 
@@ -59,22 +61,22 @@ def test_a_commit_of_somebody_who_has_not_heard_of_a_seek_counts_for_nothing() -
     assert refused.value.details == {"sought": True}
     assert it.positions.positions(*PLACE) == [(0, 3)]
     it.commit(4, sought)
-    restored = finished(StreamPositions.restored(finished(it.positions.snapshot())))
-    assert finished(restored.snapshot()) == finished(it.positions.snapshot())
-    assert (restored.sought(*PLACE), restored.positions(*PLACE)) == (sought, [(0, 4)])
+    restored = run_steps(OffsetStore.from_snapshot(run_steps(it.positions.snapshot())))
+    assert run_steps(restored.snapshot()) == run_steps(it.positions.snapshot())
+    assert (restored.seek_epoch(*PLACE), restored.positions(*PLACE)) == (sought, [(0, 4)])
 
 
 def test_waits_end_with_their_time_and_with_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     it = Waits()
     short, long = it.ask(0, 50), it.ask(0, 100)
     assert it.waits.next_ns == 50
-    it.waits.due(60)
+    it.waits.expire(60)
     assert (short.result(), long.done) == (Position(0, []), False)
     monkeypatch.setattr(seek_watchers, "SEEK_WAITS_MAX", 1)
     assert isinstance(it.ask(0).error, LimitReached)
     it.waits.fail(NotLeader("gone"))
     assert isinstance(long.error, NotLeader)
-    it.waits.sought(PLACE)
+    it.waits.notify(PLACE)
 
 
 def test_who_is_gone_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,5 +87,5 @@ def test_who_is_gone_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -> Non
     new, refused = it.ask(0), it.ask(0)
     assert isinstance(refused.error, LimitReached)
     sought = it.commit(3, is_seek=True)
-    assert stays.result().sought == new.result().sought == sought
+    assert stays.result().seek_epoch == new.result().seek_epoch == sought
     assert not gone.done

@@ -39,8 +39,8 @@ class Leader:
         return self.told[-1]
 
     def turn(self) -> None:
-        for actor in (self.coordinator.replica, self.coordinator.deciding):
-            if actor.waiting:
+        for actor in (self.coordinator.replica, self.coordinator.transactions):
+            if actor.mailbox_size:
                 actor.drain()
 
     def commit(self) -> None:
@@ -53,7 +53,7 @@ class Leader:
 
 def test_a_commit_is_answered_though_another_transaction_begins_as_soon_as_it_is_carried_out() -> None:
     leader = Leader()
-    deciding = leader.coordinator.deciding
+    deciding = leader.coordinator.transactions
     begun = deciding.begin("billing", 7, 10_000)
     leader.commit()
     deciding.join("billing", *begun.result(), (5,))
@@ -66,4 +66,4 @@ def test_a_commit_is_answered_though_another_transaction_begins_as_soon_as_it_is
     leader.commit()
     assert following.result().epoch == 1
     assert (ended.done, ended.value) == (True, Decision(True, "", True))
-    assert not deciding._untold
+    assert not deciding._unconfirmed

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import (
     DEAD_LETTER_PENDING,
     DELAYED,
@@ -46,7 +46,7 @@ class Model:
     given_up: list[tuple[int, int]] = field(default_factory=list)
     """(offset, why) of what became dead-letter pending, in order."""
 
-    def store(self, special: Special, stamp: int) -> None:
+    def store(self, special: RecordAttributes, stamp: int) -> None:
         later = special.deliver_at_ms > stamp
         cell = Cell(
             SCHEDULED if later else NEW,

@@ -11,9 +11,9 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from node.delivery import subscription as shared
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.claim import claim
-from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.overflow import dead_letter_oldest, drop_oldest
 from node.delivery.purge import purge
 from node.delivery.record_state import (
     DEAD_LETTER_PENDING,
@@ -25,13 +25,13 @@ from node.delivery.record_state import (
     SCHEDULED,
     Rules,
 )
-from node.delivery.redrive_locks import take_back, take_out
+from node.delivery.redrive_locks import lock_for_redrive, unlock_from_redrive
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.lease_selector import LeaseChooser
+from node.dispatch.lease_selector import LeaseSelector
 from node.structures import sorted_ints
-from node.structures.ranges import intersect, tidy
-from replication.machine.interface import finished
+from node.structures.ranges import intersect, normalize
+from replication.machine.interface import run_steps
 from tests.unit.node.delivery import attributes_model
 from tests.unit.node.delivery.attributes_model import DONE, HELD_BY_NOBODY, NEW, Model
 
@@ -68,7 +68,7 @@ class History:
             return
         first = self.next_offset
         delay, ttl = (0, 0, 0, 5, 12, 1)[a % 6], (0, 0, 0, 7, 20, 0)[b % 6]
-        special = Special(
+        special = RecordAttributes(
             first,
             first + (a // 7) % 3,
             self.stamp + delay if delay else 0,
@@ -77,7 +77,7 @@ class History:
             ("", "", "g", "h")[(b // 5) % 4],
         )
         self.model.store(special, self.stamp)
-        self.both(SharedSubscription.place, self.stamp, special)
+        self.both(SharedSubscription.add_records, self.stamp, special)
 
     def skip(self, a: int, b: int) -> None:
         if self.next_offset < RECORDS_MAX:
@@ -92,8 +92,8 @@ class History:
         self.stamp += a % 9
 
     def restart(self, a: int, b: int) -> None:
-        self.reborn = finished(
-            restore_subscription(cbor2.loads(cbor2.dumps(finished(snapshot_subscription(self.reborn)))))
+        self.reborn = run_steps(
+            restore_subscription(cbor2.loads(cbor2.dumps(run_steps(snapshot_subscription(self.reborn)))))
         )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
@@ -152,9 +152,9 @@ class History:
             self.model.back(offset, self.stamp)
 
     def due(self, a: int, b: int) -> None:
-        chooser, chosen = LeaseChooser(self.steady), list[tuple[int, int]]()
+        chooser, chosen = LeaseSelector(self.steady), list[tuple[int, int]]()
         if a % 2:  # one of them leads, and chooses already
-            self.steady.foresee(self.stamp, 1 + a % 5)
+            self.steady.anticipate_due(self.stamp, 1 + a % 5)
             chosen = chooser.choose(1 + b % 5, self.next_offset)
         for _ in range(RECORDS_MAX):
             self.both(SharedSubscription.due, self.stamp)
@@ -171,7 +171,7 @@ class History:
     def due_in_steps(self, a: int, b: int) -> None:
         most = 1 + b % 3
         while self.both(SharedSubscription.due_runs, self.stamp, most)[1] >= most:
-            assert finished(snapshot_subscription(self.steady)) == finished(snapshot_subscription(self.reborn))
+            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.reborn))
         self.model.due(self.stamp)
 
     def drop_oldest(self, a: int, b: int) -> None:
@@ -194,21 +194,21 @@ class History:
     def give_up_oldest(self, a: int, b: int) -> None:
         # returned and delayed ones first, as they lie below the end
         gone = self.model.of(*HELD_BY_NOBODY)[: a % 3]
-        assert self.both(give_up_oldest, self.stamp, a % 3, self.next_offset) == len(gone)
+        assert self.both(dead_letter_oldest, self.stamp, a % 3, self.next_offset) == len(gone)
         for offset in gone:
             self.model.finish(offset, DEAD_LETTER_PENDING, OVERFLOW)
 
     def given_up(self, a: int, b: int) -> None:
         waiting = self.model.of(DEAD_LETTER_PENDING)[:1]
         for offset in waiting:
-            assert self.both(SharedSubscription.given_up, offset, offset) == 1
+            assert self.both(SharedSubscription.finish_dead_letters, offset, offset) == 1
             self.model.finish(offset)
 
     def take_out(self, a: int, b: int) -> None:
         first = a % (self.next_offset + 1)
         last = min(first + b % 4, self.next_offset - 1)
         there = [offset for offset in self.model.of(*HELD_BY_NOBODY) if first <= offset <= last]
-        taken = self.both(take_out, first, last)
+        taken = self.both(lock_for_redrive, first, last)
         assert [offset for low, high in taken for offset in range(low, high + 1)] == there
         self.model.take_out(there)
         self.redriven |= dict.fromkeys(there)
@@ -216,7 +216,7 @@ class History:
     def take_back(self, a: int, b: int) -> None:
         there = [offset for offset in self.redriven if self.model.cells[offset].kind == DEAD_LETTER_PENDING]
         for offset in there[a % 3 : a % 3 + 2]:
-            self.both(take_back, offset, offset)
+            self.both(unlock_from_redrive, offset, offset)
             self.model.take_back([offset])
             del self.redriven[offset]
 
@@ -227,11 +227,11 @@ class History:
             self.model.finish(offset)
 
     def is_the_model(self) -> None:
-        assert finished(snapshot_subscription(self.reborn)) == finished(snapshot_subscription(self.steady))
+        assert run_steps(snapshot_subscription(self.reborn)) == run_steps(snapshot_subscription(self.steady))
         expected = sorted(self.model.given_up)
         self.model.given_up = []
         for subscription in (self.steady, self.reborn):
-            given_up, subscription.given_up_now = subscription.given_up_now, []
+            given_up, subscription.new_dead_letters = subscription.new_dead_letters, []
             assert sorted((o, why) for first, last, why in given_up for o in range(first, last + 1)) == expected
             assert [self.kind_of(subscription, offset) for offset in range(self.next_offset)] == [
                 cell.kind for cell in self.model.cells
@@ -250,15 +250,15 @@ class History:
 
     def is_offered(self, subscription: SharedSubscription) -> None:
         """The chooser gives what can be leased, in order, and no more."""
-        chooser = LeaseChooser(subscription)
+        chooser = LeaseSelector(subscription)
         chosen: list[int] = []
         while ranges := chooser.choose(2, self.next_offset):
-            assert ranges == tidy(ranges)
+            assert ranges == normalize(ranges)
             chosen += [offset for first, last in ranges for offset in range(first, last + 1)]
         assert chosen == self.model.eligible()
         chooser.reset()
         live = [offset for offset, cell in enumerate(self.model.cells) if cell.kind != DONE]
-        assert subscription.live_ranges(self.next_offset) == tidy((offset, offset) for offset in live)
+        assert subscription.live_ranges(self.next_offset) == normalize((offset, offset) for offset in live)
         assert subscription.window.floor == (
             live[0] if live and live[0] < subscription.window.end else subscription.window.end
         )

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from node.delivery.attributes import Special
-from node.delivery.overflow import drop_oldest, older
+from node.delivery.attributes import RecordAttributes
+from node.delivery.overflow import count_evictable, drop_oldest
 from node.delivery.subscription import DUE_RUNS_MAX, SharedSubscription
-from node.dispatch.lease_selector import LeaseChooser
+from node.dispatch.lease_selector import LeaseSelector
 
 FEW, MANY = 500, 10_000
 LEASES = 200
@@ -37,7 +37,7 @@ def waiting(records: int) -> SharedSubscription:
     """So many messages wait, each with another priority than its neighbours; those between them are done."""
     queue = SharedSubscription()
     for offset in range(0, 2 * records, 2):
-        queue.place(0, Special(offset, offset, priority=offset % 10))
+        queue.add_records(0, RecordAttributes(offset, offset, priority=offset % 10))
         queue.skip(offset + 1, offset + 1)
     return queue
 
@@ -60,7 +60,7 @@ def test_leases_cost_the_same_however_many_messages_wait() -> None:
 def test_a_new_leader_chooses_at_once_however_many_messages_wait() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
-        return calls(lambda: LeaseChooser(queue).choose(10, 2 * records))
+        return calls(lambda: LeaseSelector(queue).choose(10, 2 * records))
 
     assert cost(MANY) == cost(FEW)
 
@@ -69,7 +69,7 @@ def test_messages_that_expire_while_somebody_has_them_cost_nothing_until_they_co
     def held(records: int) -> SharedSubscription:
         queue = SharedSubscription()
         for offset in range(records):
-            queue.place(0, Special(offset, offset, expires_at_ms=100 + offset))
+            queue.add_records(0, RecordAttributes(offset, offset, expires_at_ms=100 + offset))
         queue.lease(1, 1, "1.1.1", [(0, records - 1)], 1_000_000)
         return queue
 
@@ -87,7 +87,7 @@ def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_he
         for number in range(records - 10):
             queue.lease(1, number, "1.1.1", [(2 * number, 2 * number)], 1_000 + number)
         drop_oldest(queue, 1, 1, 2 * records)
-        return calls(lambda: drop_oldest(queue, 1, older(queue, 1, 2 * records), 2 * records))
+        return calls(lambda: drop_oldest(queue, 1, count_evictable(queue, 1, 2 * records), 2 * records))
 
     assert cost(MANY) == cost(FEW)
 
@@ -95,6 +95,6 @@ def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_he
 def test_a_queue_that_has_far_more_than_it_may_lets_go_of_it_little_by_little() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
-        return calls(lambda: drop_oldest(queue, 1, older(queue, records, 2 * records), 2 * records))
+        return calls(lambda: drop_oldest(queue, 1, count_evictable(queue, records, 2 * records), 2 * records))
 
     assert cost(MANY) == cost(FEW)

@@ -7,9 +7,9 @@ from typing import Any
 import cbor2
 import pytest
 
-from cluster.model.features import DEPTH_FEATURE
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from node.records.entries import KIND_COMMANDS, Command, encode_commands
-from node.state.compaction import packed
+from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from replication.machine.interface import Entry
 from tests.unit.node.memory_log import batch_entry
@@ -19,7 +19,7 @@ from tests.unit.node.state.test_subscriptions import PLAIN, STRICT, Topic
 def subscribed(rules: list[Any] = PLAIN) -> Topic:
     """Ten records, of which subscription "a" has acknowledged offset 1."""
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, rules, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, rules, False)
     topic.do(Command.ACK, "a", [[topic.lease("a", 1, 1), 1, 1]])
     return topic
 
@@ -48,7 +48,7 @@ def test_acknowledged_records_are_not_counted(command: list[Any], expected: dict
 
 def test_compacted_and_undecodable_records_are_counted_once() -> None:
     topic = subscribed()
-    topic.do(Command.COMPACT, packed([(3, 6)]))
+    topic.do(Command.COMPACT, pack_ranges([(3, 6)]))
     lease = topic.lease("a", 2, 4)
     for _ in range(2):
         topic.do(Command.DROP_UNDECODABLE, "a", [[lease, 2, 2]])
@@ -65,11 +65,13 @@ def test_dead_letters_lost_to_retention_are_counted_once(seek: int | None, expec
     assert totals(topic) == {}
     if seek is not None:
         topic.do(Command.SEEK, "a", 5, seek)
-    topic.do(Command.TRIM_LETTERS, 10, 10)
+    topic.do(Command.TRIM_DEAD_LETTERS, 10, 10)
     assert totals(topic) == {"a": expected}
 
 
-@pytest.mark.parametrize("command", [[Command.UNSHARE, "a", 5], [Command.SHARE, "a", 6, 0, PLAIN, False]])
+@pytest.mark.parametrize(
+    "command", [[Command.DELETE_SUBSCRIPTION, "a", 5], [Command.CREATE_SUBSCRIPTION, "a", 6, 0, PLAIN, False]]
+)
 def test_deleted_subscription_reports_its_backlog_and_loses_its_totals(command: list[Any]) -> None:
     topic = subscribed()
     topic.do(Command.TRIM, 4)
@@ -81,7 +83,7 @@ def test_deleted_subscription_reports_its_backlog_and_loses_its_totals(command: 
 def test_entries_and_snapshots_keep_their_format_below_feature_level_6() -> None:
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, b"a", b"b"))
-    payload = encode_commands(1, [[Command.PURGE, "", 0, 2, False]], DEPTH_FEATURE)
+    payload = encode_commands(1, [[Command.PURGE, "", 0, 2, False]], EXTENDED_OPERATIONS_FEATURE)
     state.apply(Entry(2, 1, KIND_COMMANDS, 0, 0, payload))
     assert (cbor2.loads(payload)[0], cbor2.loads(state.snapshot())[0]) == (1, 3)
     assert state.discards.unreported == {("", "purged"): 2}

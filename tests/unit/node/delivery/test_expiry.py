@@ -11,11 +11,11 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import LEASED
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.state.redrive import Order
+from node.state.redrive import RedriveSpec
 from node.structures.ranges import Range
 from plait.wire.batch import BatchBuilder
 from tests.unit.node.memory_log import command_entry, entry_with
@@ -54,7 +54,7 @@ class Replicas:
         for number in range(1 + a % 4):
             builder.append(b"x", timestamp_ms=1)
             expires_ms = self.stamp + later + (1, 1, 4, 9)[(a >> 2 * number) % 4]
-            specials.append(Special(number, number, self.stamp + later if later else 0, expires_ms))
+            specials.append(RecordAttributes(number, number, self.stamp + later if later else 0, expires_ms))
         entry = entry_with(self.index, self.steady.next_offset, builder.build(), self.stamp, specials[b % 2 :])
         assert self.steady.apply(entry) == self.reborn.apply(entry)
         self.are_the_same()
@@ -102,16 +102,16 @@ class Replicas:
 
     def take_in_a_transaction(self, a: int, b: int) -> None:
         self.do(Command.BEGIN_TRANSACTION, PRODUCER, self.epoch, FAR_MS)
-        self.do(Command.TAKE_IN_TRANSACTION, PRODUCER, self.epoch, QUEUE, self._held(a))
+        self.do(Command.ACK_IN_TRANSACTION, PRODUCER, self.epoch, QUEUE, self._held(a))
         if b % 3:
             self.do(Command.END_TRANSACTION, PRODUCER, self.epoch, b % 3 == 1, FAR_MS, 100)
             self.epoch += 1
 
     def redrive(self, a: int, b: int) -> None:
-        self.do(Command.REDRIVE, QUEUE, list(Order(f"{self.index}", "other")))
+        self.do(Command.REDRIVE, QUEUE, list(RedriveSpec(f"{self.index}", "other")))
         found = self.steady.redrive
         picks = [["other/0/9", self._somewhere(a, b)[:1]]]
-        self.do(Command.REDRIVE_STEP, QUEUE, found.number, found.at, self.steady.next_offset, picks, [])
+        self.do(Command.REDRIVE_STEP, QUEUE, found.number, found.scan_offset, self.steady.next_offset, picks, [])
         if b % 2:
             self.do(Command.REDRIVE_BACK, QUEUE, found.number, "other/0/9")
 
@@ -151,7 +151,7 @@ NUMBERS = st.integers(0, 9_999)
 def test_a_step_of_what_is_due_does_the_same_on_a_restored_replica(history: Any) -> None:
     replicas = Replicas()
     replicas.do(Command.CONFIGURE, QUEUE, [3, True, True])
-    replicas.do(Command.DIRECT, "dead", 1)
+    replicas.do(Command.SET_DEAD_LETTER_TARGET, "dead", 1)
     for step, a, b in history:
         step(replicas, a, b)
 

@@ -8,11 +8,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from node.delivery import history as trail_module
-from node.delivery.attributes import Special
-from node.delivery.history import TRAIL_MS
+from node.delivery.attributes import RecordAttributes
+from node.delivery.history import HISTORY_MS
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED
-from node.delivery.redrive_locks import take_back, take_out
-from node.partition.trace import story
+from node.delivery.redrive_locks import lock_for_redrive, unlock_from_redrive
+from node.partition.trace import trace_record
 from node.records.entries import Command
 from node.state.machine import PartitionState
 from tests.unit.node.delivery.attributes_model import DONE
@@ -42,7 +42,7 @@ class Queue:
         return int(lease_id)
 
     def tell(self, offset: int, now_ms: int) -> dict[str, Any]:
-        return story(self.state.shared[""], offset, now_ms)
+        return trace_record(self.state.shared[""], offset, now_ms)
 
     def words(self, offset: int, now_ms: int) -> list[tuple[int, str]]:
         return [(each["at_ms"], each["what"]) for each in self.tell(offset, now_ms)["events"]]
@@ -112,9 +112,9 @@ def test_claims_purges_and_redrives_are_told() -> None:
     assert queue.tell(0, 30)["state"] == "acked"
     assert queue.words(5, 30) == [(30, "dropped")]
     assert queue.tell(8, 30)["state"] == "ready"
-    take_out(queue.state.shared[""], 8, 9)
-    queue.state.shared[""].given_up(8, 8)
-    take_back(queue.state.shared[""], 9, 9)
+    lock_for_redrive(queue.state.shared[""], 8, 9)
+    queue.state.shared[""].finish_dead_letters(8, 8)
+    unlock_from_redrive(queue.state.shared[""], 9, 9)
     assert [each["what"] for each in queue.tell(8, 30)["events"]] == ["taken-back", "moved"]
     assert [each["what"] for each in queue.tell(9, 30)["events"]] == ["taken-back", "stayed"]
 
@@ -124,7 +124,7 @@ def test_what_is_dropped_says_why() -> None:
     lease = queue.lease(10, 0, 0)
     queue.do(20, Command.REJECT, "", [[lease, 0, 0]])
     queue.do(30, Command.DROP, "", 2, 10)
-    queue.state.shared[""].place(30, Special(10, 10, expires_at_ms=40))
+    queue.state.shared[""].add_records(30, RecordAttributes(10, 10, expires_at_ms=40))
     queue.state.next_offset = 11
     queue.do(40, Command.DUE)
     queue.state.shared[""].skip(11, 11)
@@ -136,7 +136,7 @@ def test_what_is_dropped_says_why() -> None:
 
 
 def test_what_is_forgotten_is_said_to_be(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trail_module, "TRAIL_EVENTS_MAX", 3)
+    monkeypatch.setattr(trail_module, "HISTORY_EVENTS_MAX", 3)
     queue = Queue(20)
     lease = queue.lease(10, 0, 19)
     for offset in range(0, 10, 2):  # each an event of its own
@@ -148,8 +148,8 @@ def test_what_is_forgotten_is_said_to_be(monkeypatch: pytest.MonkeyPatch) -> Non
         queue.do(30 + offset, Command.RETURN, "", [[lease, offset, offset]], 0)
     assert queue.tell(1, 40)["known_since_ms"] == 34
     assert queue.words(7, 40) == [(10, "leased"), (37, "returned")]
-    assert queue.words(7, 40 + TRAIL_MS) == [], "it is too long ago"
-    assert queue.tell(7, 40 + TRAIL_MS)["known_since_ms"] == 40
+    assert queue.words(7, 40 + HISTORY_MS) == [], "it is too long ago"
+    assert queue.tell(7, 40 + HISTORY_MS)["known_since_ms"] == 40
 
 
 def test_every_replica_can_tell_and_one_from_a_snapshot_says_since_when() -> None:
@@ -170,13 +170,13 @@ def test_neighbours_to_whom_the_same_happens_share_an_event() -> None:
     queue = Queue(100)
     for offset in range(100):
         queue.do(offset, Command.DROP, "", 1, 100)
-    assert len(queue.state.shared[""].trail._others) == 1
+    assert len(queue.state.shared[""].history._others) == 1
     assert queue.words(7, 100) == [(99, "dropped")]
     queue = Queue(100)
     lease = queue.lease(0, 0, 99)
     for offset in range(100):
         queue.do(offset * 20, Command.ACK, "", [[lease, offset, offset]])
-    assert len(queue.state.shared[""].trail._acked) == 2
+    assert len(queue.state.shared[""].history._acked) == 2
     assert [queue.words(offset, 2_000)[-1] for offset in (7, 51)] == [(1_000, "acked"), (1_980, "acked")]
 
 
@@ -186,10 +186,10 @@ def test_the_story_ends_as_the_slow_model_has_it(history: Any) -> None:
     state = History()
     for command, a, b in history:
         command(state, a, b)
-        state.steady.trail.now_ms = state.stamp
-        state.steady.given_up_now.clear()
+        state.steady.history.now_ms = state.stamp
+        state.steady.new_dead_letters.clear()
     for offset, cell in enumerate(state.model.cells):
-        found = story(state.steady, offset, state.stamp)
+        found = trace_record(state.steady, offset, state.stamp)
         if cell.kind == DONE:
             assert found["state"] in ("acked", "dropped", "moved", "duplicate", "gone")
         elif cell.kind == LEASED:

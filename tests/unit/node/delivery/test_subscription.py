@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from node.delivery import inflight_window, record_state, subscription
-from node.delivery.attributes import Special
-from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.attributes import RecordAttributes
+from node.delivery.overflow import dead_letter_oldest, drop_oldest
 from node.delivery.purge import PURGE_RUNS_MAX, purge
 from node.delivery.record_state import NEVER_MS, OVERFLOW
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import SharedSubscription
-from node.dispatch.lease_selector import LeaseChooser
-from replication.machine.interface import finished
+from node.dispatch.lease_selector import LeaseSelector
+from replication.machine.interface import run_steps
 
 A, B = "1.1.1", "1.1.2"
 
@@ -35,7 +35,7 @@ def test_the_floor_stays_at_the_first_record_that_is_not_done() -> None:
 
 def test_a_returned_record_comes_next_where_it_was() -> None:
     queue = SharedSubscription()
-    chooser = LeaseChooser(queue)
+    chooser = LeaseSelector(queue)
     queue.lease(100, 1, A, [(0, 9)], 30_000)
     queue.return_(150, [(1, 4, 5)])
     assert chooser.choose(3, 20) == [(4, 5), (10, 10)]
@@ -54,7 +54,7 @@ def test_a_delivery_that_was_not_made_is_not_counted() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 30_000)
     queue.return_(150, [(1, 0, 9)], count_delivery=False)
-    assert finished(snapshot_subscription(queue)) == finished(snapshot_subscription(SharedSubscription()))
+    assert run_steps(snapshot_subscription(queue)) == run_steps(snapshot_subscription(SharedSubscription()))
 
 
 def test_an_expired_lease_comes_back_when_the_leader_says_so_and_not_before() -> None:
@@ -177,19 +177,21 @@ def test_a_purge_takes_all_that_is_waiting() -> None:
 def test_a_purge_of_delayed_messages_is_one_step_however_many_they_are() -> None:
     queue, records = SharedSubscription(), 40 * PURGE_RUNS_MAX
     for offset in range(records):
-        queue.place(100, Special(offset, offset, deliver_at_ms=1_000 + 7 * offset % 500, priority=offset % 3))
+        queue.add_records(
+            100, RecordAttributes(offset, offset, deliver_at_ms=1_000 + 7 * offset % 500, priority=offset % 3)
+        )
     queue.due(1_000)
     assert queue.lease(1_000, 1, A, [(0, 0)], 50) == [(0, 0, 1)]
     assert purge(queue, 1_000, 0, records, leased=False) == (records - 1, records)
     assert queue.live_ranges(records) == [(0, 0)]
-    assert queue.discarded
+    assert queue.garbage
     assert queue.next_deadline_ms() == 1_050
 
 
 def test_a_purge_that_spares_much_goes_on_where_it_stopped() -> None:
     queue, records = SharedSubscription(), 40 * PURGE_RUNS_MAX
     for offset in range(records):
-        queue.place(100, Special(offset, offset, priority=offset % 3, expires_at_ms=5_000 + offset))
+        queue.add_records(100, RecordAttributes(offset, offset, priority=offset % 3, expires_at_ms=5_000 + offset))
     gone, at = purge(queue, 1_000, 0, records // 2, leased=False)
     assert 0 < gone == at <= 2 * PURGE_RUNS_MAX
     while at < records // 2:
@@ -203,13 +205,13 @@ def test_what_is_given_up_waits_for_the_dead_letter_queue_and_is_then_done() -> 
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
     queue.return_(105, [(1, 1, 2)])
-    assert give_up_oldest(queue, 110, 4, 20) == 4
-    assert queue.given_up_now == [(1, 2, OVERFLOW), (5, 6, OVERFLOW)]
+    assert dead_letter_oldest(queue, 110, 4, 20) == 4
+    assert queue.new_dead_letters == [(1, 2, OVERFLOW), (5, 6, OVERFLOW)]
     assert queue.lease(120, 2, B, [(0, 7)], 50) == [(7, 7, 1)]
     assert queue.drop(125, last=19, leased=True) == 16
     assert queue.live_ranges(20) == [(1, 2), (5, 6)]
-    assert queue.given_up(1, 5) == 3
-    assert queue.given_up(6, 6) == 1
+    assert queue.finish_dead_letters(1, 5) == 3
+    assert queue.finish_dead_letters(6, 6) == 1
     assert queue.backlog_records(20) == 0
 
 
@@ -235,10 +237,10 @@ def test_seeking_back_delivers_again_and_ends_every_lease() -> None:
 def test_a_full_window_leases_only_what_was_returned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inflight_window, "WINDOW_RANGES_MAX", 3)
     queue = SharedSubscription()
-    chooser = LeaseChooser(queue)
+    chooser = LeaseSelector(queue)
     for lease_id in range(3):
         queue.lease(100, lease_id, A, [(lease_id, lease_id)], 50)
-    assert queue.window.room == 0
+    assert queue.window.free_capacity == 0
     assert queue.lease(100, 9, A, [(3, 3)], 50) == []
     assert (chooser.available(100), chooser.choose(5, 100)) == (0, [])
     queue.return_(110, [(1, 1, 1)])
@@ -251,7 +253,7 @@ def test_a_full_window_leases_only_what_was_returned(monkeypatch: pytest.MonkeyP
 def test_the_window_is_bounded_in_records_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inflight_window, "WINDOW_RECORDS_MAX", 10)
     queue = SharedSubscription()
-    assert LeaseChooser(queue).choose(100, 100) == [(0, 9)]
+    assert LeaseSelector(queue).choose(100, 100) == [(0, 9)]
     assert queue.lease(100, 1, A, [(0, 50)], 50) == [(0, 9, 1)]
     assert queue.lease(100, 2, A, [(10, 10)], 50) == []
     queue.ack(110, [(1, 4, 4)])
@@ -278,10 +280,10 @@ def test_a_restored_replica_takes_the_same_turns_as_the_others(monkeypatch: pyte
     steady.extend(100, [(1, 8, 12)], 90)
     steady.extend(100, [(1, 11, 14)], 50)  # and back, reaching further
     steady.extend(100, [(1, 10, 10)], 50)
-    reborn = finished(restore_subscription(finished(snapshot_subscription(steady))))
+    reborn = run_steps(restore_subscription(run_steps(snapshot_subscription(steady))))
     while steady.window.leased_count:
         assert steady.due(200) == reborn.due(200)
-        assert finished(snapshot_subscription(steady)) == finished(snapshot_subscription(reborn))
+        assert run_steps(snapshot_subscription(steady)) == run_steps(snapshot_subscription(reborn))
     assert reborn.window.leased_count == 0
 
 
@@ -308,12 +310,12 @@ def test_equal_states_have_equal_snapshots_whatever_their_histories() -> None:
     other.lease(100, 1, A, [(0, 9)], 50)
     for offset in (3, 0, 4, 2, 1):
         other.ack(105 + offset, [(1, offset, offset)])
-    assert finished(snapshot_subscription(one)) == finished(snapshot_subscription(other))
+    assert run_steps(snapshot_subscription(one)) == run_steps(snapshot_subscription(other))
 
 
 def test_a_snapshot_of_a_newer_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format 4"):
-        finished(restore_subscription([4, 0, [], []]))
+        run_steps(restore_subscription([4, 0, [], []]))
 
 
 def test_pending_lists_by_offset_and_in_bounded_pages() -> None:
@@ -329,10 +331,10 @@ def test_a_new_leaders_chooser_starts_from_what_is_returned() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     queue.return_(110, [(1, 2, 5)])
-    assert LeaseChooser(queue).choose(2, 10) == [(2, 3)]  # promised by a leader that is no more
-    again = LeaseChooser(queue)
+    assert LeaseSelector(queue).choose(2, 10) == [(2, 3)]  # promised by a leader that is no more
+    again = LeaseSelector(queue)
     assert again.available(12) == 6
     assert again.choose(10, 12) == [(2, 5), (10, 11)]
-    assert again.promised_count == 6
+    assert again.reserved_count == 6
     again.release([(2, 5), (10, 11)])  # given up
     assert again.choose(1, 12) == [(2, 2)]

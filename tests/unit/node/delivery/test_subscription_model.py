@@ -17,14 +17,14 @@ from hypothesis import strategies as st
 from node.delivery import inflight_window as window_module
 from node.delivery import subscription as shared
 from node.delivery.claim import claim
-from node.delivery.overflow import drop_oldest, give_up_oldest
+from node.delivery.overflow import dead_letter_oldest, drop_oldest
 from node.delivery.purge import purge
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
-from node.dispatch.lease_selector import LeaseChooser
-from node.structures.ranges import tidy
-from replication.machine.interface import finished
+from node.dispatch.lease_selector import LeaseSelector
+from node.structures.ranges import normalize
+from replication.machine.interface import run_steps
 from tests.unit.node.delivery.subscription_model import DONE, NEW, Model, joined
 
 RECORDS_MAX = 150
@@ -69,8 +69,8 @@ class History:
         self.stamp += a % 12
 
     def restart(self, a: int, b: int) -> None:
-        self.reborn = finished(
-            restore_subscription(cbor2.loads(cbor2.dumps(finished(snapshot_subscription(self.reborn)))))
+        self.reborn = run_steps(
+            restore_subscription(cbor2.loads(cbor2.dumps(run_steps(snapshot_subscription(self.reborn)))))
         )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
@@ -119,8 +119,8 @@ class History:
 
     def consumer_gone_in_steps(self, a: int, b: int) -> None:
         consumer, most = CONSUMERS[a % 3], 1 + b % 3
-        while self.both(SharedSubscription.give_up_leases, self.stamp, consumer, most):
-            assert finished(snapshot_subscription(self.steady)) == finished(snapshot_subscription(self.reborn))
+        while self.both(SharedSubscription.requeue_consumer, self.stamp, consumer, most):
+            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.reborn))
         self.model.consumer_gone(self.stamp, consumer)
 
     def due(self, a: int, b: int) -> None:
@@ -129,7 +129,7 @@ class History:
     def due_in_steps(self, a: int, b: int) -> None:
         most = 1 + b % 3
         while self.both(SharedSubscription.due_runs, self.stamp, most)[1] >= most:
-            assert finished(snapshot_subscription(self.steady)) == finished(snapshot_subscription(self.reborn))
+            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.reborn))
         while self.model.due(self.stamp):
             pass
 
@@ -156,15 +156,15 @@ class History:
         limit = a % 6
         expected = self.model.give_up_oldest(limit)
         count = sum(last - first + 1 for first, last in expected)
-        assert self.both(give_up_oldest, self.stamp, limit, self.next_offset) == count
+        assert self.both(dead_letter_oldest, self.stamp, limit, self.next_offset) == count
         for subscription in (self.steady, self.reborn):
-            given_up, subscription.given_up_now = subscription.given_up_now, []
-            assert tidy((first, last) for first, last, _ in given_up) == expected
+            given_up, subscription.new_dead_letters = subscription.new_dead_letters, []
+            assert normalize((first, last) for first, last, _ in given_up) == expected
 
     def given_up(self, a: int, b: int) -> None:
         first = self.model.of(DEAD_LETTER_PENDING)[a % 3 : a % 3 + 1] or [b % 60]
         span = first[0], first[0] + b % 5
-        assert self.both(SharedSubscription.given_up, *span) == self.model.given_up(*span)
+        assert self.both(SharedSubscription.finish_dead_letters, *span) == self.model.given_up(*span)
 
     def trim(self, a: int, b: int) -> None:
         start = min(max(0, self.steady.window.floor + a % 12 - 2), self.next_offset)
@@ -178,7 +178,7 @@ class History:
     def is_the_model(self) -> None:
         expected = self.model.snapshot()
         for subscription in (self.steady, self.reborn):
-            assert finished(snapshot_subscription(subscription)) == expected
+            assert run_steps(snapshot_subscription(subscription)) == expected
             self._answers_as_the_model(subscription)
 
     def every_record_is_somewhere(self) -> None:
@@ -200,7 +200,7 @@ class History:
         assert subscription.window.leased_count == len(leased)
         assert subscription.summary().returned == len(model.of(RETURNED)) + len(below)
         assert subscription.window.range_count == len(model.runs())
-        assert subscription.window.room == model.room()
+        assert subscription.window.free_capacity == model.room()
         assert subscription.next_deadline_ms() == model.deadline()
         assert subscription.window.returned_within() == joined(sorted(model.of(RETURNED) + below))
         assert list(subscription.window.ready) == subscription.window.returned_within()
@@ -259,7 +259,7 @@ class Choices:
 
     def __init__(self) -> None:
         self.shared = SharedSubscription()
-        self.chooser = LeaseChooser(self.shared)
+        self.chooser = LeaseSelector(self.shared)
         self.promised: list[tuple[int, list[tuple[int, int]]]] = []
         self.next_offset = 0
         self.lease_id = 0
@@ -313,7 +313,7 @@ class Choices:
 
     def role_changes(self, a: int, b: int) -> None:
         self.promised.clear()
-        self.chooser = LeaseChooser(self.shared)
+        self.chooser = LeaseSelector(self.shared)
 
 
 CHOICES = (

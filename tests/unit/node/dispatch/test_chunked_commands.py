@@ -6,25 +6,25 @@ from typing import Any
 
 import pytest
 
-from cluster.model.features import DEPTH_FEATURE, FEATURES
-from node.delivery.attributes import Special
-from node.delivery.snapshot import restore_subscription, snapshot_subscription
+from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, FEATURES
+from node.delivery.attributes import RecordAttributes
+from node.delivery.snapshot import snapshot_subscription
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.command_chunks import (
     ENTRY_RANGES_MAX,
-    FIRST_RUNS,
-    STEPS_TOGETHER,
-    Waiting,
-    have,
-    have_all,
-    in_entries,
+    FIRST_STEP_RUNS,
+    STEPS_PER_ROUND_MAX,
+    QueuedCommand,
+    enqueue,
+    enqueue_all,
+    pack_entries,
 )
 from node.records.entries import Command, decode_commands, encode_commands
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
-from node.structures.ranges import tidy
+from node.structures.ranges import normalize
 from node.structures.run_map import BLOCK_BOUNDARIES_MAX
 from plait.wire.errors import NotLeader
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 PIECES = 1_500
@@ -36,7 +36,7 @@ class Leader:
 
     def __init__(self, is_queue: bool = True) -> None:
         self.state = PartitionState(is_queue)
-        self.commands: list[Waiting] = []
+        self.commands: list[QueuedCommand] = []
         self.index = 0
         self.changed: list[int] = []
         """Runs of records whose state has changed, by entry."""
@@ -48,12 +48,12 @@ class Leader:
         return self.state.apply(command_entry(self.index, stamp_ms, list(command)))[0]
 
     def have(self, *command: Any, features: int = FEATURES) -> None:
-        have(self.commands, list(command), self.answers.append, features)
+        enqueue(self.commands, list(command), self.answers.append, features)
 
     def turn(self) -> None:
         commands, self.commands[:] = list(self.commands), []
         self.turns += 1
-        for part in in_entries(commands, self.state.costs):
+        for part in pack_entries(commands, self.state.cost):
             self.index += 1
             entry = command_entry(self.index, STAMP_MS, *[command for command, _ in part])
             before, other = self._pieces(), PartitionState(self.state.is_queue)
@@ -91,7 +91,7 @@ def scattered(consumers: int = 1) -> Leader:
 def is_back(leader: Leader) -> bool:
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     return (
-        shared.window.returned_within() == tidy((at, at) for at in range(1, 2 * PIECES, 2))
+        shared.window.returned_within() == normalize((at, at) for at in range(1, 2 * PIECES, 2))
         and not shared.consumers()
     )
 
@@ -129,7 +129,7 @@ def test_delayed_messages_are_ready_a_few_at_a_time_each_at_its_own_time() -> No
     leader = Leader()
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     for at in range(400):
-        shared.place(0, Special(at, at, deliver_at_ms=1 + at % 7, priority=at % 3))
+        shared.add_records(0, RecordAttributes(at, at, deliver_at_ms=1 + at % 7, priority=at % 3))
     leader.state.next_offset = 400
     leader.have(Command.DUE)
     leader.finish()
@@ -144,14 +144,14 @@ def test_what_messages_ask_for_counts(wish: dict[str, Any]) -> None:
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     for at in range(3 * ENTRY_RANGES_MAX):
         own = {name: f"{at}" if name == "group" else value + at % 2 for name, value in wish.items()}
-        shared.place(0, Special(at, at, **own))
+        shared.add_records(0, RecordAttributes(at, at, **own))
     leader.state.next_offset = 3 * ENTRY_RANGES_MAX
     leader.do(Command.LEASE, "", "1.1.1", 1_000, [[0, 3 * ENTRY_RANGES_MAX - 1]])
     leader.have(Command.CONSUMER_GONE, "1.1.1")
     leader.turn()
-    assert shared.summary().returned in (FIRST_RUNS, FIRST_RUNS + 1)
+    assert shared.summary().returned in (FIRST_STEP_RUNS, FIRST_STEP_RUNS + 1)
     leader.turn()
-    assert shared.summary().returned <= FIRST_RUNS + ENTRY_RANGES_MAX + 2
+    assert shared.summary().returned <= FIRST_STEP_RUNS + ENTRY_RANGES_MAX + 2
     leader.finish()
     assert leader.answers == [None]
     assert not shared.window.leased_count
@@ -172,23 +172,23 @@ def test_steps_go_on_with_what_is_left_when_another_one_leads() -> None:
 
 
 def test_many_that_hold_little_share_an_entry_and_whoever_waits_for_all_is_told_once() -> None:
-    commands: list[Waiting] = []
+    commands: list[QueuedCommand] = []
     answers: list[Any] = []
-    have_all(commands, [[Command.CONSUMER_GONE, f"1.1.{n}"] for n in range(25)], answers.append, FEATURES)
-    parts = list(in_entries(commands, lambda *_: 1))
+    enqueue_all(commands, [[Command.CONSUMER_GONE, f"1.1.{n}"] for n in range(25)], answers.append, FEATURES)
+    parts = list(pack_entries(commands, lambda *_: 1))
     assert [len(part) for part in parts] == [10, 10, 5]
     for _, waiter in commands:
         assert answers == []
         waiter(False)
     assert answers == [None]
-    have_all(commands, [], answers.append, FEATURES)
+    enqueue_all(commands, [], answers.append, FEATURES)
     assert answers == [None, None]
 
 
 def test_an_error_of_any_is_that_of_all() -> None:
-    commands: list[Waiting] = []
+    commands: list[QueuedCommand] = []
     answers: list[Any] = []
-    have_all(
+    enqueue_all(
         commands, [[Command.CONSUMER_GONE, "1.1.1"], [Command.CONSUMER_GONE, "1.1.2"]], answers.append, FEATURES
     )
     error = NotLeader("another one leads")
@@ -198,31 +198,31 @@ def test_an_error_of_any_is_that_of_all() -> None:
 
 
 def test_the_more_there_is_the_more_steps_are_under_way() -> None:
-    commands: list[Waiting] = []
-    have(commands, [Command.DUE], lambda _: None, FEATURES)
+    commands: list[QueuedCommand] = []
+    enqueue(commands, [Command.DUE], lambda _: None, FEATURES)
     sizes = []
     for _ in range(8):
         sizes.append((len(commands), commands[0][0][-1]))
         told = commands[-1][1]
         commands.clear()
         told(True)
-    assert sizes[0] == (1, FIRST_RUNS)
-    assert sizes[1:] == [(min(1 << n, STEPS_TOGETHER), ENTRY_RANGES_MAX) for n in range(7)]
+    assert sizes[0] == (1, FIRST_STEP_RUNS)
+    assert sizes[1:] == [(min(1 << n, STEPS_PER_ROUND_MAX), ENTRY_RANGES_MAX) for n in range(7)]
 
 
 @pytest.mark.parametrize(
     "command", [[Command.DUE], [Command.CONSUMER_GONE, "1.1.1"], [Command.NODE_RESTARTED, 1, 2]]
 )
 def test_older_nodes_are_told_what_they_know(command: list[Any]) -> None:
-    commands: list[Waiting] = []
-    have(commands, command, lambda _: None, DEPTH_FEATURE - 1)
+    commands: list[QueuedCommand] = []
+    enqueue(commands, command, lambda _: None, EXTENDED_OPERATIONS_FEATURE - 1)
     assert [each for each, _ in commands] == [command]
 
 
 def test_steps_are_plain_data() -> None:
-    commands: list[Waiting] = []
-    have(commands, [Command.DUE], lambda _: None, FEATURES)
-    assert decode_commands(encode_commands(1, [commands[0][0]]))[1] == [[Command.DUE_STEP, FIRST_RUNS]]
+    commands: list[QueuedCommand] = []
+    enqueue(commands, [Command.DUE], lambda _: None, FEATURES)
+    assert decode_commands(encode_commands(1, [commands[0][0]]))[1] == [[Command.DUE_STEP, FIRST_STEP_RUNS]]
 
 
 def test_a_subscription_gives_the_same_back_in_steps_as_at_once() -> None:
@@ -234,10 +234,10 @@ def test_a_subscription_gives_the_same_back_in_steps_as_at_once() -> None:
             each.ack(2, [(0, 5, 5), (1, 21, 21), (2, 22, 22)])
         count = one.consumer_gone(3, "1.1.0")
         held = other.leased_by("1.1.0")
-        while runs := other.give_up_leases(3, "1.1.0", most):
+        while runs := other.requeue_consumer(3, "1.1.0", most):
             assert runs <= most
         assert count == held
-        assert finished(snapshot_subscription(one)) == finished(snapshot_subscription(other))
+        assert run_steps(snapshot_subscription(one)) == run_steps(snapshot_subscription(other))
 
 
 def test_a_snapshot_takes_small_steps_and_is_of_the_moment_in_which_it_was_begun() -> None:
@@ -245,7 +245,9 @@ def test_a_snapshot_takes_small_steps_and_is_of_the_moment_in_which_it_was_begun
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     records = 5_000
     for at in range(records):
-        shared.place(0, Special(at, at, deliver_at_ms=20 + at % 7, priority=at % 3, expires_at_ms=900 + at))
+        shared.add_records(
+            0, RecordAttributes(at, at, deliver_at_ms=20 + at % 7, priority=at % 3, expires_at_ms=900 + at)
+        )
         leader.state.dedup.record(f"{at}", at, 0, 1_000)
     leader.state.next_offset = records
     expected = leader.state.snapshot()

@@ -8,7 +8,7 @@ import pytest
 
 from node.delivery.subscription import Settled
 from node.dispatch import command_chunks
-from node.dispatch.command_chunks import Waiter, Waiting, in_entries
+from node.dispatch.command_chunks import QueuedCommand, Waiter, pack_entries
 from node.records.entries import Command
 from node.state.machine import PartitionState
 from plait.wire.errors import OutcomeUnknown
@@ -25,8 +25,8 @@ def one(subscription: str, first: int, last: int) -> int:
     return 1
 
 
-def in_portions(command: list[Any], waiter: Waiter) -> list[Waiting]:
-    return [each for part in in_entries([(command, waiter)], one) for each in part]
+def in_portions(command: list[Any], waiter: Waiter) -> list[QueuedCommand]:
+    return [each for part in pack_entries([(command, waiter)], one) for each in part]
 
 
 def ignore(_: Any) -> None:
@@ -70,25 +70,29 @@ def test_other_commands_stay_whole(command: list[Any]) -> None:
 def test_commands_share_an_entry_until_it_names_enough() -> None:
     due, ack = [Command.DUE], [Command.ACK, "", [[7, 1, 2], [7, 4, 5]]]
     commands = [lease(1), lease(1), due, ack, lease(2), lease(9), due, due, due, due]
-    entries = [[command for command, _ in part] for part in in_entries([(each, ignore) for each in commands], one)]
+    entries = [
+        [command for command, _ in part] for part in pack_entries([(each, ignore) for each in commands], one)
+    ]
     assert entries == [[lease(1), lease(1), due], [ack], [lease(2)], [lease(9)], [due, due, due], [due]]
-    assert list(in_entries([], one)) == []
+    assert list(pack_entries([], one)) == []
 
 
 def test_what_cannot_be_cut_has_an_entry_of_its_own_if_it_takes_long() -> None:
     """Clients ask for as many of these at once as they like."""
-    take = [Command.TAKE_IN_TRANSACTION, 7, 0, "", [[7, at, at] for at in (0, 2, 4)]]
+    take = [Command.ACK_IN_TRANSACTION, 7, 0, "", [[7, at, at] for at in (0, 2, 4)]]
     claim = [Command.CLAIM, "", "1.1.1", 100, [], 0, 10_000, True]
     purge = [Command.PURGE, "", 0, 10, False]
     commands = [take, take, claim, claim, purge, [Command.DUE]]
-    entries = [[command for command, _ in part] for part in in_entries([(each, ignore) for each in commands], one)]
+    entries = [
+        [command for command, _ in part] for part in pack_entries([(each, ignore) for each in commands], one)
+    ]
     assert entries == [[each] for each in commands]
 
 
 def test_a_range_counts_for_what_it_costs() -> None:
     """As many messages, each of which asks for something else."""
     ack = [Command.ACK, "", [[7, 0, 0], [7, 2, 3], [7, 5, 9], [7, 11, 11]]]
-    entries = list(in_entries([(ack, ignore), (lease(1), ignore)], lambda _, first, last: last - first + 1))
+    entries = list(pack_entries([(ack, ignore), (lease(1), ignore)], lambda _, first, last: last - first + 1))
     items = [[item for command, _ in part for item in command[2]] for part in entries[:-1]]
     assert items == [[[7, 0, 0], [7, 2, 3]], [[7, 5, 9]]]
     assert [command[0] for command, _ in entries[-1]] == [Command.ACK, Command.LEASE]
@@ -102,7 +106,7 @@ def test_one_range_that_names_many_pieces_is_cut() -> None:
     state.apply(command_entry(3, 1, [Command.ACK, "", [[lease_id, each, each] for each in range(0, 30, 2)]]))
     answers: list[Any] = []
     command = [Command.RETURN, "", [[lease_id, 0, 39], [lease_id, 5, 1 << 62]], 0]
-    entries = list(in_entries([(command, answers.append)], state.costs, state.cut))
+    entries = list(pack_entries([(command, answers.append)], state.cost, state.split_item))
     for number, part in enumerate(entries, 4):
         before = state.shared[""].window.leased_count
         results = state.apply(command_entry(number, 1, *[command for command, _ in part]))

@@ -11,8 +11,8 @@ import trio.testing
 from node.delivery.subscription import SharedSubscription
 from node.dispatch import dispatcher as consumers_module
 from node.dispatch.consumer import Consumer, Grant, LeasedRun
-from node.dispatch.dispatcher import Consumers
-from node.records.cache import RecordSource
+from node.dispatch.dispatcher import Dispatcher
+from node.records.cache import RecordCache
 from node.records.entries import KIND_BATCH, Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.errors import PlaitError, StorageDamaged
@@ -32,7 +32,7 @@ class Queue:
         for entry in self.log.entries:
             self.state.apply(entry)
         self.index = 3
-        self.consumers = Consumers("jobs/0", RecordSource(cast(GroupLog, self.log)), NurseryTasks(nursery))
+        self.consumers = Dispatcher("jobs/0", RecordCache(cast(GroupLog, self.log)), NurseryTasks(nursery))
         self.got: dict[str, list[int]] = {}
         self.ended: dict[str, PlaitError] = {}
 
@@ -57,7 +57,7 @@ class Queue:
     def lease(self, grant: Grant) -> int:
         command = [Command.LEASE, QUEUE_SUBSCRIPTION, grant.consumer.consumer_id, 100, grant.ranges]
         lease_id, runs = cast("tuple[int, list[tuple[int, int, int]]]", self.command(command))
-        self.consumers.leased(grant, lease_id, runs)
+        self.consumers.on_leased(grant, lease_id, runs)
         return lease_id
 
     def choose(self) -> list[Grant]:
@@ -80,7 +80,7 @@ async def test_leasing_waits_for_disk_reads(nursery: trio.Nursery, monkeypatch: 
     monkeypatch.setattr(consumers_module, "GRANT_BYTES", 200)
     monkeypatch.setattr(consumers_module, "UNREAD_BYTES_MAX", 100)
     queue, caught_up = Queue(nursery), trio.Event()
-    queue.consumers.caught_up = caught_up.set
+    queue.consumers.on_caught_up = caught_up.set
     queue.consumer("1.1.1")
     queue.lease(*queue.choose())
     assert queue.choose() == []
@@ -137,7 +137,7 @@ async def test_a_grant_that_is_not_proposed_gives_its_credit_and_records_back(nu
     consumer = queue.consumer("1.1.1", prefetch=4)
     (grant,) = queue.choose()
     assert (consumer.reserved, queue.choose()) == (4, [])
-    queue.consumers.not_leased(grant)
+    queue.consumers.cancel_grant(grant)
     assert consumer.reserved == 0
     assert [again.ranges for again in queue.choose()] == [[(0, 3)]]
 
@@ -167,9 +167,9 @@ async def test_a_turn_leases_so_many_ranges_and_the_next_one_the_rest(
         queue.state.shared[QUEUE_SUBSCRIPTION].drop(1, offset, offset)
     queue.consumer("1.1.1")
     (grant,) = queue.choose()
-    assert (grant.ranges, queue.consumers.chose_enough) == ([(0, 0), (2, 2)], True)
+    assert (grant.ranges, queue.consumers.budget_exhausted) == ([(0, 0), (2, 2)], True)
     (other,) = queue.choose()
-    assert (other.ranges, queue.consumers.chose_enough) == ([(4, 5)], False)
+    assert (other.ranges, queue.consumers.budget_exhausted) == ([(4, 5)], False)
 
 
 async def test_what_nobody_can_open_stops_no_subscription_of_a_topic(nursery: trio.Nursery) -> None:
@@ -180,7 +180,7 @@ async def test_what_nobody_can_open_stops_no_subscription_of_a_topic(nursery: tr
     queue.log.entries[1] = Entry(2, 1, KIND_BATCH, 2, 2, bytes(broken))
     queue.state.shared["s"] = SharedSubscription(0)
     passed: list[object] = []
-    queue.consumers.unreadable = lambda name, item: passed.append((name, item))
+    queue.consumers.on_undecodable = lambda name, item: passed.append((name, item))
     got: list[int] = []
 
     def deliver(runs: list[LeasedRun]) -> None:
@@ -192,7 +192,7 @@ async def test_what_nobody_can_open_stops_no_subscription_of_a_topic(nursery: tr
     queue.consumers.add(consumer, queue.state.shared["s"])
     (grant,) = queue.choose()
     lease_id, runs = queue.command([Command.LEASE, "s", "1.1.1", 100, grant.ranges])  # type: ignore[misc]  # a lease
-    queue.consumers.leased(grant, lease_id, runs)
+    queue.consumers.on_leased(grant, lease_id, runs)
     await trio.testing.wait_all_tasks_blocked()
     assert (got, passed) == ([0, 1, 4, 5], [("s", (lease_id, 2, 3))])
 
@@ -222,10 +222,10 @@ async def test_what_was_held_back_is_delivered_though_nothing_more_is_leased(nur
     (grant,) = queue.choose()
     consumer.paused = True
     queue.lease(grant)
-    queue.consumers.go_on()
+    queue.consumers.resume()
     await trio.testing.wait_all_tasks_blocked()
     assert (queue.got["1.1.1"], queue.log.reads) == ([], 0)
     consumer.paused = False
-    queue.consumers.go_on()
+    queue.consumers.resume()
     await trio.testing.wait_all_tasks_blocked()
     assert queue.got["1.1.1"] == [0, 1, 2, 3, 4, 5]

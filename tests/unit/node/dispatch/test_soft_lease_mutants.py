@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 
 from node.delivery.inflight_window import InflightWindow
 from node.dispatch.soft_leases import SoftLeases
-from node.partition.delivery_policy import Serving
+from node.partition.delivery_policy import DeliveryPolicy
 from node.partition.leader import PartitionLeader
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught
@@ -20,13 +20,13 @@ MUTANTS = (
         "other commands are not told of soft leases",
         (),
         "What is leased softly is free for a purge, a claim, an expiry.",
-        (edit(SoftLeases.in_order, ("            last = self._last_id\n", "")),),
+        (edit(SoftLeases.order_commands, ("            last = self._last_id\n", "")),),
     ),
     Mutant(
         "whoever names a soft lease may acknowledge anything",
         (),
         "The leader does not look whether the lease holds what is acknowledged.",
-        (edit(SoftLeases._has, ("first <= last <= lease.grant.ranges[at][1]", "True")),),
+        (edit(SoftLeases._covers, ("first <= last <= lease.grant.ranges[at][1]", "True")),),
     ),
     Mutant(
         "soft leases are given while others' commands are under way",
@@ -38,7 +38,7 @@ MUTANTS = (
         "what is not committed is delivered softly",
         (),
         "The leader hands out messages that it may lose.",
-        (edit(Serving.grant, ("state.next_offset if softly else", "")),),
+        (edit(DeliveryPolicy.grant, ("state.next_offset if softly else", "")),),
     ),
     Mutant(
         "a leader that may be none any more delivers softly",
@@ -48,7 +48,7 @@ MUTANTS = (
             edit(
                 PartitionLeader._grant,
                 (
-                    "self._replica.confirmed().then(",
+                    "self._replica.read_index().then(",
                     "(lambda deliver: deliver(Promise()))(",
                 ),
             ),
@@ -58,7 +58,7 @@ MUTANTS = (
         "what a full turn has promised is ready as soon as it is stored",
         (),
         "Two consumers have a message that expires.",
-        (edit(InflightWindow._keep_promises, ("if self.promised:", "if False:")),),
+        (edit(InflightWindow._exclude_reserved, ("if self.reserved:", "if False:")),),
     ),
 )
 

@@ -18,14 +18,14 @@ from node.delivery.record_state import UNDELIVERED
 from node.delivery.snapshot import restore_subscription, snapshot_subscription
 from node.delivery.subscription import Settled, SharedSubscription
 from node.dispatch import soft_leases as soft_module
-from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, Terms
-from node.partition.browse_cursor import Piece, by_delivery
+from node.dispatch.consumer import NOTHING_DELIVERED, Consumer, DispatchOptions
+from node.partition.browse_cursor import StateSpan, by_delivery
 from node.partition.mailbox import Attach
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION
 from plait.wire.delivery import Delivery
 from plait.wire.errors import InUse
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from tests.unit.node.soft_queue import LEASES_MS, PREFETCH, Queue, commands_of, soft_queue
 
 
@@ -73,7 +73,7 @@ def test_what_was_leased_softly_is_free_when_its_leader_leads_again_without_cons
     queue, _ = soft_queue()
     queue.clients.clear()
     queue.change_leader()
-    assert by_delivery(queue.shared, (9, 0), 3) == Piece(1, 2, UNDELIVERED), "it is shown as what comes next"
+    assert by_delivery(queue.shared, (9, 0), 3) == StateSpan(1, 2, UNDELIVERED), "it is shown as what comes next"
     queue.drain()
 
 
@@ -191,7 +191,7 @@ def test_a_consumer_that_comes_back_while_it_is_being_leased_something_holds_no_
     for offset in queue.held_by(name):
         queue.ack(offset)
     queue.commit()
-    assert queue.partition.consumers.soft.records("") + queue.shared.window.leased_count == PREFETCH
+    assert queue.partition.dispatcher.soft.records("") + queue.shared.window.leased_count == PREFETCH
 
 
 def test_a_leader_hands_out_nothing_softly_until_a_majority_says_that_it_leads() -> None:
@@ -258,20 +258,20 @@ def test_a_restored_replica_gives_back_in_the_same_steps_what_was_written_down_l
         shared = SharedSubscription()
         shared.lease(0, 20, "1.1.1", [(0, 4)], 1_000)
         shared.make_durable(0, 10, "1.1.1", [(5, 9)], 1_000)
-        restored = finished(restore_subscription(finished(snapshot_subscription(shared))))
+        restored = run_steps(restore_subscription(run_steps(snapshot_subscription(shared))))
         for each in (shared, restored):
             if claims:
                 claim_idle(each, 500, 30, "1.1.2", [], 1_000, 100, 3, True)
             else:
-                each.give_up_leases(500, "1.1.1", 1)
-        assert finished(snapshot_subscription(shared)) == finished(snapshot_subscription(restored))
+                each.requeue_consumer(500, "1.1.1", 1)
+        assert run_steps(snapshot_subscription(shared)) == run_steps(snapshot_subscription(restored))
 
 
 def test_nobody_is_the_only_consumer_while_another_one_holds_something_softly() -> None:
     queue, name = soft_queue()
     queue.leave(name)
     alone = Consumer(
-        "1.1.9", QUEUE_SUBSCRIPTION, 1, 0, lambda runs: None, lambda error: None, Terms(exclusive=True)
+        "1.1.9", QUEUE_SUBSCRIPTION, 1, 0, lambda runs: None, lambda error: None, DispatchOptions(exclusive=True)
     )
     asked = Attach(alone, NOTHING_DELIVERED)
     queue.partition.post(asked)
@@ -287,7 +287,9 @@ def test_what_was_promised_is_not_ready_when_a_redrive_gives_it_back() -> None:
     queue.ask([Command.REDRIVE, QUEUE_SUBSCRIPTION, ["token", "elsewhere", "", "", 100, False]])
     queue.commit()
     picks = [["elsewhere/0/9", [[1, 1], [3, 3]]]]
-    queue.ask([Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, 1, queue.partition.state.redrive.at, 5, picks, []])
+    queue.ask(
+        [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, 1, queue.partition.state.redrive.scan_offset, 5, picks, []]
+    )
     queue.ask([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])
     queue.come()
     assert commands_of(queue) == [Command.REDRIVE_STEP, Command.REDRIVE_STOP, Command.LEASE]
@@ -304,7 +306,7 @@ def test_what_was_promised_is_not_ready_when_a_redrive_gives_it_back() -> None:
 def test_settings_change_while_leases_are_out() -> None:
     queue, _ = soft_queue()
     queue.leases = "durable"
-    queue.partition.change(queue._topic())
+    queue.partition.apply_settings(queue._topic())
     queue.publish(Delivery())
     queue.commit()
     assert queue.shared.window.leased_count == 3, "no lease of the log goes out before it knows those of before"
@@ -403,7 +405,7 @@ def change_leader(queue: Queue, a: int, b: int) -> None:
 
 def change_settings(queue: Queue, a: int, b: int) -> None:
     queue.leases = ("soft", "soft", "durable")[a % 3]
-    queue.partition.change(queue._topic())
+    queue.partition.apply_settings(queue._topic())
     queue.turn()
 
 

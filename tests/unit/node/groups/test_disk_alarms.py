@@ -6,11 +6,11 @@ from typing import Any, cast
 
 import pytest
 
-from cluster.admission.disk_pressure import EASE_MS
+from cluster.admission.disk_pressure import RECOVERY_MS
 from cluster.admission.limits import NodePressure, Storage
-from node.groups.disk_alarms import TELL_MS, Spaces
+from node.groups.disk_alarms import REPORT_TIMEOUT_MS, DiskAlarms
 from plait.wire.errors import BadRequest, Unavailable
-from replication.peers.channels import Heard
+from replication.peers.channels import ReceivedResponse
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 
@@ -24,7 +24,7 @@ class Links:
         self.up = [2, 3]
         self.known = [2, 3]
         self.on_node: list[Any] = []
-        self.told: list[tuple[int, list[Any], Promise[Heard]]] = []
+        self.told: list[tuple[int, list[Any], Promise[ReceivedResponse]]] = []
         self.handler: Any = None
 
     def serve(self, channel: str, handler: Any) -> None:
@@ -36,8 +36,8 @@ class Links:
     def nodes_known(self) -> list[int]:
         return self.known
 
-    def ask(self, node: int, channel: str, head: list[Any], timeout_ms: int) -> Promise[Heard]:
-        promise: Promise[Heard] = Promise()
+    def call(self, node: int, channel: str, head: list[Any], timeout_ms: int) -> Promise[ReceivedResponse]:
+        promise: Promise[ReceivedResponse] = Promise()
         self.told.append((node, head, promise))
         return promise
 
@@ -52,13 +52,13 @@ class Links:
 class House:
     def __init__(self) -> None:
         self.links, self.pressure, self.changes = Links(), NodePressure(), 0
-        self.spaces = Spaces(cast(Peers, self.links), self.pressure, self.changed)
+        self.spaces = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed)
 
     def changed(self) -> None:
         self.changes += 1
 
     def look(self, at_ms: int, storage: Storage = "none") -> list[tuple[int, str]]:
-        self.spaces.look(at_ms * MS, storage)
+        self.spaces.update(at_ms * MS, storage)
         return self.links.take()
 
 
@@ -67,21 +67,21 @@ def test_everybody_is_told_once_of_every_change() -> None:
     assert house.look(0) == [(2, "none"), (3, "none")]
     assert house.look(100) == []
     assert house.look(200, "low") == [(2, "low"), (3, "low")]
-    assert (house.spaces.is_short, house.changes) == (True, 1)
+    assert (house.spaces.is_low, house.changes) == (True, 1)
     assert house.look(300) == []
-    assert house.look(300 + EASE_MS) == [(2, "none"), (3, "none")]
-    assert (house.spaces.is_short, house.changes) == (False, 2)
+    assert house.look(300 + RECOVERY_MS) == [(2, "none"), (3, "none")]
+    assert (house.spaces.is_low, house.changes) == (False, 2)
 
 
 def test_who_did_not_hear_is_told_again_after_a_while() -> None:
     house = House()
-    house.spaces.look(0, "low")
+    house.spaces.update(0, "low")
     (_, _, heard), (_, _, lost) = house.links.told
     house.links.told.clear()
     heard.resolve(([], memoryview(b"")))
     lost.reject(Unavailable("not connected"))
     assert house.look(100, "low") == []
-    assert house.look(TELL_MS, "low") == [(3, "low")]
+    assert house.look(REPORT_TIMEOUT_MS, "low") == [(3, "low")]
 
 
 def test_whoever_comes_is_told() -> None:
@@ -97,14 +97,14 @@ def test_what_others_say_is_noted_until_they_say_more() -> None:
     house = House()
     house.links.handler(2, ["low"], memoryview(b""))
     house.links.handler(2, ["low"], memoryview(b""))
-    assert (house.pressure.scarce, house.changes) == ({2: "low"}, 1)
-    assert not house.spaces.may_take(2)
-    assert house.spaces.may_take(3)
+    assert (house.pressure.peer_disk_pressure, house.changes) == ({2: "low"}, 1)
+    assert not house.spaces.has_space(2)
+    assert house.spaces.has_space(3)
     for told in house.links.on_node:
         told(2, False)
-    assert house.pressure.scarce == {2: "low"}
+    assert house.pressure.peer_disk_pressure == {2: "low"}
     house.links.handler(2, ["none"], memoryview(b""))
-    assert (house.pressure.scarce, house.changes) == ({}, 2)
+    assert (house.pressure.peer_disk_pressure, house.changes) == ({}, 2)
     with pytest.raises(BadRequest):
         house.links.handler(2, ["much"], memoryview(b""))
 
@@ -114,7 +114,7 @@ def test_what_a_node_said_that_is_removed_counts_no_more() -> None:
     house.links.handler(2, ["low"], memoryview(b""))
     house.links.up.remove(2)
     house.look(0)
-    assert (house.pressure.scarce, house.changes) == ({2: "low"}, 1)
+    assert (house.pressure.peer_disk_pressure, house.changes) == ({2: "low"}, 1)
     house.links.known.remove(2)
     house.look(100)
-    assert (house.pressure.scarce, house.changes) == ({}, 2)
+    assert (house.pressure.peer_disk_pressure, house.changes) == ({}, 2)

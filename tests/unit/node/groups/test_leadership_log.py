@@ -7,7 +7,7 @@ from typing import cast
 
 from structlog.testing import capture_logs
 
-from node.groups.leadership_log import NS_PER_MS, REPORT_MS, Standings
+from node.groups.leadership_log import NS_PER_MS, REPORT_MS, LeadershipLog
 from replication.group.driver import Group
 from replication.machine.interface import Role, RoleChange
 
@@ -17,12 +17,12 @@ class Named:
     group: int
 
 
-def change(standings: Standings, group: int, role: Role, ready: bool = False) -> None:
-    standings.changed(cast(Group, Named(group)), RoleChange(1, role, ready))
+def change(standings: LeadershipLog, group: int, role: Role, ready: bool = False) -> None:
+    standings.on_role_change(cast(Group, Named(group)), RoleChange(1, role, ready))
 
 
 def test_leaderships_are_counted_once_each() -> None:
-    standings = Standings(alone=lambda: False)
+    standings = LeadershipLog(alone=lambda: False)
     for _ in range(2):
         change(standings, 1, Role.LEADER)
         change(standings, 1, Role.LEADER, ready=True)
@@ -35,7 +35,7 @@ def test_leaderships_are_counted_once_each() -> None:
 
 
 def test_many_changes_are_one_line() -> None:
-    standings = Standings(alone=lambda: False)
+    standings = LeadershipLog(alone=lambda: False)
     now_ns = REPORT_MS * NS_PER_MS
     with capture_logs() as lines:
         for group in range(1_000):
@@ -53,7 +53,7 @@ def test_many_changes_are_one_line() -> None:
 
 
 def test_whoever_is_alone_has_nothing_to_tell() -> None:
-    standings = Standings(alone=lambda: True)
+    standings = LeadershipLog(alone=lambda: True)
     change(standings, 1, Role.LEADER, ready=True)
     with capture_logs() as lines:
         standings.report(10 * REPORT_MS * NS_PER_MS)

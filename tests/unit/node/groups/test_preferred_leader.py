@@ -10,9 +10,9 @@ from trio.testing import MockClock
 
 from cluster.catalogue.machine import METADATA_GROUP
 from cluster.model.commands import Bootstrap, ChangeNode, RegisterNode
-from node.groups.preferred_leader import LOOK_AGAIN_MS, RELIEF_AGAIN_MS, TRANSFERS, Leading
+from node.groups.preferred_leader import BALANCE_INTERVAL_MS, LOW_DISK_INTERVAL_MS, TRANSFERS, LeaderBalancer
 from replication.group.driver import Group
-from replication.raft.follower_lag import Follower
+from replication.raft.follower_lag import FollowerStatus
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host, Promise
 from tests.unit.cluster.logged_catalogue import House as Definitions
@@ -30,8 +30,8 @@ class Led:
         self.caught_up = caught_up
         self.asked: list[int] = []
 
-    def followers(self) -> list[Follower]:
-        return [Follower(node, node, True, node in self.caught_up, 0, 0) for node in (OTHER, THIRD)]
+    def followers(self) -> list[FollowerStatus]:
+        return [FollowerStatus(node, node, True, node in self.caught_up, 0, 0) for node in (OTHER, THIRD)]
 
     def transfer(self, replica: int) -> Promise[None]:
         self.asked.append(replica)
@@ -50,23 +50,23 @@ class House:
         for node in (ME, OTHER, THIRD):
             self.definitions.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
         catalogue = self.definitions.catalogue
-        self.leading = Leading(
-            self.host, catalogue, ME, lambda node: node not in self.closed, self.leaving, spreads=True
+        self.leading = LeaderBalancer(
+            self.host, catalogue, ME, lambda node: node not in self.closed, self.leaving, use_preferred=True
         )
 
     def change(self, node: int, state: str) -> None:
         self.definitions.value(ChangeNode(node, state, 2))
-        self.leading.look()
+        self.leading.reconcile()
 
     def failed(self, actor: Any, error: Exception) -> None:
         raise error
 
     def leads(self, *groups: Led) -> None:
         for group in groups:
-            self.leading.standing(cast(Group, group), True)
+            self.leading.on_leadership(cast(Group, group), True)
 
     def lost(self, group: Led) -> None:
-        self.leading.standing(cast(Group, group), False)
+        self.leading.on_leadership(cast(Group, group), False)
 
 
 # Each test names `autojump_clock` itself: pytest-trio takes no clock that only a fixture asks for.
@@ -82,11 +82,11 @@ async def test_a_node_that_is_short_hands_over_all_that_it_leads_the_catalogue_t
 ) -> None:
     groups = [Led(METADATA_GROUP), Led(7), Led(8), Led(9)]
     house.leads(*groups)
-    await trio.sleep(2 * LOOK_AGAIN_MS / 1_000)
+    await trio.sleep(2 * BALANCE_INTERVAL_MS / 1_000)
     assert [group.asked for group in groups] == [[], [], [], []]
-    house.leading.relieve(True)
+    house.leading.on_disk_alarm(True)
     assert house.leaving.keys() == {METADATA_GROUP, 7, 8, 9}
-    await trio.sleep(RELIEF_AGAIN_MS / 2_000)
+    await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
     assert sorted(group.asked[0] for group in groups) == [OTHER, OTHER, THIRD, THIRD]
     for group in groups:
         house.lost(group)
@@ -98,15 +98,15 @@ async def test_it_goes_on_in_rounds_and_with_what_it_comes_to_lead_meanwhile(
 ) -> None:
     groups = [Led(number) for number in range(1, TRANSFERS + 11)]
     house.leads(*groups)
-    house.leading.relieve(True)
-    await trio.sleep(RELIEF_AGAIN_MS / 2_000)
+    house.leading.on_disk_alarm(True)
+    await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
     asked = [group for group in groups if group.asked]
     assert len(asked) == TRANSFERS
     for group in asked:
         house.lost(group)
     late = Led(1_000)
     house.leads(late)
-    await trio.sleep(RELIEF_AGAIN_MS / 1_000)
+    await trio.sleep(LOW_DISK_INTERVAL_MS / 1_000)
     assert all(group.asked for group in [*groups, late])
 
 
@@ -115,7 +115,7 @@ async def test_it_waits_for_somebody_who_is_caught_up_and_publishes_wait_with_it
 ) -> None:
     group = Led(7, caught_up=())
     house.leads(group)
-    house.leading.relieve(True)
+    house.leading.on_disk_alarm(True)
     await trio.sleep(10)
     assert (group.asked, house.leaving.keys()) == ([], {7})
     group.caught_up = (THIRD,)
@@ -127,19 +127,19 @@ async def test_nobody_waits_for_what_nobody_else_can_lead(house: House, autojump
     house.closed |= {OTHER, THIRD}
     group = Led(7)
     house.leads(group)
-    house.leading.relieve(True)
+    house.leading.on_disk_alarm(True)
     await trio.sleep(10)
     assert (group.asked, house.leaving) == ([], {})
     house.closed.discard(OTHER)
-    house.leading.look()
+    house.leading.reconcile()
     assert house.leaving.keys() == {7}
     await trio.sleep(0.01)
     assert group.asked == [OTHER]
 
 
 async def test_with_space_again_nothing_is_handed_over_any_more(house: House, autojump_clock: MockClock) -> None:
-    house.leading.relieve(True)
-    house.leading.relieve(False)
+    house.leading.on_disk_alarm(True)
+    house.leading.on_disk_alarm(False)
     group = Led(7)
     house.leads(group)
     await trio.sleep(10)
@@ -177,6 +177,6 @@ async def test_it_leads_the_catalogue_until_somebody_is_heard_who_may(
     await trio.sleep(10)
     assert group.asked == []
     house.closed.discard(THIRD)
-    house.leading.look()
+    house.leading.reconcile()
     await trio.sleep(10)
     assert set(group.asked) == {THIRD}

@@ -10,9 +10,9 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
-from cluster.model.commands import Bootstrap, Command, CreateTopic, Reassign, RegisterNode, WentOver
+from cluster.model.commands import Bootstrap, Command, CompleteReassignment, CreateTopic, Reassign, RegisterNode
 from cluster.placement.assignment import Assignment
-from node.groups.reassignment import STEPS, Moving
+from node.groups.reassignment import GROUPS_PER_ROUND, Reassigner
 from plait.wire.errors import PlaitError, Unavailable
 from replication.group.driver import Group
 from replication.runtime.actor import Host, Promise, rejected
@@ -39,7 +39,7 @@ class Cluster:
         self.answers = 0
         """Commands that are refused, before one is heard."""
         self.asked: list[Command] = []
-        self.moving = Moving(group.host, self.house.catalogue, self.node, self.submit)
+        self.moving = Reassigner(group.host, self.house.catalogue, self.node, self.submit)
 
     @property
     def assignment(self) -> Any:
@@ -60,7 +60,7 @@ class Cluster:
     def lose(self) -> None:
         """The replica is fenced, since its disk is older than it was."""
         self.group.lost = True
-        self.moving.standing(self.group, False)
+        self.moving.on_leadership(self.group, False)
 
 
 @asynccontextmanager
@@ -107,7 +107,7 @@ async def test_one_that_has_to_go_anyway_is_not_replaced(autojump_clock: MockClo
         it.house.value(Reassign(it.group.group, 1, places[1:], [], 4))
         it.lose()
         await trio.sleep(10)
-        it.house.value(WentOver(it.group.group, 2, 5))
+        it.house.value(CompleteReassignment(it.group.group, 2, 5))
         await trio.sleep(10)
         assert it.asked == []
 
@@ -115,18 +115,18 @@ async def test_one_that_has_to_go_anyway_is_not_replaced(autojump_clock: MockClo
 async def test_groups_that_cannot_go_on_keep_no_others_waiting(autojump_clock: MockClock) -> None:
     stepped: set[int] = set()
 
-    class Looking(Moving):
+    class Looking(Reassigner):
         """Takes no step."""
 
         def _step(self, group: Group, assignment: Assignment) -> None:
             stepped.add(group.group)
 
     async with cluster() as it:
-        topic = it.house.value(CreateTopic("topic", "t", {"partitions": 2 * STEPS, "replicas": 3}, 4))
+        topic = it.house.value(CreateTopic("topic", "t", {"partitions": 2 * GROUPS_PER_ROUND, "replicas": 3}, 4))
         moving = Looking(it.group.host, it.house.catalogue, it.node, it.submit)
         for number in topic.groups:
             group = Group(it.group.host, number, 1, it.group._log, Told(), it.group._tasks, Random(1))
-            moving.standing(group, True)
+            moving.on_leadership(group, True)
         await trio.sleep(10)
         assert stepped == set(topic.groups)
 

@@ -9,8 +9,8 @@ import trio
 from trio.testing import MockClock
 
 from cluster.catalogue.machine import Catalogue
-from cluster.model.commands import Bootstrap, Command, CreateTopic, Reassign, RegisterNode, WentOver
-from node.groups.reassignment import LOOK_AGAIN_MS, Moving
+from cluster.model.commands import Bootstrap, Command, CompleteReassignment, CreateTopic, Reassign, RegisterNode
+from node.groups.reassignment import CHECK_INTERVAL_MS, Reassigner
 from plait.wire.errors import Unavailable
 from replication.group.driver import Group
 from replication.raft.membership import Membership
@@ -46,8 +46,8 @@ async def test_what_nobody_hears_is_said_again_in_a_while(autojump_clock: MockCl
         host = Host(TrioClock(), lambda actor, error: None)
         nursery.start_soon(host.run)
         catalogue, group = unsettled()
-        Moving(host, catalogue, 1, submit).standing(group, True)
+        Reassigner(host, catalogue, 1, submit).on_leadership(group, True)
         await trio.sleep(2.05)
         nursery.cancel_scope.cancel()
-    assert {type(command) for command in asked} == {WentOver}
-    assert len(asked) == 1 + 2_000 // LOOK_AGAIN_MS
+    assert {type(command) for command in asked} == {CompleteReassignment}
+    assert len(asked) == 1 + 2_000 // CHECK_INTERVAL_MS

@@ -16,10 +16,10 @@ from cluster.model.commands import (
     Bootstrap,
     ChangeNode,
     Command,
+    CompleteReassignment,
     CreateTopic,
     Reassign,
     RegisterNode,
-    WentOver,
 )
 from cluster.placement.assignment import Assignment
 from node.metadata.controller import Controller, ControllerSettings
@@ -45,7 +45,7 @@ class Cluster:
 
     def submit(self, command: Command) -> Promise[Any]:
         result = self.house.do(command)
-        self.controller.look()
+        self.controller.reconcile()
         if result.error is not None:
             return rejected(result.error)
         promise: Promise[Any] = Promise()
@@ -58,7 +58,7 @@ class Cluster:
         return found
 
     def go_over(self, group: int) -> None:
-        self.house.value(WentOver(group, self.assignment(group).epoch, 2))
+        self.house.value(CompleteReassignment(group, self.assignment(group).epoch, 2))
 
     def move(self, group: int, *nodes: int) -> None:
         self.house.value(Reassign(group, self.assignment(group).epoch, [[node, 1] for node in nodes], [], 3))
@@ -84,7 +84,7 @@ async def test_groups_on_their_way_to_a_node_that_dies_go_elsewhere(autojump_clo
         for group in groups[:MOVES_DEFAULT]:
             it.move(group, 1, 2, 4)
         it.up.discard(4)
-        it.controller.standing(True)
+        it.controller.on_leadership(True)
         await trio.sleep(30)
         assert all(sorted(it.assignment(group).nodes) == [1, 2, 3] for group in groups)
         assert all(it.assignment(group).replica_on(3).replica <= 3 for group in groups), "the one that it has"
@@ -98,7 +98,7 @@ async def test_groups_on_their_way_to_a_node_that_is_to_leave_go_elsewhere(autoj
         (group,) = it.create(1)
         it.move(group, 1, 2, 4)
         it.house.value(ChangeNode(4, "leaving", 5))
-        it.controller.standing(True)
+        it.controller.on_leadership(True)
         await trio.sleep(30)
         assert sorted(it.assignment(group).nodes) == [1, 2, 3]
 
@@ -109,7 +109,7 @@ async def test_groups_on_their_way_to_nodes_that_serve_are_left_alone(autojump_c
         it.move(group, 1, 2, 4)
         before = it.assignment(group)
         it.up.discard(3)
-        it.controller.standing(True)
+        it.controller.on_leadership(True)
         await trio.sleep(30)
         assert it.house.catalogue.node(3).dead
         assert it.assignment(group) == before
@@ -122,10 +122,10 @@ async def test_a_silent_node_that_leaves_is_removed_as_soon_as_others_have_what_
         it.controller = Controller(
             it.controller.host, it.house.catalogue, 1, it.up.__contains__, it.submit, ControllerSettings(10**9)
         )
-        it.controller.standing(True)
+        it.controller.on_leadership(True)
         it.up.discard(4)
         it.house.value(ChangeNode(4, "leaving", 5))
-        it.controller.look()
+        it.controller.reconcile()
         await trio.sleep(5)
         assert it.house.catalogue.assignments.replicas_on(4) == 1, "of the catalogue, on its way elsewhere"
         it.go_over(METADATA_GROUP)

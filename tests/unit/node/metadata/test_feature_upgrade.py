@@ -14,22 +14,22 @@ from cluster.model.commands import (
     Bootstrap,
     ChangeNode,
     Command,
+    CompleteReassignment,
     Reassign,
     RegisterNode,
     RemoveNode,
-    WentOver,
     encode_command,
 )
-from cluster.model.features import AGREED_FEATURE, FEATURES
-from node.groups.command_replica import CommandedReplica
-from node.metadata.feature_upgrade import Upgrading
+from cluster.model.features import ACTIVATION_FEATURE, FEATURES
+from node.groups.command_replica import CommandReplica
+from node.metadata.feature_upgrade import FeatureUpgrader
 from plait.wire.errors import NotLeader
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Role, RoleChange
 from replication.runtime.actor import Host, Promise
 from tests.unit.replication.runtime.test_actor import TrioClock
 
-OLD = AGREED_FEATURE - 1
+OLD = ACTIVATION_FEATURE - 1
 
 
 class Cluster:
@@ -37,10 +37,10 @@ class Cluster:
 
     def __init__(self, host: Host) -> None:
         self.catalogue = Catalogue()
-        self.replica = CommandedReplica(host, "metadata", self, lambda name, _: NotLeader(name), lambda: None)
+        self.replica = CommandReplica(host, "metadata", self, lambda name, _: NotLeader(name), lambda: None)
         self.replica.driven_by(cast(Group, self))
         self.replica.role_changed(RoleChange(1, Role.LEADER, True))
-        self.upgrading = Upgrading(host, self.catalogue, self.replica)
+        self.upgrading = FeatureUpgrader(host, self.catalogue, self.replica)
         self.log: list[Entry] = []
         self.applied = 0
 
@@ -75,7 +75,9 @@ class Cluster:
     def propose(self, proposals: Sequence[Proposal], expected_term: int) -> int:
         first = len(self.log) + 1
         for index, each in enumerate(proposals, first):
-            self.log.append(Entry(index, expected_term, each.kind, each.mark, each.span, each.payload))
+            self.log.append(
+                Entry(index, expected_term, each.kind, each.base_offset, each.record_count, each.payload)
+            )
         return first
 
     # what the group has of the catalogue
@@ -83,7 +85,7 @@ class Cluster:
     def apply_command(self, index: int, command: bytes) -> Result:
         result = self.catalogue.apply_command(index, command)
         if result.changed:
-            self.upgrading.look()
+            self.upgrading.reconcile()
         return result
 
     def snapshot(self) -> bytes:
@@ -126,7 +128,7 @@ async def test_it_is_said_when_the_last_older_node_was_removed(autojump_clock: M
         await it.do(ChangeNode(3, "leaving", 3))
         for group, assignment in list(it.catalogue.assignments.items()):
             await it.do(Reassign(group, assignment.epoch, [[1, 1], [2, 1]], [], 4))
-            await it.do(WentOver(group, assignment.epoch + 1, 5))
+            await it.do(CompleteReassignment(group, assignment.epoch + 1, 5))
         await it.settle()
         assert it.catalogue.features == OLD
         assert (await it.do(RemoveNode(3, 6))).error is None
@@ -143,7 +145,7 @@ async def test_an_older_node_whose_start_is_under_way_does_not_meet_it(autojump_
         await trio.sleep(1)
         it.commit(1)
         await trio.sleep(1)
-        assert (it.catalogue.features_known, len(it.log) - it.applied) == (FEATURES, 1)
+        assert (it.catalogue.features_supported, len(it.log) - it.applied) == (FEATURES, 1)
         await it.settle()
         assert (it.catalogue.features, len(it.log) - it.applied) == (OLD, 0)
         await it.start(2, 4, FEATURES)

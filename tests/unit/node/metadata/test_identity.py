@@ -10,14 +10,16 @@ import pytest
 
 from node.metadata.identity import COPY_BYTES, FILES, NodeIdentity, read_identity, write_identity
 from plait.wire.errors import StorageDamaged
-from replication.peers.incarnations import PAST_LIVES_MAX, Life
+from replication.peers.incarnations import HISTORY_KEPT_MAX, Incarnation
 from replication.runtime.crc import crc32c
 from tests.sim.crash import Survival
 from tests.sim.disk import CrashHere, SimDisk
 from tests.sim.faults import Fault, FaultKind, OperationKind, PlannedFaults
 
 FIRST = NodeIdentity(2, 12345, 1)
-FOUNDED = replace(FIRST, starts=2, founders={1: 11, 2: 12345, 3: 33}, past={1: 7, 2: 8}).having_met(3, Life(5, 9))
+FOUNDED = replace(FIRST, starts=2, founders={1: 11, 2: 12345, 3: 33}, start_nonces={1: 7, 2: 8}).with_contact(
+    3, Incarnation(5, 9)
+)
 
 
 def test_an_empty_disk_belongs_to_nobody() -> None:
@@ -105,26 +107,26 @@ def test_a_file_of_the_first_format_is_read() -> None:
 
 def test_the_latest_starts_are_remembered_and_those_in_which_another_node_was_met() -> None:
     identity = FIRST
-    for mark in range(1, 3 * PAST_LIVES_MAX):
+    for mark in range(1, 3 * HISTORY_KEPT_MAX):
         identity = identity.started(mark)
         if mark == 5:
-            identity = identity.having_met(3, Life(1, 1))
+            identity = identity.with_contact(3, Incarnation(1, 1))
     latest = identity.starts
-    assert sorted(identity.past) == [6, *range(latest - PAST_LIVES_MAX + 1, latest + 1)]
-    assert identity.past[6] == 5
+    assert sorted(identity.start_nonces) == [6, *range(latest - HISTORY_KEPT_MAX + 1, latest + 1)]
+    assert identity.start_nonces[6] == 5
 
 
 @pytest.mark.parametrize(
     ("known", "told", "kept"),
     [
-        (Life(5, 9), Life(6, 2), Life(6, 2)),
-        (Life(5, 9), Life(4, 3), Life(5, 9)),
-        (Life(5, 9), Life(5, 3), Life(5, 9)),
-        (Life(5), Life(5, 3), Life(5, 3)),
+        (Incarnation(5, 9), Incarnation(6, 2), Incarnation(6, 2)),
+        (Incarnation(5, 9), Incarnation(4, 3), Incarnation(5, 9)),
+        (Incarnation(5, 9), Incarnation(5, 3), Incarnation(5, 9)),
+        (Incarnation(5), Incarnation(5, 3), Incarnation(5, 3)),
     ],
 )
 def test_a_former_life_of_another_node_that_is_heard_of_late_takes_no_later_ones_place(
-    known: Life, told: Life, kept: Life
+    known: Incarnation, told: Incarnation, kept: Incarnation
 ) -> None:
-    identity = FIRST.having_met(3, known).having_met(3, told)
-    assert identity.met[3].life == kept
+    identity = FIRST.with_contact(3, known).with_contact(3, told)
+    assert identity.contacts[3].incarnation == kept

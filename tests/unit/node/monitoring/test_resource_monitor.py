@@ -10,8 +10,14 @@ from trio.testing import MockClock
 
 from cluster.admission.limits import NodePressure
 from cluster.catalogue.cluster_settings import ClusterSettings
-from node.groups.leadership_log import Standings
-from node.monitoring.resource_monitor import REFUSALS_MS, STALL_MS, WATCH_INTERVAL_MS, Watch, space_of
+from node.groups.leadership_log import LeadershipLog
+from node.monitoring.resource_monitor import (
+    REFUSALS_MS,
+    SAMPLE_INTERVAL_MS,
+    STALL_MS,
+    ResourceMonitor,
+    space_thresholds,
+)
 from replication.runtime.environment import Environment, Memory
 from replication.storage.store import Store
 from tests.unit.replication.runtime.test_actor import TrioClock
@@ -42,9 +48,9 @@ class World:
         return Memory(self.used, 1_000)
 
 
-def watch(world: World, disk: Disk, pressure: NodePressure) -> Watch:
-    standings = Standings(alone=lambda: True)
-    return Watch(
+def watch(world: World, disk: Disk, pressure: NodePressure) -> ResourceMonitor:
+    standings = LeadershipLog(alone=lambda: True)
+    return ResourceMonitor(
         cast(Environment, world), cast(Store, disk), pressure, standings, lambda: world.shared, shares_space=True
     )
 
@@ -76,7 +82,7 @@ async def test_a_loop_that_stands_still_is_noticed(autojump_clock: MockClock) ->
         async with trio.open_nursery() as nursery:
             nursery.start_soon(looking.run)
             await trio.sleep(1)
-            assert looking.lag_ms < WATCH_INTERVAL_MS
+            assert looking.lag_ms < SAMPLE_INTERVAL_MS
             world.clock.late_s = 2 * STALL_MS / 1_000
             await trio.sleep(1.15)
             world.clock.late_s = 0.0
@@ -109,7 +115,7 @@ async def test_what_is_too_much_is_as_the_cluster_is_set_at_that_moment(autojump
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch(world, disk, pressure).run)
         await trio.sleep(1)
-        assert (pressure.memory_percent, disk.wanted) == (50, space_of(ClusterSettings().min_free_bytes))
+        assert (pressure.memory_percent, disk.wanted) == (50, space_thresholds(ClusterSettings().min_free_bytes))
         world.shared = ClusterSettings(memory_percent=30, min_free_bytes=1_000)
         await trio.sleep(1)
         assert (pressure.memory_percent, disk.wanted) == (100, (1_000, 370))

@@ -11,17 +11,17 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
-from node.delivery.snapshot import restore_subscription, snapshot_subscription
+from node.delivery.snapshot import snapshot_subscription
 from node.partition import browse as looking_module
 from node.partition import browse_cursor
-from node.partition.browse import Held, Looking, Traced
-from node.partition.browse_cursor import Sought, has_header
-from node.rpc.browse import PeekAt, PendingAt, TraceOf
+from node.partition.browse import Browser, PendingQuery, TraceQuery
+from node.partition.browse_cursor import PeekQuery, has_header
+from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, Record
 from plait.wire.errors import NotFound, Overloaded, PlaitError, StorageDamaged
 from plait.wire.fields import I63_MAX
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from replication.runtime.actor import Promise
 from replication.storage.log import GroupLog
 from tests.unit.node.delivery.attributes_model import DONE, NEW, SCHEDULED, Cell
@@ -29,8 +29,8 @@ from tests.unit.node.delivery.test_attributes_model import HISTORIES, History
 from tests.unit.node.memory_log import MemoryLog, entry_with
 from tests.unit.node.partition.test_fetch import NurseryTasks
 
-ALL = Sought("", "offset", 9, 0, 1_000, "", "", None, 0, I63_MAX)
-HELD = Held("", 0, 1_000, "", 0)
+ALL = PeekQuery("", "offset", 9, 0, 1_000, "", "", None, 0, I63_MAX)
+HELD = PendingQuery("", 0, 1_000, "", 0)
 BATCH_RECORDS = 3
 WORDS = {LEASED: "leased", DELAYED: "delayed", SCHEDULED: "delayed", DEAD_LETTER_PENDING: "dead-letter"}
 
@@ -49,7 +49,7 @@ class Place:
             for offset in range(first, min(first + BATCH_RECORDS, history.next_offset)):
                 builder.append(b"v%d" % offset, headers=self.headers(offset), timestamp_ms=self.timestamp(offset))
             entries.append(entry_with(len(entries) + 1, first, builder.build()))
-            self.state.milestones.note(first, BATCH_RECORDS, 100, 0, self.timestamp(first + BATCH_RECORDS))
+            self.state.time_index.add(first, BATCH_RECORDS, 100, 0, self.timestamp(first + BATCH_RECORDS))
         self.log = MemoryLog(entries)
 
     @staticmethod
@@ -60,13 +60,13 @@ class Place:
     def timestamp(offset: int) -> int:
         return 5_000 + offset // 2 * 10
 
-    def look(self, work: Callable[[Looking], Awaitable[Any]]) -> Any:
+    def look(self, work: Callable[[Browser], Awaitable[Any]]) -> Any:
         """Do something with a new Looking, in a loop of its own."""
 
         async def run() -> Any:
             async with trio.open_nursery() as nursery:
                 log, tasks = cast(GroupLog, self.log), NurseryTasks(nursery)
-                looking = Looking("jobs/0", self.state, log, tasks, lambda: self.history.stamp)
+                looking = Browser("jobs/0", self.state, log, tasks, lambda: self.history.stamp)
                 try:
                     return await work(looking)
                 except PlaitError as error:  # carried out of the nursery, which would wrap it
@@ -76,7 +76,7 @@ class Place:
         return trio.run(run)
 
 
-async def messages(looking: Looking, sought: Sought) -> list[dict[str, Any]]:
+async def messages(looking: Browser, sought: PeekQuery) -> list[dict[str, Any]]:
     """All pages."""
     found: list[dict[str, Any]] = []
     while True:
@@ -91,7 +91,7 @@ async def messages(looking: Looking, sought: Sought) -> list[dict[str, Any]]:
         sought = sought._replace(priority=page["after"][0], offset=page["after"][1])
 
 
-async def leases(looking: Looking, held: Held) -> list[dict[str, Any]]:
+async def leases(looking: Browser, held: PendingQuery) -> list[dict[str, Any]]:
     """All pages."""
     found: list[dict[str, Any]] = []
     while True:
@@ -109,8 +109,8 @@ def lived(history: Any) -> History:
     state = History()
     for command, a, b in history:
         command(state, a, b)
-        state.steady.given_up_now.clear()
-        state.reborn.given_up_now.clear()
+        state.steady.new_dead_letters.clear()
+        state.reborn.new_dead_letters.clear()
     return state
 
 
@@ -130,7 +130,7 @@ def expected_words(history: History) -> dict[int, str]:
 def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """With bounds that are never met, or always."""
     if request.param == "narrow":
-        for name, value in {"LOOK_RECORDS": 4, "STEP_RECORDS": 2, "STEP_RUNS": 2, "LOOK_RUNS": 3}.items():
+        for name, value in {"SCAN_RECORDS_MAX": 4, "STEP_RECORDS": 2, "STEP_RUNS": 2, "SCAN_RUNS_MAX": 3}.items():
             for module in (looking_module, browse_cursor):
                 monkeypatch.setattr(module, name, value, raising=False)
 
@@ -143,7 +143,7 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
 ) -> None:
     place = Place(lived(history))
     place.log.hot_from = cold
-    before, words = finished(snapshot_subscription(place.history.steady)), expected_words(place.history)
+    before, words = run_steps(snapshot_subscription(place.history.steady)), expected_words(place.history)
     cells = place.history.model.cells
     found = place.look(lambda looking: messages(looking, ALL._replace(limit=limit, offset=first)))
     assert [(each["offset"], each["state"]) for each in found] == [
@@ -160,7 +160,7 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
     for word in ("ready", "waiting", "leased", "delayed", "dead-letter"):
         seen = place.look(lambda looking, word=word: messages(looking, ALL._replace(limit=limit, state=word)))
         assert [each["offset"] for each in seen] == [offset for offset, each in words.items() if each == word]
-    assert finished(snapshot_subscription(place.history.steady)) == before
+    assert run_steps(snapshot_subscription(place.history.steady)) == before
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9))
@@ -180,7 +180,7 @@ def test_what_is_pending_is_listed_with_its_owner(bounds: None, history: Any, li
     place = Place(lived(history))
     cells = place.history.model.cells
     for consumer in ("", "1.1.1"):
-        wanted = Held("", 0, limit, consumer, idle_ms)
+        wanted = PendingQuery("", 0, limit, consumer, idle_ms)
         found = place.look(lambda looking, wanted=wanted: leases(looking, wanted))
         listed = {offset: each for each in found for offset in range(each["first"], each["last"] + 1)}
         assert all(each["idle_ms"] >= idle_ms for each in found)
@@ -201,7 +201,7 @@ def published(records: int) -> Place:
     return Place(history)
 
 
-def offsets(place: Place, sought: Sought) -> list[int]:
+def offsets(place: Place, sought: PeekQuery) -> list[int]:
     found = place.look(lambda looking: messages(looking, sought))
     return [each["offset"] for each in found]
 
@@ -218,10 +218,10 @@ def test_messages_are_found_by_header_and_by_time() -> None:
 def test_a_look_that_finds_nothing_ends_at_its_bound_and_says_where_to_go_on(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(browse_cursor, "LOOK_RECORDS", 6)
+    monkeypatch.setattr(browse_cursor, "SCAN_RECORDS_MAX", 6)
     place = published(12)
 
-    async def once(looking: Looking) -> dict[str, Any]:
+    async def once(looking: Browser) -> dict[str, Any]:
         promise: Promise[dict[str, Any]] = Promise()
         looking.peek(ALL._replace(header="none has it"), promise)
         return await promise.wait()
@@ -233,7 +233,7 @@ def test_a_large_message_fills_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(browse_cursor, "PAGE_BYTES", 1)
     place = published(3)
 
-    async def once(looking: Looking) -> dict[str, Any]:
+    async def once(looking: Browser) -> dict[str, Any]:
         promise: Promise[dict[str, Any]] = Promise()
         looking.peek(ALL, promise)
         return await promise.wait()
@@ -261,8 +261,10 @@ def test_a_record_that_is_done_while_it_is_read_is_left_out_and_a_lost_one_is_to
 
 
 def test_only_so_many_look_at_a_time_and_nobody_at_what_is_not_there() -> None:
-    async def crowd(looking: Looking) -> list[BaseException | None]:
-        promises: list[Promise[dict[str, Any]]] = [Promise() for _ in range(looking_module.LOOKS_MAX + 1)]
+    async def crowd(looking: Browser) -> list[BaseException | None]:
+        promises: list[Promise[dict[str, Any]]] = [
+            Promise() for _ in range(looking_module.BROWSE_REQUESTS_MAX + 1)
+        ]
         for promise in promises:
             looking.peek(ALL, promise)
         assert isinstance(promises[-1].error, Overloaded)
@@ -275,16 +277,16 @@ def test_only_so_many_look_at_a_time_and_nobody_at_what_is_not_there() -> None:
             await stranger.wait()
         return [promise.error for promise in promises[:-1]]
 
-    assert published(3).look(crowd) == [None] * looking_module.LOOKS_MAX
+    assert published(3).look(crowd) == [None] * looking_module.BROWSE_REQUESTS_MAX
 
 
 def test_a_trace_says_when_a_message_was_stored_as_long_as_its_batch_is_kept() -> None:
     place = published(6)
     place.log.hot_from = 3
 
-    async def trace(looking: Looking, offset: int) -> Any:
+    async def trace(looking: Browser, offset: int) -> Any:
         promise: Promise[dict[str, Any]] = Promise()
-        looking.trace(Traced("", offset), promise)
+        looking.trace(TraceQuery("", offset), promise)
         return (await promise.wait())["published_ms"]
 
     assert [place.look(lambda looking, offset=offset: trace(looking, offset)) for offset in (1, 4)] == [1, 1]
@@ -297,14 +299,17 @@ def test_a_trace_says_when_a_message_was_stored_as_long_as_its_batch_is_kept() -
 
 
 def test_questions_and_answers_travel() -> None:
-    peek = PeekAt(ALL._replace(header="third", value=b"1"))
-    pending = PendingAt(Held("", 7, 3, "1.1.1", 500))
-    assert PeekAt.read(peek.words(), memoryview(b"".join(peek.payload()))) == peek
-    assert PendingAt.read(pending.words(), memoryview(b"".join(pending.payload()))) == pending
-    trace = TraceOf(Traced("", 7))
-    assert TraceOf.read(trace.words(), memoryview(b"".join(trace.payload()))) == trace
-    words, parts = PeekAt.answer({"messages": [{"value": b"x"}], "after": (0, 1)})
-    assert PeekAt.result(words, memoryview(b"".join(parts))) == {"messages": [{"value": b"x"}], "after": [0, 1]}
+    peek = PeekRpc(ALL._replace(header="third", value=b"1"))
+    pending = PendingRpc(PendingQuery("", 7, 3, "1.1.1", 500))
+    assert PeekRpc.decode_request(peek.fields(), memoryview(b"".join(peek.payload()))) == peek
+    assert PendingRpc.decode_request(pending.fields(), memoryview(b"".join(pending.payload()))) == pending
+    trace = TraceRpc(TraceQuery("", 7))
+    assert TraceRpc.decode_request(trace.fields(), memoryview(b"".join(trace.payload()))) == trace
+    words, parts = PeekRpc.encode_response({"messages": [{"value": b"x"}], "after": (0, 1)})
+    assert PeekRpc.decode_response(words, memoryview(b"".join(parts))) == {
+        "messages": [{"value": b"x"}],
+        "after": [0, 1],
+    }
 
 
 def test_a_header_is_not_found_in_the_value_of_another() -> None:

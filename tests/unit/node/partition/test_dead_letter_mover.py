@@ -9,9 +9,9 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from node.delivery.record_state import OVERFLOW, UNDELIVERED
-from node.partition.dead_letter_mover import COMPLAIN_MS, DeadLetters
+from node.partition.dead_letter_mover import WARNING_INTERVAL_MS, DeadLetterMover
 from node.partition.publish import Published
-from node.state.dead_letter_outbox import Letter, Outbox
+from node.state.dead_letter_outbox import DeadLetterSource, Outbox
 from plait.wire.errors import NotFound, Overloaded
 from replication.runtime.actor import Promise, rejected
 from tests.unit.node.state.test_dead_letter_outbox import source_of
@@ -25,7 +25,7 @@ class _Queue:
         self.outbox = Outbox()
         self.outbox.add([(0, 0, OVERFLOW)], 5)
 
-    def history(self, offset: int) -> Any:
+    def delivery_state(self, offset: int) -> Any:
         return UNDELIVERED
 
 
@@ -47,8 +47,8 @@ async def test_they_are_complained_of_once_a_minute_and_when_the_reason_is_anoth
         return rejected(NotFound("it is not there") if len(tried) <= 90 else Overloaded("it is full"))
 
     async with trio.open_nursery() as nursery:
-        letters = DeadLetters(
-            Letter("jobs", 7),
+        letters = DeadLetterMover(
+            DeadLetterSource("jobs", 7),
             "dead",
             _Queue(),
             source_of(b"x")[1],
@@ -58,8 +58,8 @@ async def test_they_are_complained_of_once_a_minute_and_when_the_reason_is_anoth
             lambda moved: Promise(),
         )
         with capture_logs() as lines:
-            letters.begin(1)
-            await trio.sleep(2 * COMPLAIN_MS / 1_000 - 5)
+            letters.set_term(1)
+            await trio.sleep(2 * WARNING_INTERVAL_MS / 1_000 - 5)
         nursery.cancel_scope.cancel()
     assert len(tried) > 100
     reasons = [line["error"].partition(" [")[0] for line in lines]

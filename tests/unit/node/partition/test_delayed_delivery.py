@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from cluster.model.topic_settings import QueueSettings
 from node.delivery import overflow
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.record_state import Rules
 from node.delivery.subscription import SharedSubscription
 from node.dispatch.consumer import Consumer, LeasedRun
@@ -28,7 +28,7 @@ def publish(queue: Queue, *asked: Delivery) -> None:
 def consume(queue: Queue, prefetch: int) -> list[LeasedRun]:
     delivered: list[LeasedRun] = []
     consumer = Consumer("1.1.1", QUEUE_SUBSCRIPTION, prefetch, 30_000, delivered.extend, lambda error: None)
-    queue.partition.consumers.add(consumer, queue.partition.state.shared[QUEUE_SUBSCRIPTION])
+    queue.partition.dispatcher.add(consumer, queue.partition.state.shared[QUEUE_SUBSCRIPTION])
     queue.commit()
     return delivered
 
@@ -63,11 +63,11 @@ def test_nothing_comes_before_its_time() -> None:
 
 
 def test_what_was_about_to_come_and_is_dropped_is_not_ready() -> None:
-    for drop in (overflow.drop_oldest, overflow.give_up_oldest):
+    for drop in (overflow.drop_oldest, overflow.dead_letter_oldest):
         shared = SharedSubscription()
         shared.rules = Rules(dead_letters=True)
-        shared.place(0, Special(0, 0, deliver_at_ms=100))
-        shared.foresee(100, 1)
+        shared.add_records(0, RecordAttributes(0, 0, deliver_at_ms=100))
+        shared.anticipate_due(100, 1)
         assert list(shared.window.ready) == [(0, 0)]
         assert drop(shared, 100, 1, 1) == 1
         assert list(shared.window.ready) == []

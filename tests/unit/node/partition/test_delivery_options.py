@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from cluster.admission.limits import NodePressure
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
-from cluster.model.features import SPECIALS_FEATURE
+from cluster.model.features import ATTRIBUTES_FEATURE
 from cluster.model.topic_settings import QueueSettings
 from node.partition import publish as publishing_module
 from node.partition.mailbox import Submit
-from node.partition.publish import Publish, Publishing
+from node.partition.publish import Publish, PublishHandler
 from node.records.entries import Command
 from node.state import dedup
 from node.state.machine import PartitionState
@@ -39,8 +39,8 @@ class Leader:
         self.settings = settings or QueueSettings()
         limits = limits_of(self.settings, ClusterSettings())
         admission = PartitionAdmission(limits, NodePressure(), 0)
-        self.publishing = Publishing("jobs/0", 0, self.state, admission, self.settings)
-        self.publishing.begin(NOW)
+        self.publishing = PublishHandler("jobs/0", 0, self.state, admission, self.settings)
+        self.publishing.begin_term(NOW)
         self.index = 0
         self.entries: list[Entry] = []
 
@@ -56,9 +56,11 @@ class Leader:
     def commit(self) -> None:
         proposals, self.publishing.proposals = self.publishing.proposals, []
         for proposal, publish in proposals:
-            entry = Entry(self._next(), 1, proposal.kind, proposal.mark, proposal.span, proposal.payload)
+            entry = Entry(
+                self._next(), 1, proposal.kind, proposal.base_offset, proposal.record_count, proposal.payload
+            )
             ((offset, stamp_ms),) = self.apply(entry)
-            self.publishing.committed(publish, offset, stamp_ms, 0)
+            self.publishing.on_committed(publish, offset, stamp_ms, 0)
 
     def command(self, stamp_ms: int, *command: Any) -> Any:
         return self.apply(command_entry(self._next(), stamp_ms, list(command)))[0]
@@ -111,7 +113,7 @@ def test_nonsense_is_refused_and_nothing_is_proposed() -> None:
 
 def test_older_nodes_are_not_sent_what_they_cannot_read() -> None:
     leader = Leader()
-    leader.publishing.features = lambda: SPECIALS_FEATURE - 1
+    leader.publishing.features = lambda: ATTRIBUTES_FEATURE - 1
     assert isinstance(leader.send(LATER).promise.error, Unavailable)
     leader.send(PLAIN)
     leader.commit()
@@ -119,7 +121,7 @@ def test_older_nodes_are_not_sent_what_they_cannot_read() -> None:
 
 
 def test_there_is_an_end_to_what_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(publishing_module, "SPECIALS_MAX", 2)
+    monkeypatch.setattr(publishing_module, "RECORDS_WITH_OPTIONS_MAX", 2)
     leader = Leader()
     leader.send(LATER, LATER)
     leader.commit()
@@ -133,7 +135,7 @@ def test_there_is_an_end_to_what_waits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_batch_that_would_hold_up_the_replicas_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """100,000 messages, each of a group of its own, took 2 s, on all replicas at the same time."""
-    monkeypatch.setattr(publishing_module, "WISHES_MAX", 2)
+    monkeypatch.setattr(publishing_module, "OPTION_CHANGES_MAX", 2)
     leader = Leader()
     assert leader.send(*[Delivery(priority=1)] * 3, LATER).promise.error is None
     assert isinstance(leader.send(*(Delivery(group=name) for name in "abc")).promise.error, BadRequest)
@@ -148,7 +150,7 @@ def test_a_queue_that_knows_too_many_ids_takes_others_when_the_first_windows_are
     leader.commit()
     assert isinstance(leader.send(Delivery(dedup="c")).promise.error, Overloaded)
     assert leader.send(LATER).promise.error is None, "it names none"
-    leader.publishing.stamp_ms = NOW + 100
+    leader.publishing.log_time_ms = NOW + 100
     assert leader.send(Delivery(dedup="c")).promise.error is None
     leader.commit()
     assert len(leader.state.dedup) == 1
@@ -175,7 +177,9 @@ def test_a_full_queue_lets_go_of_nothing_for_messages_that_it_has_already(overfl
         assert queue.partition.state.live_entries() == [(0, 2)]
     deliveries.publish(queue, three[0], Delivery(dedup="d"))
     assert queue.partition.state.backlog_records() == 3
-    assert queue.partition.state.shared[""].window.free(0, 7) == [(1, 2), (7, 7)], "one has come, and one is gone"
+    assert queue.partition.state.shared[""].window.free_ranges(0, 7) == [(1, 2), (7, 7)], (
+        "one has come, and one is gone"
+    )
 
 
 @pytest.mark.parametrize("committed", [True, False])
@@ -191,12 +195,12 @@ def test_a_full_queue_lets_go_of_nothing_for_a_transaction_before_it_is_committe
     queue.partition.post(Publish(batch, read_header(batch), "c"))
     queue.commit()
     state = queue.partition.state
-    assert state.shared[""].window.free(0, 3) == [(0, 1)]
+    assert state.shared[""].window.free_ranges(0, 3) == [(0, 1)]
     queue.partition.post(Submit([Command.END_TRANSACTION, 7, 0, committed, 1_000]))
     queue.commit()
-    assert state.shared[""].window.free(0, 3) == [(0, 3 if committed else 1)]
+    assert state.shared[""].window.free_ranges(0, 3) == [(0, 3 if committed else 1)]
     deliveries.publish(queue, PLAIN)
-    assert state.shared[""].window.free(0, 4) == ([(3, 4)] if committed else [(1, 1), (4, 4)])
+    assert state.shared[""].window.free_ranges(0, 4) == ([(3, 4)] if committed else [(1, 1), (4, 4)])
 
 
 def test_a_queue_that_is_full_by_bytes_keeps_what_has_room_however_many_messages_come_at_once() -> None:
@@ -234,7 +238,7 @@ def test_what_is_given_up_waits_in_the_outbox_with_its_reason() -> None:
     found = []
     while leader.state.outbox:
         head = leader.state.outbox.head()
-        assert leader.state.history(head.first).deliveries == (head.first > 0)
+        assert leader.state.delivery_state(head.first).deliveries == (head.first > 0)
         found.append(tuple(head))
         leader.command(NOW + 11, Command.DEAD_LETTERED, "", head.first, head.last)
     assert found == [(1, 1, 4, NOW + 1), (2, 2, 3, NOW + 2), (0, 0, 2, NOW + 10)]
@@ -267,7 +271,7 @@ def test_a_replica_restored_at_any_time_is_equal_from_then_on(steps: list[Any], 
     told, stamp, leases = 0, NOW, [0]
     for number, step in enumerate(steps):
         if isinstance(step, list):
-            leader.publishing.stamp_ms = stamp
+            leader.publishing.log_time_ms = stamp
             leader.send(*step)
             leader.commit()
         else:

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from cluster.admission.rates import NS_PER_S
 from cluster.model.topic_settings import QueueSettings
-from node.dispatch.consumer import UNPLACED, Consumer, Grant, Terms
-from node.dispatch.dispatcher import ROOM_MAX, Consumers
-from node.partition.delivery_policy import Serving
-from node.records.cache import RecordSource
+from node.dispatch.consumer import UNRANKED, Consumer, DispatchOptions, Grant
+from node.dispatch.dispatcher import UNLIMITED_RECORDS, Dispatcher
+from node.partition.delivery_policy import DeliveryPolicy
+from node.records.cache import RecordCache
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from replication.runtime.environment import Clock, Tasks
@@ -41,7 +41,7 @@ class Queue:
         self.state = PartitionState(is_queue=True)
         self.state.apply(self.log.entries[0])
         self.shared = self.state.shared[QUEUE_SUBSCRIPTION]
-        self.consumers = Consumers("jobs/0", RecordSource(cast(GroupLog, self.log)), cast(Tasks, None))
+        self.consumers = Dispatcher("jobs/0", RecordCache(cast(GroupLog, self.log)), cast(Tasks, None))
         self.here: dict[int, Consumer] = {}
         self.under_way: list[Grant] = []
         self._index = 1
@@ -54,10 +54,10 @@ class Queue:
             30_000,
             lambda runs: None,
             lambda error: None,
-            Terms(priority, since_ms),
+            DispatchOptions(priority, since_ms),
         )
         self.here[number] = consumer
-        self.consumers.add(consumer, self.shared, stamp_ms=stamp_ms)
+        self.consumers.add(consumer, self.shared, log_time_ms=stamp_ms)
 
     def go(self, number: int) -> None:
         """Its client is gone, and says so."""
@@ -65,7 +65,7 @@ class Queue:
         self.apply_all()
         self.command([Command.CONSUMER_GONE, f"1.1.{number}"])
 
-    def choose(self, *, single: bool = False, room: int = ROOM_MAX) -> list[Grant]:
+    def choose(self, *, single: bool = False, room: int = UNLIMITED_RECORDS) -> list[Grant]:
         grants = self.consumers.choose(self.state.next_offset, 100, room, single=single)
         self.under_way += grants
         return grants
@@ -74,7 +74,7 @@ class Queue:
         for grant in self.under_way:
             name = grant.consumer.consumer_id
             result = self.command([Command.LEASE, QUEUE_SUBSCRIPTION, name, 30_000, grant.ranges])
-            self.consumers.leased(grant, *cast("tuple[int, list[tuple[int, int, int]]]", result))
+            self.consumers.on_leased(grant, *cast("tuple[int, list[tuple[int, int, int]]]", result))
         self.under_way.clear()
 
     def command(self, command: list[object]) -> object:
@@ -124,9 +124,9 @@ def test_a_lower_priority_is_served_while_no_higher_one_has_credit(
             step(queue, what, number, priorities[number - 1])
             continue
         for grant in queue.choose():
-            served = grant.consumer.terms.priority
+            served = grant.consumer.options.priority
             for other, consumer in queue.here.items():
-                if consumer.terms.priority > served and not consumer.paused:
+                if consumer.options.priority > served and not consumer.paused:
                     assert queue.credit(other) <= 0
 
 
@@ -152,8 +152,8 @@ def test_a_newcomer_has_its_place_behind_those_that_are_there_and_keeps_it() -> 
     queue = Queue()
     queue.come(9, since_ms=70)
     for number, stamp_ms in ((8, 50), (7, 50), (6, 90)):
-        queue.come(number, since_ms=UNPLACED, stamp_ms=stamp_ms)
-    places = {number: consumer.terms.since_ms for number, consumer in queue.here.items()}
+        queue.come(number, since_ms=UNRANKED, stamp_ms=stamp_ms)
+    places = {number: consumer.options.since_ms for number, consumer in queue.here.items()}
     assert places == {9: 70, 8: 71, 7: 72, 6: 90}
     (grant,) = queue.choose(single=True)
     assert grant.consumer.consumer_id == "1.1.9"
@@ -181,7 +181,7 @@ def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the
     queue.apply_all()
     ((first, last, state),) = queue.shared.window.runs()
     queue.command([Command.BEGIN_TRANSACTION, 7, 0, 1_000])
-    queue.command([Command.TAKE_IN_TRANSACTION, 7, 0, QUEUE_SUBSCRIPTION, [[state.lease_id, first, last]]])
+    queue.command([Command.ACK_IN_TRANSACTION, 7, 0, QUEUE_SUBSCRIPTION, [[state.lease_id, first, last]]])
     (grant,) = queue.choose(single=True)
     assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(4, 7)]), "it goes on with others meanwhile"
     queue.apply_all()
@@ -193,11 +193,11 @@ def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the
 
 
 def test_a_paused_queue_has_no_room_for_leases() -> None:
-    serving = Serving(QueueSettings(paused=True), cast(Clock, Hands()))
-    assert serving.room() == 0
+    serving = DeliveryPolicy(QueueSettings(paused=True), cast(Clock, Hands()))
+    assert serving.allowance() == 0
     assert serving.next_ns is None, "time alone changes nothing"
-    serving.go_by(QueueSettings())
-    assert serving.room() == ROOM_MAX
+    serving.apply_settings(QueueSettings())
+    assert serving.allowance() == UNLIMITED_RECORDS
 
 
 @given(st.integers(1, 50), st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(0, 30)), max_size=40))
@@ -205,26 +205,26 @@ def test_consumers_are_given_the_rate_and_one_second_saved_up_at_the_most(
     rate: int, wanted: list[tuple[int, int]]
 ) -> None:
     clock = Hands()
-    serving = Serving(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
+    serving = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
     taken = 0
     for pause_ns, records in wanted:
         clock.now_ns += pause_ns
-        given_now = min(serving.room(), records)
-        serving.took(given_now)
+        given_now = min(serving.allowance(), records)
+        serving.charge(given_now)
         taken += given_now
         assert taken * NS_PER_S <= rate * clock.now_ns + rate * NS_PER_S
 
 
 def test_a_queue_at_its_rate_says_when_there_is_more_to_give() -> None:
     clock = Hands()
-    serving = Serving(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
-    serving.took(serving.room())
-    assert serving.room() == 0
+    serving = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
+    serving.charge(serving.allowance())
+    assert serving.allowance() == 0
     assert serving.next_ns is not None
     clock.now_ns = serving.next_ns - 1
-    assert serving.room() == 0
+    assert serving.allowance() == 0
     clock.now_ns = serving.next_ns
-    assert serving.room() == 1
+    assert serving.allowance() == 1
     assert serving.next_ns is None
 
 

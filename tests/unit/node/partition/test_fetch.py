@@ -8,15 +8,15 @@ from typing import Any, TypeVar, cast
 import pytest
 import trio
 
-from node.partition.fetch import Fetch, Locate, Readers
-from node.records.decompress import OPEN_HERE_BYTES
+from node.partition.fetch import Fetch, FetchHandler, Locate
+from node.records.decompress import INLINE_BYTES_MAX
 from node.records.entries import Command
-from node.state.compaction import packed
+from node.state.compaction import pack_ranges
 from node.state.machine import PartitionState
 from plait.wire.batch import BatchBuilder, iterate, read_header
 from plait.wire.errors import OffsetOutOfRange, StorageDamaged
 from plait.wire.header import transactional
-from plait.wire.sparse_batch import thinned
+from plait.wire.sparse_batch import retain_records
 from replication.machine.interface import Entry
 from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, claiming, command_entry, entry_with
@@ -39,14 +39,14 @@ class NurseryTasks:
         return work()
 
 
-def readers_of(nursery: trio.Nursery) -> tuple[Readers, PartitionState, MemoryLog]:
+def readers_of(nursery: trio.Nursery) -> tuple[FetchHandler, PartitionState, MemoryLog]:
     """A topic of three batches of two records each, none of them in memory."""
     log = MemoryLog([batch_entry(at + 1, at * 2, b"a", b"b") for at in range(3)])
     log.hot_from = 6
     state = PartitionState(is_queue=False)
     for entry in log.entries:
         state.apply(entry)
-    return Readers("events/0", state, cast(GroupLog, log), NurseryTasks(nursery)), state, log
+    return FetchHandler("events/0", state, cast(GroupLog, log), NurseryTasks(nursery)), state, log
 
 
 async def test_a_fetch_from_disk_gives_whole_batches_and_says_where_to_go_on(nursery: trio.Nursery) -> None:
@@ -85,10 +85,10 @@ async def test_what_was_given_up_is_not_given_though_compaction_takes_it_while_i
     read_marks = log.read_marks
 
     async def read_slowly(mark: int, max_bytes: int) -> list[Entry]:
-        state.apply(command_entry(4, 1, [Command.COMPACT, packed([(2, 3)])]))
+        state.apply(command_entry(4, 1, [Command.COMPACT, pack_ranges([(2, 3)])]))
         return await read_marks(mark, max_bytes)
 
-    monkeypatch.setattr(log, "read_marks", read_slowly)
+    monkeypatch.setattr(log, "read_from_offset", read_slowly)
     request = Fetch(0, 1 << 20, 0)
     readers.fetch(request, 0)
     fetched = await request.promise.wait()
@@ -130,8 +130,8 @@ async def test_fetches_that_wait_end_empty_in_the_order_of_their_deadlines(nurse
     readers.fetch(late, 0)
     readers.fetch(early, 0)
     assert readers.next_deadline_ns == 10_000_000
-    for request in readers.expired(10_000_000):
-        readers.give_up(request)
+    for request in readers.pop_expired(10_000_000):
+        readers.time_out(request)
     assert readers.next_deadline_ns == 20_000_000
     assert (early.promise.done, late.promise.done) == (True, False)
     readers.fail(StorageDamaged("gone"))
@@ -141,21 +141,21 @@ async def test_fetches_that_wait_end_empty_in_the_order_of_their_deadlines(nurse
 async def test_only_what_cannot_be_taken_back_is_certain_without_asking_the_group(nursery: trio.Nursery) -> None:
     readers, state, _ = readers_of(nursery)
     state.apply(command_entry(4, 1, [Command.TRIM, 2]))
-    assert readers.is_certain(Fetch(2, 1, 0)), "a committed record"
-    assert readers.is_certain(Fetch(6, 1, 100)), "it waits, and is told nothing"
-    assert not readers.is_certain(Fetch(6, 1, 0)), "that this is the end"
-    assert not readers.is_certain(Fetch(7, 1, 100)), "that this is behind the end"
-    assert not readers.is_certain(Fetch(1, 1, 100)), "that this is gone"
+    assert readers.can_skip_read_index(Fetch(2, 1, 0)), "a committed record"
+    assert readers.can_skip_read_index(Fetch(6, 1, 100)), "it waits, and is told nothing"
+    assert not readers.can_skip_read_index(Fetch(6, 1, 0)), "that this is the end"
+    assert not readers.can_skip_read_index(Fetch(7, 1, 100)), "that this is behind the end"
+    assert not readers.can_skip_read_index(Fetch(1, 1, 100)), "that this is gone"
 
 
 async def test_what_comes_after_the_time_was_over_is_given_after_all(nursery: trio.Nursery) -> None:
     readers, state, log = readers_of(nursery)
     request = Fetch(6, 1000, 10)
     readers.fetch(request, 0)
-    assert readers.expired(10_000_000) == [request]
+    assert readers.pop_expired(10_000_000) == [request]
     log.entries.append(batch_entry(5, 6, b"late"))
     state.apply(log.entries[-1])
-    readers.give_up(request)
+    readers.time_out(request)
     assert (await request.promise.wait()).next_offset == 7
 
 
@@ -188,7 +188,7 @@ async def test_what_was_given_up_is_not_given_though_compaction_takes_it_meanwhi
 
     async def read_slowly(mark: int, max_bytes: int) -> list[Entry]:
         entries = await read(mark, max_bytes)
-        state.apply(command_entry(8, 1, [Command.COMPACT, packed([(6, 6)])]))
+        state.apply(command_entry(8, 1, [Command.COMPACT, pack_ranges([(6, 6)])]))
         return entries
 
     log.read_marks = read_slowly  # type: ignore[method-assign]
@@ -204,7 +204,7 @@ async def test_a_search_by_time_passes_over_no_record_that_another_claims_to_be(
     builder = BatchBuilder(compression="gzip")
     for at in range(100):
         builder.append(b"x", timestamp_ms=2_000 + at)
-    apart = thinned(builder.build(), [(99, 99)])
+    apart = retain_records(builder.build(), [(99, 99)])
     assert apart is not None
     log.entries += [entry_with(4, 6, claiming(apart, 1)), batch_entry(5, 7, *[b"y"] * 200)]
     for entry in log.entries[-2:]:
@@ -216,11 +216,11 @@ async def test_a_search_by_time_passes_over_no_record_that_another_claims_to_be(
 
 async def test_a_search_by_time_opens_no_large_batch_while_everybody_waits(nursery: trio.Nursery) -> None:
     """A few kilobytes in a topic may have many megabytes in them."""
-    entry = batch_entry(1, 0, bytes(OPEN_HERE_BYTES), b"x", compression="gzip")
+    entry = batch_entry(1, 0, bytes(INLINE_BYTES_MAX), b"x", compression="gzip")
     state = PartitionState(is_queue=False)
     state.apply(entry)
     tasks = NurseryTasks(nursery)
-    readers = Readers("events/0", state, cast(GroupLog, MemoryLog([entry])), tasks)
+    readers = FetchHandler("events/0", state, cast(GroupLog, MemoryLog([entry])), tasks)
     request = Locate(1_000)
     readers.locate(request)
     assert (await request.promise.wait()).offset == 0

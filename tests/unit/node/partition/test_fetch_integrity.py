@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.partition.fetch import Located, Wholeness
+from node.partition.fetch import FollowerReadGate, Located
 from node.state.machine import PartitionState
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Promise
@@ -20,28 +20,28 @@ class Leader:
 
 def test_a_replica_is_whole_once_it_has_applied_what_the_leader_had() -> None:
     leader, state = Leader(), PartitionState(is_queue=False)
-    whole = Wholeness(state, leader.end)
-    assert whole.look(compacted=False)
+    whole = FollowerReadGate(state, leader.end)
+    assert whole.is_open(compacted=False)
     assert not leader.asked
-    assert not whole.look(compacted=True)
-    assert not whole.look(compacted=True)
+    assert not whole.is_open(compacted=True)
+    assert not whole.is_open(compacted=True)
     (asked,) = leader.asked
     asked.resolve(Located(2, 0, 2))
     state.apply(batch_entry(1, 0, b"a"))
-    assert not whole.look(compacted=True)
+    assert not whole.is_open(compacted=True)
     state.apply(batch_entry(2, 1, b"b"))
-    assert whole.look(compacted=True)
+    assert whole.is_open(compacted=True)
     assert len(leader.asked) == 1
 
 
 def test_a_leader_that_does_not_answer_is_asked_again_and_after_a_snapshot_too() -> None:
     leader, state = Leader(), PartitionState(is_queue=False)
-    whole = Wholeness(state, leader.end)
-    assert not whole.look(compacted=True)
+    whole = FollowerReadGate(state, leader.end)
+    assert not whole.is_open(compacted=True)
     leader.asked[0].reject(Unavailable("not now"))
-    assert not whole.look(compacted=True)
-    whole.restored()
+    assert not whole.is_open(compacted=True)
+    whole.reset()
     leader.asked[1].resolve(Located(0, 0, 0))
-    assert not whole.look(compacted=True), "that was about the state before"
+    assert not whole.is_open(compacted=True), "that was about the state before"
     leader.asked[2].resolve(Located(0, 0, 0))
-    assert whole.look(compacted=True)
+    assert whole.is_open(compacted=True)

@@ -10,7 +10,7 @@ import trio.testing
 
 from node.delivery.record_state import Rules
 from node.partition import filter_scan as sifting_module
-from node.partition.filter_scan import Sifting
+from node.partition.filter_scan import FilterScanner
 from node.records.entries import Command
 from node.records.filtering import matcher_of
 from node.state.machine import PartitionState
@@ -37,11 +37,11 @@ class Topic:
             self.log.entries.append(entry_with(number + 1, number * 10, builder.build()))
             self.state.apply(self.log.entries[-1])
         self.index = batches
-        self.do([Command.SHARE, "s", 7, 0, list(Rules()), True])
+        self.do([Command.CREATE_SUBSCRIPTION, "s", 7, 0, list(Rules()), True])
         self.steps: list[list[Any]] = []
-        self.sifting = Sifting(
+        self.sifting = FilterScanner(
             "events/0/s",
-            self.state.subscribed["s"],
+            self.state.topic_subscriptions["s"],
             matcher_of(Filter(pattern="yes")),
             cast(GroupLog, self.log),
             NurseryTasks(nursery),
@@ -57,7 +57,7 @@ class Topic:
     def submit(self, found: list[Any]) -> Promise[Any]:
         self.steps.append(found)
         promise: Promise[Any] = Promise()
-        promise.resolve(self.do([Command.SIFT, "s", 7, *found]))
+        promise.resolve(self.do([Command.FILTER, "s", 7, *found]))
         return promise
 
     @property
@@ -67,35 +67,35 @@ class Topic:
 
 async def test_all_is_looked_at_once_somebody_consumes(nursery: trio.Nursery) -> None:
     topic = Topic(nursery)
-    topic.sifting.look(False)
+    topic.sifting.poll(False)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.steps == []
-    topic.sifting.look(True)
+    topic.sifting.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.left == [(offset, offset) for offset in range(1, 50, 2)]
-    assert topic.state.subscribed["s"].sifted == 50
+    assert topic.state.topic_subscriptions["s"].filtered_until == 50
 
 
 async def test_a_step_names_so_many_ranges_and_there_are_enough_at_some_point(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sifting_module, "SIFT_RANGES", 3)
-    monkeypatch.setattr(sifting_module, "SIFT_AHEAD_RECORDS", 7)
+    monkeypatch.setattr(sifting_module, "FILTER_RANGES_MAX", 3)
+    monkeypatch.setattr(sifting_module, "FILTER_AHEAD_RECORDS", 7)
     topic = Topic(nursery)
-    topic.sifting.look(True)
+    topic.sifting.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert max(len(ranges) for _, _, ranges in topic.steps) == 3
-    assert topic.state.subscribed["s"].sifted < 20, "nobody has taken what there is"
+    assert topic.state.topic_subscriptions["s"].filtered_until < 20, "nobody has taken what there is"
     lease_id, _ = topic.do([Command.LEASE, "s", "1.1.1", 100, [[0, 19]]])
     topic.do([Command.ACK, "s", [[lease_id, 0, 19]]])
-    topic.sifting.look(True)
+    topic.sifting.poll(True)
     await trio.testing.wait_all_tasks_blocked()
-    assert topic.state.subscribed["s"].sifted > 20
+    assert topic.state.topic_subscriptions["s"].filtered_until > 20
 
 
 async def test_who_is_sought_meanwhile_is_looked_at_from_there(nursery: trio.Nursery) -> None:
     topic = Topic(nursery)
-    topic.sifting.look(True)
+    topic.sifting.poll(True)
     topic.do([Command.SEEK, "s", 7, 35])
     await trio.testing.wait_all_tasks_blocked()
     assert topic.left == [(offset, offset) for offset in range(35, 50, 2)]
@@ -109,6 +109,6 @@ async def test_what_transactions_gave_up_behind_it_does_not_stop_it(
     for batch in range(1, 20, 2):
         topic.state.shared["s"].drop(1, batch * 10 + 9, batch * 10)
     assert topic.state.shared["s"].window.range_count == 10
-    topic.sifting.look(True)
+    topic.sifting.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.state.shared["s"].window.ready.count

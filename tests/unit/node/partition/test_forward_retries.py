@@ -8,9 +8,9 @@ from cluster.admission.limits import NodePressure
 from cluster.admission.partition import PartitionAdmission
 from cluster.catalogue.cluster_settings import ClusterSettings, limits_of
 from cluster.model.topic_settings import Settings, settings_from
-from node.partition.publish import Publish, Published, Publishing
+from node.partition.publish import Publish, Published, PublishHandler
 from node.records.entries import batch_of, encode_batch
-from node.state.forward_dedup import ORIGIN_WINDOW, Origin
+from node.state.forward_dedup import FORWARD_WINDOW, ForwardId
 from node.state.machine import PartitionState
 from plait.wire.batch import encode_batch as batch_with
 from plait.wire.batch import read_header
@@ -26,16 +26,16 @@ class Leader:
 
     def __init__(self, settings: Settings, state: PartitionState | None = None) -> None:
         self.state = state or PartitionState(is_queue=True)
-        self.publishing = Publishing(
+        self.publishing = PublishHandler(
             "jobs/0",
             0,
             self.state,
             PartitionAdmission(limits_of(settings, ClusterSettings()), NodePressure(), 0),
         )
-        self.publishing.begin(1_000)
+        self.publishing.begin_term(1_000)
         self.index = 0
 
-    def send(self, origin: Origin, client: str = "node 2.1/c") -> Publish:
+    def send(self, origin: ForwardId, client: str = "node 2.1/c") -> Publish:
         batch = batch_with([b"x"], 1_000)
         publish = Publish(batch, read_header(batch), client, origin)
         self.publishing.offer(publish, 0)
@@ -45,9 +45,11 @@ class Leader:
         proposals, self.publishing.proposals = self.publishing.proposals, []
         for proposal, publish in proposals:
             self.index += 1
-            entry = Entry(self.index, 1, proposal.kind, proposal.mark, proposal.span, proposal.payload)
+            entry = Entry(
+                self.index, 1, proposal.kind, proposal.base_offset, proposal.record_count, proposal.payload
+            )
             ((offset, stamp_ms),) = self.state.apply(entry)
-            self.publishing.committed(publish, offset, stamp_ms, 0)
+            self.publishing.on_committed(publish, offset, stamp_ms, 0)
 
 
 def test_one_that_is_proposed_and_not_committed_is_not_proposed_again() -> None:
@@ -92,7 +94,7 @@ def test_one_that_was_refused_may_come_again() -> None:
 
 def test_one_that_comes_so_late_that_nobody_knows_is_refused_as_unknown() -> None:
     leader = Leader(settings_from("queue", {}))
-    for request in range(1, ORIGIN_WINDOW + 2):
+    for request in range(1, FORWARD_WINDOW + 2):
         leader.send((7, request))
         leader.commit()
     late = leader.send((7, 1))
@@ -113,7 +115,7 @@ def test_clients_of_a_node_that_is_gone_wait_no_more_and_others_do() -> None:
 
 
 @pytest.mark.parametrize("origin", [(7, 5), (0, 0)])
-def test_the_envelope_names_who_took_it(origin: Origin) -> None:
+def test_the_envelope_names_who_took_it(origin: ForwardId) -> None:
     leader = Leader(settings_from("queue", {}))
     leader.send(origin)
     ((proposal, _),) = leader.publishing.proposals

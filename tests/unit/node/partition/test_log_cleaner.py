@@ -14,10 +14,10 @@ from trio.testing import MockClock
 from cluster.model.topic_settings import TopicSettings
 from node.partition import log_cleaner as cleaning
 from node.partition.context import PartitionContext
-from node.partition.log_cleaner import Cleaner
+from node.partition.log_cleaner import LogCleaner
 from node.partition.mailbox import Submit
 from node.records.entries import Command, batch_of
-from node.records.rewrite import stripped
+from node.records.rewrite import strip_entry
 from node.records.validation import check_keys
 from node.state import compaction
 from node.state.machine import PartitionState
@@ -55,9 +55,9 @@ class World:
         self._done = trio.Event()
         context = cast(PartitionContext, Context(environment.tasks, environment.clock))
         log = cast(GroupLog, self.log)
-        self.cleaner = Cleaner("prices/0", self.state, log, context, self.take, lambda: self._done.set())
-        self.cleaner.go_by(settings)
-        self.cleaner.begin(1)
+        self.cleaner = LogCleaner("prices/0", self.state, log, context, self.take, lambda: self._done.set())
+        self.cleaner.apply_settings(settings)
+        self.cleaner.set_term(1)
 
     def take(self, message: Submit) -> None:
         self.submit(message.command)
@@ -80,7 +80,7 @@ class World:
 
     async def compact(self) -> None:
         """One pass, if it is time for one."""
-        self.cleaner.look(self.stamp_ms)
+        self.cleaner.poll(self.stamp_ms)
         if self.cleaner._running:
             self._done = trio.Event()
             await self._done.wait()
@@ -88,7 +88,7 @@ class World:
     def visible(self, offset: int = 0) -> list[Record]:
         """What a reader gets from there on."""
         kept = self.state.live_entries()
-        entries = [stripped(entry, kept) for entry in self.log.entries if entry.span]
+        entries = [strip_entry(entry, kept) for entry in self.log.entries if entry.record_count]
         records = [record for entry in entries if entry.payload for record in iterate(batch_of(entry.payload))]
         return [record for record in records if record.offset >= offset]
 
@@ -126,10 +126,10 @@ async def test_a_pass_under_way_takes_nothing_that_is_to_stay_longer(
 
         async def changed_meanwhile(*where: int) -> Any:
             values: dict[str, Any] = {longer: 100 * TOMBSTONE_MS}
-            world.cleaner.go_by(replace(settings(), **values))
+            world.cleaner.apply_settings(replace(settings(), **values))
             return await read(*where)
 
-        monkeypatch.setattr(world.log, "read_marks", changed_meanwhile)
+        monkeypatch.setattr(world.log, "read_from_offset", changed_meanwhile)
         await world.compact()
         assert (("a", None) if longer == "tombstone_ms" else ("b", b"1")) in world.pairs()
 
@@ -139,14 +139,14 @@ async def test_nothing_is_taken_any_more_once_the_topic_is_to_keep_all(autojump_
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
         world.publish(("a", b"1"), ("a", b"2"))
-        async with world.cleaner._turns:
-            world.cleaner.look(world.stamp_ms)
+        async with world.cleaner._lock:
+            world.cleaner.poll(world.stamp_ms)
             await trio.testing.wait_all_tasks_blocked()
-            world.cleaner.go_by(TopicSettings())
+            world.cleaner.apply_settings(TopicSettings())
             world.publish(("a", b"3"), ("a", b"4"))
         await world._done.wait()
         assert [value for _, value in world.pairs()] == [b"1", b"2", b"3", b"4"]
-        world.cleaner.go_by(settings())
+        world.cleaner.apply_settings(settings())
         await world.compact()
         assert world.pairs() == [("a", b"4")]
 
@@ -178,7 +178,7 @@ async def test_the_last_record_that_readers_see_stays_whatever_comes_behind_it(a
         world.publish(("c", b"1"), transaction=(7, 0))
         world.stamp_ms += TOMBSTONE_MS
         await world.compact()
-        assert world.state.readable_next == 4
+        assert world.state.last_stable_offset == 4
         assert world.pairs() == [("b", None), ("c", b"1")], "readers who wait behind it find where the log ends"
 
 
@@ -216,7 +216,7 @@ async def test_young_records_are_left_alone(autojump_clock: MockClock) -> None:
 async def test_more_keys_than_fit_into_memory_take_more_passes(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cleaning, "PIECE_BYTES", 300)
+    monkeypatch.setattr(cleaning, "CHUNK_BYTES", 300)
     monkeypatch.setattr(cleaning, "KEYS_MAX", 7)
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
@@ -248,7 +248,7 @@ async def test_where_gaps_are_too_many_the_longest_are_made(
         world.publish(*old, ("a", b"2"))
         await world.compact()
         assert world.pairs() == [("a", b"1"), ("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
-        assert world.state.compacted.until == 0, "it is not done: tombstones would bring old values back"
+        assert world.state.compaction.until == 0, "it is not done: tombstones would bring old values back"
 
 
 def test_records_without_a_key_are_refused() -> None:
@@ -283,7 +283,7 @@ async def test_who_reads_all_within_the_time_of_tombstones_knows_all(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     random = Random(seed)
-    monkeypatch.setattr(cleaning, "PIECE_BYTES", random.choice((100, 400, 4_000)))
+    monkeypatch.setattr(cleaning, "CHUNK_BYTES", random.choice((100, 400, 4_000)))
     monkeypatch.setattr(cleaning, "KEYS_MAX", random.choice((3, 8, 100)))
     monkeypatch.setattr(compaction, "PASSES_MAX", 4)
     async with trio.open_nursery() as nursery:
@@ -307,7 +307,7 @@ async def test_who_reads_all_within_the_time_of_tombstones_knows_all(
             if random.random() < 0.5:
                 await world.compact()
             if random.random() < 0.05:
-                world.cleaner.begin(step + 2)  # another leader
+                world.cleaner.set_term(step + 2)  # another leader
             reader.read(world, random.randrange(4))
         assert world.passes > 5
         kept = PartitionState(is_queue=False)

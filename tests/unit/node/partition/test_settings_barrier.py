@@ -14,7 +14,7 @@ from cluster.catalogue.machine import Catalogue
 from cluster.catalogue.topics import Topic
 from cluster.model.topic_settings import QueueSettings
 from node.delivery.record_state import REJECTED
-from node.groups.leader_hints import Whereabouts
+from node.groups.leader_hints import LeaderHints
 from node.partition.actor import Partition
 from node.partition.context import PartitionContext
 from node.records.entries import Command
@@ -48,7 +48,9 @@ class SlowGroup:
         first = self.last + 1
         for each in proposals:
             self.last += 1
-            self.proposed.append(Entry(self.last, term, each.kind, each.mark, each.span, each.payload))
+            self.proposed.append(
+                Entry(self.last, term, each.kind, each.base_offset, each.record_count, each.payload)
+            )
         self.log += self.proposed[-len(proposals) :]
         return first
 
@@ -75,7 +77,7 @@ class Queue:
             cast(Tasks, SimpleNamespace(spawn=lambda *_: None)),
             NodePressure(),
             lambda: True,
-            Whereabouts(Catalogue()),
+            LeaderHints(Catalogue()),
             lambda queue, group, batch: rejected(NotImplementedError()),
             catalogue_version=lambda: self.version,
         )
@@ -97,7 +99,7 @@ class Queue:
 
     def change(self, settings: QueueSettings) -> None:
         self.version += 1
-        self.partition.change(self._topic(settings))
+        self.partition.apply_settings(self._topic(settings))
         self.turn()
 
     def turn(self) -> None:
@@ -118,12 +120,12 @@ def test_settings_that_are_changed_back_before_the_change_is_committed_hold() ->
     queue = Queue(first)
     state = queue.partition.state
     rules = state.shared[QUEUE_SUBSCRIPTION].rules
-    assert (rules.dead_letters, state.outbox.direction.queue) == (True, "failed")
+    assert (rules.dead_letters, state.outbox.target.queue) == (True, "failed")
     queue.change(QueueSettings())
     queue.change(first)
     queue.commit()
     assert state.shared[QUEUE_SUBSCRIPTION].rules == rules
-    assert state.outbox.direction.queue == "failed"
+    assert state.outbox.target.queue == "failed"
 
 
 def test_settings_hold_that_are_changed_while_too_much_waits_for_a_majority() -> None:
@@ -137,13 +139,13 @@ def test_settings_hold_that_are_changed_while_too_much_waits_for_a_majority() ->
     queue.group.full = False
     queue.commit()
     assert queue.partition.state.shared[QUEUE_SUBSCRIPTION].rules.max_deliveries == 5
-    assert queue.partition.state.outbox.direction.queue == "lost"
+    assert queue.partition.state.outbox.target.queue == "lost"
 
 
 def test_dead_letters_for_which_there_is_no_queue_any_more_go_little_by_little(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(dead_letters, "LOST_LETTERS", 2)
+    monkeypatch.setattr(dead_letters, "DISCARD_RUNS_MAX", 2)
     queue = Queue(QueueSettings(dead_letter="failed"))
     state = queue.partition.state
     state.apply(batch_entry(90, 0, *[b"x"] * 20))
@@ -171,9 +173,9 @@ def test_a_leader_that_has_not_heard_of_a_change_does_not_take_it_back() -> None
     queue.change(before)  # as the next leader knows it
     queue.version = 1
     queue.lead()
-    assert (state.outbox.records, state.outbox.direction.queue) == (1, "failed")
+    assert (state.outbox.records, state.outbox.target.queue) == (1, "failed")
     assert state.shared[QUEUE_SUBSCRIPTION].rules.max_deliveries == 3
     queue.change(now)
     queue.change(before)  # now it is meant
     queue.commit()
-    assert (state.outbox.records, state.outbox.direction.queue) == (0, "")
+    assert (state.outbox.records, state.outbox.target.queue) == (0, "")

@@ -45,7 +45,7 @@ def test_a_filter_is_gone_by_as_soon_as_the_leader_hears_of_it_though_nothing_el
     builder.append(b"1", b"eu", timestamp_ms=1)
     batch = builder.build()
     events.ask(Publish(batch, read_header(batch), "client"))
-    events.ask(Submit([Command.SHARE, "eu", 5, 0, list(Rules()), True]))  # by the leader before it
+    events.ask(Submit([Command.CREATE_SUBSCRIPTION, "eu", 5, 0, list(Rules()), True]))  # by the leader before it
     consumer = Consumer("1.1.1", "eu", 10, 1_000, lambda runs: None, lambda error: None)
     events.ask(Attach(consumer, NOTHING_DELIVERED))
     assert events.spawned == []

@@ -10,8 +10,8 @@ import trio
 
 from node.records import cache as source_module
 from node.records import decompress
-from node.records.cache import RecordSource
-from node.records.decompress import OPEN_HERE_BYTES
+from node.records.cache import RecordCache
+from node.records.decompress import INLINE_BYTES_MAX
 from node.records.entries import KIND_BATCH
 from plait.wire.batch import iterate_run
 from plait.wire.errors import BatchInvalid, StorageDamaged
@@ -22,7 +22,7 @@ from tests.unit.node.memory_log import MemoryLog, batch_entry
 T = TypeVar("T")
 
 
-def values(source: RecordSource, first: int, last: int) -> tuple[list[bytes | None], int]:
+def values(source: RecordCache, first: int, last: int) -> tuple[list[bytes | None], int]:
     runs, following = source.runs(first, last)
     return [record.value for run in runs for record in iterate_run(run)], following
 
@@ -41,7 +41,7 @@ def log_of_batches(compression: str = "none") -> MemoryLog:
 
 @pytest.mark.parametrize("compression", ["none", "gzip"])
 def test_any_stretch_comes_as_one_run_a_batch(compression: str) -> None:
-    source = RecordSource(cast(GroupLog, log_of_batches(compression)))
+    source = RecordCache(cast(GroupLog, log_of_batches(compression)))
     runs, following = source.runs(1, 7)
     assert [(run.first_offset, run.count) for run in runs] == [(1, 2), (3, 3), (6, 2)]
     assert following == 8
@@ -52,7 +52,7 @@ def test_any_stretch_comes_as_one_run_a_batch(compression: str) -> None:
 async def test_what_was_read_ahead_and_cut_off_since_is_not_given_in_the_place_of_what_came_then() -> None:
     log = log_of_batches()
     log.hot_from = 9
-    source = RecordSource(cast(GroupLog, log))
+    source = RecordCache(cast(GroupLog, log))
     await source.load(0)
     log.entries[1:] = [batch_entry(4, 3, b"new", b"newer", b"newest")]  # another leader's
     log.truncations += 1
@@ -64,12 +64,12 @@ async def test_what_was_read_ahead_and_cut_off_since_is_not_given_in_the_place_o
 async def test_what_is_on_disk_only_is_given_after_it_was_loaded() -> None:
     log = log_of_batches()
     log.hot_from = 6
-    source = RecordSource(cast(GroupLog, log))
+    source = RecordCache(cast(GroupLog, log))
     assert values(source, 1, 8) == ([], 1)
     await source.load(1)
     assert values(source, 1, 8)[0] == [b"%d" % offset for offset in range(1, 9)]
     assert log.reads == 1
-    source.forget()
+    source.clear()
     assert values(source, 1, 8) == ([], 1)
     assert values(source, 6, 6) == ([b"6"], 7)
 
@@ -77,7 +77,7 @@ async def test_what_is_on_disk_only_is_given_after_it_was_loaded() -> None:
 async def test_a_record_that_is_gone_or_damaged_is_an_error_and_nothing_else_is_given_for_it() -> None:
     log = log_of_batches()
     log.hot_from = 9
-    source = RecordSource(cast(GroupLog, log))
+    source = RecordCache(cast(GroupLog, log))
     del log.entries[1]
     with pytest.raises(StorageDamaged):
         await source.load(4)
@@ -88,16 +88,16 @@ async def test_a_record_that_is_gone_or_damaged_is_an_error_and_nothing_else_is_
 
 
 def test_opened_batches_are_few_and_small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(source_module, "OPEN_BATCHES", 2)
-    source = RecordSource(cast(GroupLog, log_of_batches()))
+    monkeypatch.setattr(source_module, "CACHED_BATCHES_MAX", 2)
+    source = RecordCache(cast(GroupLog, log_of_batches()))
     values(source, 0, 8)
-    assert list(source._open) == [3, 6]
+    assert list(source._decoded) == [3, 6]
     values(source, 4, 4)
-    assert list(source._open) == [6, 3], "the one used last goes last"
-    monkeypatch.setattr(source_module, "OPEN_BATCHES_BYTES", 1)
+    assert list(source._decoded) == [6, 3], "the one used last goes last"
+    monkeypatch.setattr(source_module, "CACHED_BYTES_MAX", 1)
     values(source, 0, 0)
-    assert list(source._open) == [0], "the newest stays whatever its size"
-    assert source._open_bytes == len(source._open[0].body)
+    assert list(source._decoded) == [0], "the newest stays whatever its size"
+    assert source._decoded_bytes == len(source._decoded[0].body)
 
 
 class Threads:
@@ -117,14 +117,14 @@ class Threads:
 
 def log_of_large_batches() -> MemoryLog:
     """Two batches of two records, each of a few hundred bytes that would be half a megabyte."""
-    large = b"x" * (OPEN_HERE_BYTES * 2)
+    large = b"x" * (INLINE_BYTES_MAX * 2)
     return MemoryLog([batch_entry(at + 1, 2 * at, large, b"y", compression="gzip") for at in range(2)])
 
 
 async def test_a_batch_that_becomes_large_is_opened_by_a_thread() -> None:
     log, threads = log_of_large_batches(), Threads()
     assert max(len(entry.payload) for entry in log.entries) < 4_000
-    source = RecordSource(cast(GroupLog, log), threads)
+    source = RecordCache(cast(GroupLog, log), threads)
     assert values(source, 1, 3) == ([], 1), "not here: it would take long"
     await source.load(1)
     assert values(source, 1, 3) == ([b"y"], 2)
@@ -134,9 +134,9 @@ async def test_a_batch_that_becomes_large_is_opened_by_a_thread() -> None:
 
 
 async def test_so_is_one_with_very_many_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(decompress, "OPEN_HERE_RECORDS", 2)
+    monkeypatch.setattr(decompress, "INLINE_RECORDS_MAX", 2)
     log, threads = log_of_batches(), Threads()
-    source = RecordSource(cast(GroupLog, log), threads)
+    source = RecordCache(cast(GroupLog, log), threads)
     assert values(source, 0, 2) == ([], 0)
     await source.load(0)
     assert values(source, 0, 2)[0] == [b"0", b"1", b"2"]
@@ -148,7 +148,7 @@ async def test_whoever_comes_for_a_batch_that_no_thread_could_open_is_told() -> 
     broken = bytearray(log.entries[0].payload)
     broken[-9:] = bytes(9)
     log.entries[0] = Entry(1, 1, KIND_BATCH, 0, 2, bytes(broken))
-    source = RecordSource(cast(GroupLog, log), threads)
+    source = RecordCache(cast(GroupLog, log), threads)
     assert values(source, 0, 3) == ([], 0)
     await source.load(0)
     with pytest.raises(BatchInvalid):

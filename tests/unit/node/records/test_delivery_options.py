@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from cluster.model.topic_settings import QueueSettings
-from node.delivery.attributes import Special
-from node.records.delivery_options import Wish, specials_of, wishes_of
+from node.delivery.attributes import RecordAttributes
+from node.records.delivery_options import OptionRun, option_runs_of, resolve_attributes
 from plait.wire.batch import BatchBuilder, read_header
 from plait.wire.delivery import Delivery
 from plait.wire.errors import BadRequest
@@ -24,38 +24,41 @@ def batch_of(*asked: Delivery, compression: str = "none") -> bytes:
     return builder.build()
 
 
-def specials(settings: QueueSettings, *asked: Delivery) -> list[Special]:
+def specials(settings: QueueSettings, *asked: Delivery) -> list[RecordAttributes]:
     batch = batch_of(*asked)
-    return list(specials_of(wishes_of(batch, read_header(batch), settings), NOW, settings))
+    return list(resolve_attributes(option_runs_of(batch, read_header(batch), settings), NOW, settings))
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip", "zstd"])
 def test_equal_neighbours_are_one_but_not_those_with_an_id(compression: str) -> None:
     asked = [Delivery(priority=1), Delivery(priority=1), Delivery(), Delivery(dedup="a"), Delivery(dedup="a")]
     batch = batch_of(*asked, compression=compression)
-    assert wishes_of(batch, read_header(batch), PLAIN) == [
-        Wish(0, 1, asked[0]),
-        Wish(2, 2, Delivery()),
-        Wish(3, 3, asked[3]),
-        Wish(4, 4, asked[4]),
+    assert option_runs_of(batch, read_header(batch), PLAIN) == [
+        OptionRun(0, 1, asked[0]),
+        OptionRun(2, 2, Delivery()),
+        OptionRun(3, 3, asked[3]),
+        OptionRun(4, 4, asked[4]),
     ]
 
 
 def test_a_batch_that_asks_for_nothing_has_no_wishes() -> None:
     batch = batch_of(Delivery(), Delivery())
-    assert wishes_of(batch, read_header(batch), PLAIN) == []
+    assert option_runs_of(batch, read_header(batch), PLAIN) == []
     builder = BatchBuilder()
     builder.append(b"plait. is in the value", timestamp_ms=1)
-    assert list(specials_of(wishes_of(builder.build(), read_header(builder.build()), PLAIN), NOW, PLAIN)) == []
+    assert (
+        list(resolve_attributes(option_runs_of(builder.build(), read_header(builder.build()), PLAIN), NOW, PLAIN))
+        == []
+    )
 
 
 def test_a_queue_with_times_has_them_for_all() -> None:
     settings = QueueSettings(delay_ms=500, message_ttl_ms=2_000)
-    assert specials(settings, Delivery(), Delivery()) == [Special(0, 1, NOW + 500, NOW + 2_500)]
-    assert specials(settings, Delivery(delay_ms=0, ttl_ms=9)) == [Special(0, 0, 0, NOW + 9)]
-    assert specials(settings, Delivery(ttl_ms=9_000)) == [Special(0, 0, NOW + 500, NOW + 2_500)]
+    assert specials(settings, Delivery(), Delivery()) == [RecordAttributes(0, 1, NOW + 500, NOW + 2_500)]
+    assert specials(settings, Delivery(delay_ms=0, ttl_ms=9)) == [RecordAttributes(0, 0, 0, NOW + 9)]
+    assert specials(settings, Delivery(ttl_ms=9_000)) == [RecordAttributes(0, 0, NOW + 500, NOW + 2_500)]
     at = Delivery(deliver_at_ms=NOW + 9)
-    assert specials(settings, at) == [Special(0, 0, NOW + 9, NOW + 2_009)], "it says otherwise"
+    assert specials(settings, at) == [RecordAttributes(0, 0, NOW + 9, NOW + 2_009)], "it says otherwise"
 
 
 @pytest.mark.parametrize(
@@ -70,7 +73,7 @@ def test_a_queue_with_times_has_them_for_all() -> None:
     ],
 )
 def test_spans_count_from_the_time_of_storing(asked: Delivery, meant: tuple[int, int]) -> None:
-    assert specials(PLAIN, asked) == [Special(0, 0, *meant)]
+    assert specials(PLAIN, asked) == [RecordAttributes(0, 0, *meant)]
 
 
 def test_a_time_that_is_past_is_none_and_an_id_has_a_window() -> None:
@@ -86,4 +89,4 @@ def test_who_asks_for_nonsense_is_told_which_record_it_was() -> None:
     builder.append(b"b", headers=headers, timestamp_ms=1)
     batch = builder.build()
     with pytest.raises(BadRequest, match="record 1 of the batch"):
-        wishes_of(batch, read_header(batch), PLAIN)
+        option_runs_of(batch, read_header(batch), PLAIN)

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from node.broker import filtered_fetch
 from node.broker.filtered_fetch import fetch_filtered
 from node.partition.fetch import Fetched
-from node.records.decompress import OPEN_HERE_BYTES
-from node.records.filtering import SLICE_RECORDS, Turns, matcher_of, unwanted_of, wanted_of
+from node.records.decompress import INLINE_BYTES_MAX
+from node.records.filtering import SLICE_RECORDS, ScanPacer, filter_batch, matcher_of, unmatched_ranges
 from plait.wire.batch import BatchBuilder, BatchLimits, Record, assigned, iterate, read_header, validate
 from plait.wire.filters import Filter
-from plait.wire.sparse_batch import thinned
+from plait.wire.sparse_batch import retain_records
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 from tests.unit.node.memory_log import claiming
@@ -41,8 +41,8 @@ def matching(batches: list[bytes], first: int) -> list[Record]:
 async def test_what_is_left_of_a_batch_is_a_batch(compression: str) -> None:
     batch = batch_of(10, [True, False, False, True, True, False], compression)
     matcher = matcher_of(WANTED)
-    assert await unwanted_of(batch, matcher, Turns()) == [(11, 12), (15, 15)]
-    found, behind = await wanted_of(batch, matcher, 10, 1 << 20, Turns())
+    assert await unmatched_ranges(batch, matcher, ScanPacer()) == [(11, 12), (15, 15)]
+    found, behind = await filter_batch(batch, matcher, 10, 1 << 20, ScanPacer())
     assert found is not None
     assert behind == 16
     assert list(iterate(found)) == matching([batch], 0)
@@ -51,24 +51,24 @@ async def test_what_is_left_of_a_batch_is_a_batch(compression: str) -> None:
 
 async def test_a_batch_that_is_wanted_as_it_is_goes_as_it_is() -> None:
     batch = batch_of(10, [True, True])
-    assert await wanted_of(batch, matcher_of(WANTED), 10, 1 << 20, Turns()) == (batch, 12)
-    assert await wanted_of(batch_of(10, [False]), matcher_of(WANTED), 10, 1 << 20, Turns()) == (None, 11)
+    assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (batch, 12)
+    assert await filter_batch(batch_of(10, [False]), matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 11)
 
 
 async def test_nothing_is_wanted_of_a_batch_that_nobody_can_open() -> None:
     batch = bytearray(batch_of(10, [True, True], "gzip"))
     batch[70:75] = b"xxxxx"
-    assert await unwanted_of(batch, matcher_of(WANTED), Turns()) == [(10, 11)]
-    assert await wanted_of(batch, matcher_of(WANTED), 10, 1 << 20, Turns()) == (None, 12)
+    assert await unmatched_ranges(batch, matcher_of(WANTED), ScanPacer()) == [(10, 11)]
+    assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 12)
 
 
 async def test_a_batch_whose_records_claim_offsets_of_others_has_nothing_that_is_wanted() -> None:
-    apart = thinned(batch_of(10, [True] * 100, "gzip"), [(10, 10), (109, 109)])
+    apart = retain_records(batch_of(10, [True] * 100, "gzip"), [(10, 10), (109, 109)])
     assert apart is not None
     forged = claiming(apart, 2)
     validate(forged, BatchLimits())  # topics take it: they do not open what is compressed
-    assert await unwanted_of(forged, matcher_of(WANTED), Turns()) == [(10, 11)]
-    assert await wanted_of(forged, matcher_of(WANTED), 10, 1 << 20, Turns()) == (None, 12)
+    assert await unmatched_ranges(forged, matcher_of(WANTED), ScanPacer()) == [(10, 11)]
+    assert await filter_batch(forged, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 12)
 
 
 class Log:
@@ -160,9 +160,11 @@ async def test_what_batches_have_counts_and_not_how_well_they_were_compressed(
 
 @pytest.mark.parametrize("wanted", [WANTED, Filter(headers={"h": "v"}), Filter(headers={"h": "w"})])
 async def test_a_batch_that_becomes_large_is_held_against_a_filter_by_a_thread(wanted: Filter) -> None:
-    batch = batch_of(10, [True, False, True], "gzip", value_bytes=OPEN_HERE_BYTES)
+    batch = batch_of(10, [True, False, True], "gzip", value_bytes=INLINE_BYTES_MAX)
     matcher, threads = matcher_of(wanted), Threads()
-    assert await unwanted_of(batch, matcher, Turns(threads)) == await unwanted_of(batch, matcher, Turns())
+    assert await unmatched_ranges(batch, matcher, ScanPacer(threads)) == await unmatched_ranges(
+        batch, matcher, ScanPacer()
+    )
     assert threads.works == 1
-    some = await wanted_of(batch, matcher, 10, 1 << 20, Turns(threads))
-    assert some == await wanted_of(batch, matcher, 10, 1 << 20, Turns())
+    some = await filter_batch(batch, matcher, 10, 1 << 20, ScanPacer(threads))
+    assert some == await filter_batch(batch, matcher, 10, 1 << 20, ScanPacer())

@@ -6,9 +6,9 @@ from typing import cast
 
 import pytest
 
-from node.records.cache import RecordSource
+from node.records.cache import RecordCache
 from node.records.entries import batch_of, read_envelope
-from node.records.rewrite import condensed
+from node.records.rewrite import shrink_entry
 from plait.wire.batch import BatchBuilder, BatchLimits, iterate, iterate_run, validate
 from plait.wire.errors import BatchInvalid, StorageDamaged
 from replication.storage.log import GroupLog
@@ -19,8 +19,8 @@ VALUES = [b"value %02d" % at for at in range(20)]
 
 def test_an_entry_keeps_its_place_and_its_live_records() -> None:
     entry = batch_entry(7, 100, *VALUES, stamp_ms=9)
-    left = condensed(entry, [(0, 100), (103, 105), (119, 400)])
-    assert (left.index, left.term, left.kind, left.mark, left.span) == (7, 1, entry.kind, 100, 20)
+    left = shrink_entry(entry, [(0, 100), (103, 105), (119, 400)])
+    assert (left.index, left.term, left.kind, left.base_offset, left.record_count) == (7, 1, entry.kind, 100, 20)
     assert len(left.payload) < len(entry.payload) / 2
     assert read_envelope(left.payload) == read_envelope(entry.payload)
     assert [record.offset for record in iterate(batch_of(left.payload))] == [100, 103, 104, 105, 119]
@@ -28,16 +28,16 @@ def test_an_entry_keeps_its_place_and_its_live_records() -> None:
 
 def test_what_cannot_become_smaller_stays_as_it_is() -> None:
     whole = batch_entry(1, 0, b"a", b"b")
-    assert condensed(whole, [(0, 1)]) is whole
+    assert shrink_entry(whole, [(0, 1)]) is whole
     commands = command_entry(2, 1, [6])
-    assert condensed(commands, []) is commands
+    assert shrink_entry(commands, []) is commands
     alike = batch_entry(3, 0, *[b"x"] * 5, compression="gzip")
-    assert len(condensed(alike, [(1, 4)]).payload) <= len(alike.payload)
+    assert len(shrink_entry(alike, [(1, 4)]).payload) <= len(alike.payload)
 
 
 async def test_deliveries_find_what_is_left_and_are_told_of_what_is_not() -> None:
-    log = MemoryLog([condensed(batch_entry(1, 0, *VALUES), [(2, 3), (5, 5), (19, 19)])])
-    source = RecordSource(cast(GroupLog, log))
+    log = MemoryLog([shrink_entry(batch_entry(1, 0, *VALUES), [(2, 3), (5, 5), (19, 19)])])
+    source = RecordCache(cast(GroupLog, log))
     runs, following = source.runs(2, 5)
     assert [(run.first_offset, run.last_offset) for run in runs] == [(2, 3)]
     assert following == 4, "it may be done by now: who holds what must be looked at again"
@@ -57,7 +57,7 @@ async def test_a_batch_that_has_not_the_records_it_claims_is_an_error_that_is_ex
         builder.append(value, timestamp_ms=1)
     entry = entry_with(1, 0, claiming(builder.build(), count))
     validate(batch_of(entry.payload), BatchLimits())  # topics take it: they do not open what is compressed
-    assert condensed(entry, [(0, 0), (count - 1, 99)]) is entry
-    source = RecordSource(cast(GroupLog, MemoryLog([entry])))
+    assert shrink_entry(entry, [(0, 0), (count - 1, 99)]) is entry
+    source = RecordCache(cast(GroupLog, MemoryLog([entry])))
     with pytest.raises(BatchInvalid):
         source.runs(0, count - 1)

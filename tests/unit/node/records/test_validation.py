@@ -9,8 +9,8 @@ import trio
 import trio.testing
 
 from node.records import validation
-from node.records.decompress import BATCH_OPEN_BYTES, OPEN_HERE_BYTES
-from node.records.validation import LOOK_HERE_RECORDS, Inspection
+from node.records.decompress import DECODED_BYTES_MAX, INLINE_BYTES_MAX
+from node.records.validation import INLINE_VALIDATE_RECORDS, BatchValidator
 from plait.wire.errors import BadRequest, BatchInvalid, InternalError, Overloaded, PlaitError, Unavailable
 from replication.runtime.actor import Promise
 from replication.runtime.real import RealTasks
@@ -20,7 +20,7 @@ class Looker:
     """Has batches looked at, and notes what it is told in which order."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self.inspection = Inspection(RealTasks(nursery))
+        self.inspection = BatchValidator(RealTasks(nursery))
         self.told: list[str] = []
         self.allowed: dict[str, list[int]] = {}
 
@@ -33,7 +33,7 @@ class Looker:
                 raise BatchInvalid("it is larger")
             return name
 
-        promise = self.inspection.look(name[0], size_bytes, records, work)
+        promise = self.inspection.validate(name[0], size_bytes, records, work)
         promise.then(lambda done: self.told.append(name if done.error is None else type(done.error).__name__))
         return promise
 
@@ -41,48 +41,48 @@ class Looker:
 async def test_what_takes_little_is_answered_at_once(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
     assert looker.look("a1").done
-    assert looker.allowed == {"a1": [OPEN_HERE_BYTES]}
+    assert looker.allowed == {"a1": [INLINE_BYTES_MAX]}
 
 
 async def test_what_a_client_sends_waits_for_what_it_sent_before_and_others_do_not(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
-    large = looker.look("a1", needs_bytes=OPEN_HERE_BYTES + 1)
-    many = looker.look("a2", records=LOOK_HERE_RECORDS + 1)
+    large = looker.look("a1", needs_bytes=INLINE_BYTES_MAX + 1)
+    many = looker.look("a2", records=INLINE_VALIDATE_RECORDS + 1)
     small = looker.look("a3")
     assert looker.look("b1").done
     assert [each.done for each in (large, many, small)] == [False] * 3
     await small.wait()
     assert looker.told == ["b1", "a1", "a2", "a3"]
-    assert looker.allowed["a1"] == [OPEN_HERE_BYTES, BATCH_OPEN_BYTES]
-    assert looker.allowed["a2"] == [BATCH_OPEN_BYTES]
+    assert looker.allowed["a1"] == [INLINE_BYTES_MAX, DECODED_BYTES_MAX]
+    assert looker.allowed["a2"] == [DECODED_BYTES_MAX]
     assert looker.look("a4").done, "nothing waits any more"
 
 
 async def test_an_error_is_an_answer_and_others_go_on(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
-    looker.look("a1", needs_bytes=BATCH_OPEN_BYTES + 1)
+    looker.look("a1", needs_bytes=DECODED_BYTES_MAX + 1)
     await looker.look("a2").wait()
     assert looker.told == ["BatchInvalid", "a2"]
 
     def refuse(_: int) -> None:
         raise BadRequest("no")
 
-    assert isinstance(looker.inspection.look("c", 1, 0, refuse).error, BadRequest)
+    assert isinstance(looker.inspection.validate("c", 1, 0, refuse).error, BadRequest)
 
 
 async def test_a_defect_that_a_batch_brings_to_light_ends_nothing(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
-    assert isinstance(looker.inspection.look("a", 1, 0, lambda _: 1 // 0).error, InternalError)
-    looker.look("a1", needs_bytes=OPEN_HERE_BYTES + 1)
+    assert isinstance(looker.inspection.validate("a", 1, 0, lambda _: 1 // 0).error, InternalError)
+    looker.look("a1", needs_bytes=INLINE_BYTES_MAX + 1)
     with pytest.raises(InternalError):
-        await looker.inspection.look("a", 1, 0, lambda _: 1 // 0).wait()
+        await looker.inspection.validate("a", 1, 0, lambda _: 1 // 0).wait()
     assert (await looker.look("a3").wait(), looker.told) == ("a3", ["a1", "a3"])
 
 
 async def test_nobody_waits_without_a_limit(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(validation, "INSPECTED_BYTES_MAX", 100)
+    monkeypatch.setattr(validation, "QUEUED_BYTES_MAX", 100)
     looker = Looker(nursery)
-    long = partial(looker.look, needs_bytes=OPEN_HERE_BYTES + 1)
+    long = partial(looker.look, needs_bytes=INLINE_BYTES_MAX + 1)
     first, last = long("a1", size_bytes=200), long("b1", size_bytes=1)
     assert isinstance(last.error, Overloaded)
     await first.wait()
@@ -95,6 +95,6 @@ async def test_whoever_waits_when_the_node_ends_is_told(nursery: trio.Nursery) -
     async with trio.open_nursery() as node:
         looker = Looker(node)
         for name in ("a1", "a2"):
-            looker.look(name, needs_bytes=OPEN_HERE_BYTES + 1).then(lambda done: errors.append(done.error))
+            looker.look(name, needs_bytes=INLINE_BYTES_MAX + 1).then(lambda done: errors.append(done.error))
         node.cancel_scope.cancel()
     assert [type(error) for error in errors] == [Unavailable, Unavailable]

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import trio
 import trio.testing
 
-from node.routing.consumer_cleanup import DEPARTED_MAX, REPORT_CONSUMERS, Departures
+from node.routing.consumer_cleanup import PENDING_MAX, REPORT_CONSUMERS, ConsumerCleanup
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host, Promise
 from tests.unit.replication.runtime.test_actor import TrioClock
@@ -33,19 +33,19 @@ class Leaders:
 
 
 @asynccontextmanager
-async def departures() -> AsyncIterator[tuple[Departures, Leaders]]:
+async def departures() -> AsyncIterator[tuple[ConsumerCleanup, Leaders]]:
     host = Host(TrioClock(), lambda actor, error: None)
     leaders = Leaders()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(host.run)
-        yield Departures(host, leaders.consumers_gone, leaders.deleted.__contains__), leaders
+        yield ConsumerCleanup(host, leaders.consumers_gone, leaders.deleted.__contains__), leaders
         nursery.cancel_scope.cancel()
 
 
 async def test_the_leader_is_told_once(autojump_clock: trio.testing.MockClock) -> None:
     async with departures() as (leaving, leaders):
-        leaving.departed(7, ["1.1.1", "1.1.2"])
-        leaving.departed(7, ["1.1.2"])
+        leaving.enqueue(7, ["1.1.1", "1.1.2"])
+        leaving.enqueue(7, ["1.1.2"])
         await trio.sleep(10)
         assert leaders.told == [(7, ["1.1.1", "1.1.2"])]
 
@@ -53,7 +53,7 @@ async def test_the_leader_is_told_once(autojump_clock: trio.testing.MockClock) -
 async def test_it_is_told_again_until_it_has_heard(autojump_clock: trio.testing.MockClock) -> None:
     async with departures() as (leaving, leaders):
         leaders.answer = Unavailable("no link")
-        leaving.departed(7, ["1.1.1"])
+        leaving.enqueue(7, ["1.1.1"])
         await trio.sleep(3)
         before = len(leaders.told)
         assert before > 3
@@ -67,8 +67,8 @@ async def test_a_group_that_is_gone_is_forgotten_and_reports_are_bounded(
 ) -> None:
     async with departures() as (leaving, leaders):
         leaders.deleted.append(7)
-        leaving.departed(7, ["1.1.1"])
-        leaving.departed(8, [f"1.1.{number}" for number in range(DEPARTED_MAX + 10)])
+        leaving.enqueue(7, ["1.1.1"])
+        leaving.enqueue(8, [f"1.1.{number}" for number in range(PENDING_MAX + 10)])
         await trio.sleep(60)
-        assert sum(len(consumers) for _, consumers in leaders.told) == DEPARTED_MAX - 1
+        assert sum(len(consumers) for _, consumers in leaders.told) == PENDING_MAX - 1
         assert {len(consumers) for _, consumers in leaders.told} <= {REPORT_CONSUMERS, REPORT_CONSUMERS - 1}

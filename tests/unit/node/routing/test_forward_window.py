@@ -7,14 +7,14 @@ import pytest
 from cluster.admission import wait_budget
 from gateways.native.limits import PUBLISH_IN_FLIGHT_BYTES, REQUESTS_PENDING_MAX
 from node.routing import publish_forwarder
-from node.routing.publish_forwarder import Window
+from node.routing.publish_forwarder import PeerWindow
 from replication.peers.settings import PeerSettings
 
 
 class Lane:
     """Sends what it has when there is room; looks again when it is posted."""
 
-    def __init__(self, window: Window, *sizes: int) -> None:
+    def __init__(self, window: PeerWindow, *sizes: int) -> None:
         self.window = window
         self.left = list(sizes)
         self.posts = 0
@@ -25,7 +25,7 @@ class Lane:
 
     def send(self) -> int:
         sent = 0
-        while self.left and self.window.has_room(self, self.left[0]):  # type: ignore[arg-type]
+        while self.left and self.window.has_capacity(self, self.left[0]):  # type: ignore[arg-type]
             self.window.sent(self.left.pop(0))
             sent += 1
         return sent
@@ -33,52 +33,52 @@ class Lane:
 
 def test_publishes_under_way_to_a_node_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_PUBLISHES", 3)
-    window = Window()
+    window = PeerWindow()
     one, other = Lane(window, 1, 1), Lane(window, 1, 1)
     assert (one.send(), other.send()) == (2, 1)
-    window.ended(1)
+    window.completed(1)
     assert other.posts == 1
     assert other.send() == 1
 
 
 def test_their_bytes_are_limited_and_a_large_one_goes_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_BYTES", 10)
-    window = Window()
+    window = PeerWindow()
     one, large = Lane(window, 8), Lane(window, 50, 1)
     assert (one.send(), large.send()) == (1, 0)
-    window.ended(8)
+    window.completed(8)
     assert large.send() == 1
 
 
 def test_who_comes_later_does_not_overtake_who_waits_for_more_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_BYTES", 10)
-    window = Window()
+    window = PeerWindow()
     first, large, small = Lane(window, 5, 4), Lane(window, 6), Lane(window, 1)
     assert (first.send(), large.send(), small.send()) == (2, 0, 0)
-    window.ended(5)
+    window.completed(5)
     assert (large.posts, small.posts) == (1, 0)
     assert (small.send(), large.send()) == (0, 1)
     assert small.posts == 1  # it is the first in line now
-    window.ended(4)
+    window.completed(4)
     assert small.send() == 1
 
 
 def test_who_has_nothing_to_send_any_more_holds_nobody_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_PUBLISHES", 1)
-    window = Window()
+    window = PeerWindow()
     first, second, third = Lane(window, 1), Lane(window, 1), Lane(window, 1)
     assert (first.send(), second.send(), third.send()) == (1, 0, 0)
     window.leave(second)  # type: ignore[arg-type]
-    window.ended(1)
+    window.completed(1)
     assert third.send() == 1
 
 
 def test_whoever_waits_leaves_room_for_whoever_does_not() -> None:
     """The limits of different modules fit together."""
     link = PeerSettings()
-    assert link.asks_max > publish_forwarder.LINK_PUBLISHES
-    assert link.ask_bytes > publish_forwarder.LINK_BYTES
-    assert wait_budget.THROUGH_PUBLISHES_MAX < publish_forwarder.LINK_PUBLISHES
-    assert wait_budget.THROUGH_BYTES_MAX < publish_forwarder.LINK_BYTES
+    assert link.requests_max > publish_forwarder.LINK_PUBLISHES
+    assert link.request_bytes > publish_forwarder.LINK_BYTES
+    assert wait_budget.PEER_WAITING_PUBLISHES_MAX < publish_forwarder.LINK_PUBLISHES
+    assert wait_budget.PEER_WAITING_BYTES_MAX < publish_forwarder.LINK_BYTES
     assert 3 * wait_budget.CLIENT_PUBLISHES_MAX < REQUESTS_PENDING_MAX
     assert 3 * wait_budget.CLIENT_BYTES_MAX < PUBLISH_IN_FLIGHT_BYTES

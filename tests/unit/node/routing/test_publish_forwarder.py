@@ -16,23 +16,23 @@ from cluster.model.features import FEATURES
 from cluster.model.topic_settings import QueueSettings
 from node.broker.publisher import Publisher
 from node.broker.resolver import NameResolver
-from node.groups.leader_cache import Leaders
-from node.groups.registry import Groups
+from node.groups.leader_cache import LeaderCache
+from node.groups.registry import GroupRegistry
 from node.metadata.service import Metadata
 from node.partition.publish import Published
 from node.records import validation
-from node.records.decompress import OPEN_HERE_BYTES
-from node.records.validation import Inspection
+from node.records.decompress import INLINE_BYTES_MAX
+from node.records.validation import BatchValidator
 from node.replicas import Replicas
-from node.routing.partitioner import Router
-from node.routing.publish_forwarder import Lanes
-from node.routing.rpc_client import Routes
-from node.routing.rpc_server import PUBLISH, Door
+from node.routing.partitioner import Partitioner
+from node.routing.publish_forwarder import PublishForwarder
+from node.routing.rpc_client import RpcClient
+from node.routing.rpc_server import PUBLISH, RpcServer
 from node.state.forward_dedup import incarnation_of
 from plait.wire.batch import BatchBuilder, BatchLimits, read_header
 from plait.wire.errors import BadRequest, NotLeader
 from replication.machine.interface import Role, RoleChange
-from replication.peers.channels import Answer
+from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.runtime.actor import Promise
 from replication.runtime.real import RealTasks
@@ -60,20 +60,20 @@ class Node:
         self.queue = Queue(QueueSettings())
         self.tasks = SlowTasks(nursery)
         context = self.queue.partition._context
-        context.inspection = self.inspection = Inspection(self.tasks)
-        groups = cast(Groups, SimpleNamespace(node_id=1))
+        context.validator = self.inspection = BatchValidator(self.tasks)
+        groups = cast(GroupRegistry, SimpleNamespace(node_id=1))
         self.replicas = Replicas(groups, context, Catalogue(), lambda: None)
         self.replicas._by_group[1] = self.queue.partition
-        leaders = Leaders(1, self.replicas.group, lambda group: [1])
+        leaders = LeaderCache(1, self.replicas.group, lambda group: [1])
         peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
-        self.lanes = Lanes(
+        self.lanes = PublishForwarder(
             self.queue.host, leaders, self.replicas, lambda group: False, peers, incarnation, NodePressure()
         )
 
     def publish(self, value: bytes, priority: str = "") -> Promise[Published]:
         """One client's next message; a thread opens a large one."""
         batch = batch_of(value, priority)
-        return self.lanes.offer(1, "orders/0", batch, read_header(batch), "client")
+        return self.lanes.publish(1, "orders/0", batch, read_header(batch), "client")
 
     def follow(self) -> None:
         """It leads no more."""
@@ -85,7 +85,7 @@ class Node:
         for _ in range(5):
             await wait_all_tasks_blocked()
             self.queue.now_ms += 1_000
-            self.queue.host._ring_alarms()
+            self.queue.host._fire_alarms()
             while self.queue.host._ready:
                 self.queue.host._drain(self.queue.host._ready.popleft())
             self.queue.commit()
@@ -97,7 +97,7 @@ def batch_of(value: bytes, priority: str = "") -> bytes:
     return builder.build()
 
 
-LARGE = b"x" * 4 * OPEN_HERE_BYTES
+LARGE = b"x" * 4 * INLINE_BYTES_MAX
 
 
 async def test_nothing_overtakes_what_a_thread_looks_at_while_another_term_begins(nursery: trio.Nursery) -> None:
@@ -114,9 +114,9 @@ async def test_nothing_overtakes_what_a_thread_looks_at_while_another_term_begin
 async def test_nothing_of_another_node_overtakes_it_either(nursery: trio.Nursery) -> None:
     node = Node(nursery)
     peers = cast(Peers, SimpleNamespace(serve=lambda channel, handler: None, on_node=[]))
-    door, term = Door(peers, node.replicas, lambda group: False), node.queue.group.term
+    door, term = RpcServer(peers, node.replicas, lambda group: False), node.queue.group.term
 
-    def ask(place: int, value: bytes) -> Promise[Answer]:
+    def ask(place: int, value: bytes) -> Promise[Response]:
         head = [PUBLISH, 1, term, incarnation_of(2, 1), 1 + place, 1, place, "client", 1_000]
         return door._serve(2, head, memoryview(batch_of(value)))
 
@@ -139,9 +139,9 @@ async def test_what_may_be_stored_is_not_refused_for_want_of_room_to_look_at_it(
     await wait_all_tasks_blocked()
     node.queue.turn()
     (entry,) = node.queue.group.proposed
-    monkeypatch.setattr(validation, "INSPECTED_BYTES_MAX", 1)
+    monkeypatch.setattr(validation, "QUEUED_BYTES_MAX", 1)
     node.tasks.may_go_on = trio.Event()
-    node.inspection.look("another", 1, 0, lambda _: None)
+    node.inspection.validate("another", 1, 0, lambda _: None)
     node.follow()
     node.queue.partition.apply([entry])
     node.queue.group.proposed.clear()
@@ -163,11 +163,11 @@ async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_a
     publisher = Publisher(
         cast(Metadata, metadata),
         resolver,
-        cast(Routes, None),
+        cast(RpcClient, None),
         node.tasks,
         node.replicas,
         node.lanes,
-        Router(1),
+        Partitioner(1),
         BatchLimits(),
     )
     promises = [publisher.publish("orders", 0, batch_of(LARGE), "client") for _ in range(2)]
@@ -177,7 +177,7 @@ async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_a
         promise.abandon()
     node.tasks.may_go_on.set()
     await node.settle()
-    assert not node.lanes._lanes
+    assert not node.lanes._queues
 
 
 async def test_however_many_are_refused_in_a_row_each_is_told(nursery: trio.Nursery) -> None:

@@ -67,7 +67,7 @@ def test_a_consumer_whose_node_is_gone_before_it_is_attached_does_not_stay() -> 
 
 
 def test_consumers_that_have_left_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote_consumers, "HOSTED_LOOKED_AT", 4)
+    monkeypatch.setattr(remote_consumers, "PRUNE_THRESHOLD", 4)
     partition = Partition()
     hosted = session(partition)
     for number in range(40):
@@ -75,5 +75,5 @@ def test_consumers_that_have_left_are_forgotten(monkeypatch: pytest.MonkeyPatch)
         partition.answer()
         if number:
             partition.remove(partition.there[1 if len(partition.there) > 1 else 0])
-    assert len(hosted._hosted) <= 5
-    assert 0 in hosted._hosted, "the first one is there still"
+    assert len(hosted._consumers) <= 5
+    assert 0 in hosted._consumers, "the first one is there still"

@@ -9,11 +9,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from node.groups.leader_cache import Leaders
+from node.groups.leader_cache import LeaderCache
 from node.records.entries import Command
-from node.routing.rpc_client import Routes
-from node.rpc.base import Question
-from node.rpc.partition import ApplyAgain, Describe
+from node.routing.rpc_client import RpcClient
+from node.rpc.base import Rpc
+from node.rpc.partition import DescribeRpc, IdempotentCommandRpc
 from plait.wire.errors import NotLeader, OutcomeUnknown, PlaitError
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer
@@ -29,8 +29,8 @@ class Elsewhere:
     def __init__(self, nursery: trio.Nursery, answers: Sequence[PlaitError]) -> None:
         self._nursery = nursery
         self._answers = list(answers)
-        self.routes = Routes(
-            cast(Leaders, self),
+        self.routes = RpcClient(
+            cast(LeaderCache, self),
             cast(Any, None),
             lambda group: False,
             lambda group: False,
@@ -64,7 +64,7 @@ class Elsewhere:
         await trio.sleep_until(when_ns / 1e9)
 
 
-CHANGE = ApplyAgain([Command.TOUCH])
+CHANGE = IdempotentCommandRpc([Command.TOUCH])
 
 
 @pytest.mark.parametrize(
@@ -72,13 +72,13 @@ CHANGE = ApplyAgain([Command.TOUCH])
     [
         (CHANGE, OutcomeUnknown("the link broke"), OutcomeUnknown),
         (CHANGE, NotLeader("not here"), NotLeader),
-        (Describe(), OutcomeUnknown("the link broke"), NotLeader),
+        (DescribeRpc(), OutcomeUnknown("the link broke"), NotLeader),
     ],
 )
 async def test_what_may_have_been_done_at_the_first_try_is_not_said_to_be_undone_after_the_last(
-    question: Question[Any], first: PlaitError, told: type[PlaitError], autojump_clock: MockClock
+    question: Rpc[Any], first: PlaitError, told: type[PlaitError], autojump_clock: MockClock
 ) -> None:
     async with trio.open_nursery() as nursery:
         routes = Elsewhere(nursery, [first, NotLeader("not here")]).routes
         with pytest.raises(told):
-            await routes.ask(GROUP, question).wait()
+            await routes.call(GROUP, question).wait()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.records.entries import Command
-from node.rpc.partition import ApplyCommand, SettleLeases
+from node.rpc.partition import CommandRpc, SettleLeasesRpc
 
 
 @pytest.mark.parametrize(
@@ -17,20 +17,20 @@ from node.rpc.partition import ApplyCommand, SettleLeases
     ],
 )
 def test_what_became_of_leases_travels(command: list[object]) -> None:
-    question = SettleLeases(command)
+    question = SettleLeasesRpc(command)
     payload = b"".join(bytes(part) for part in question.payload())
-    read = SettleLeases.read(question.words(), memoryview(payload))
+    read = SettleLeasesRpc.decode_request(question.fields(), memoryview(payload))
     kind, subscription, items, *rest = command
     assert isinstance(items, list)
     assert read.command == [kind, subscription, [list(item) for item in items], *rest]
 
 
 def test_a_command_travels_and_so_does_its_result() -> None:
-    question = ApplyCommand([Command.TRIM, 7])
+    question = CommandRpc([Command.TRIM, 7])
     payload = b"".join(bytes(part) for part in question.payload())
-    assert ApplyCommand.read(question.words(), memoryview(payload)).command == [Command.TRIM, 7]
-    words, parts = ApplyCommand.answer([3, {"lost": [[1, 2]]}])
-    assert ApplyCommand.result(words, memoryview(b"".join(bytes(part) for part in parts))) == [
+    assert CommandRpc.decode_request(question.fields(), memoryview(payload)).command == [Command.TRIM, 7]
+    words, parts = CommandRpc.encode_response([3, {"lost": [[1, 2]]}])
+    assert CommandRpc.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == [
         3,
         {"lost": [[1, 2]]},
     ]

@@ -6,12 +6,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.delivery.record_state import Rules
-from node.dispatch.lease_selector import LeaseChooser
+from node.dispatch.lease_selector import LeaseSelector
 from node.records.entries import Command
 from node.state import compaction as compacted_module
-from node.state.compaction import Compacted, packed, unpacked
+from node.state.compaction import CompactionState, pack_ranges, unpack_ranges
 from node.state.machine import PartitionState
-from node.structures.ranges import tidy
+from node.structures.ranges import normalize
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 RANGES = st.lists(st.tuples(st.integers(0, 80), st.integers(0, 6)).map(lambda one: (one[0], one[0] + one[1])))
@@ -24,25 +24,25 @@ def offsets_of(ranges: object) -> set[int]:
 @settings(max_examples=300)
 @given(st.lists(st.tuples(RANGES, st.integers(0, 90)), max_size=6), st.integers(0, 90), st.integers(0, 90))
 def test_gaps_are_a_set_of_offsets(steps: list[tuple[list[tuple[int, int]], int]], first: int, last: int) -> None:
-    compacted, gone, start = Compacted(), set[int](), 0
+    compacted, gone, start = CompactionState(), set[int](), 0
     for ranges, trim in steps:
-        ranges = tidy((max(low, start), high) for low, high in ranges)
-        compacted.take(unpacked(packed(ranges)))
+        ranges = normalize((max(low, start), high) for low, high in ranges)
+        compacted.add_gaps(unpack_ranges(pack_ranges(ranges)))
         gone |= offsets_of(ranges)
         if trim > start and trim % 3 == 0:
             start = trim
             compacted.trim(start)
             gone = {offset for offset in gone if offset >= start}
-        again = Compacted()
-        again.take(tidy((offset, offset) for offset in sorted(gone)))
-        assert compacted.gone_records == len(gone)
+        again = CompactionState()
+        again.add_gaps(normalize((offset, offset) for offset in sorted(gone)))
+        assert compacted.removed_records == len(gone)
         assert compacted.snapshot() == again.snapshot(), "what it came from does not matter"
-        assert Compacted.restored(compacted.snapshot()).snapshot() == compacted.snapshot()
+        assert CompactionState.restored(compacted.snapshot()).snapshot() == compacted.snapshot()
         assert compacted.end == max(gone, default=-1) + 1
     if first <= last and first >= start:
         kept = compacted.kept(first, last)
         assert offsets_of(kept) == set(range(first, last + 1)) - gone
-        assert list(kept) == tidy(kept)
+        assert list(kept) == normalize(kept)
         assert list(kept[:2]) == list(kept)[:2]
 
 
@@ -50,11 +50,11 @@ def test_gaps_are_a_set_of_offsets(steps: list[tuple[list[tuple[int, int]], int]
 def test_what_somebody_holds_is_live_though_it_is_gone(
     gone: list[tuple[int, int]], held: list[tuple[int, int]], first: int, more: int
 ) -> None:
-    compacted, last = Compacted(), first + more
-    compacted.take(tidy(gone))
+    compacted, last = CompactionState(), first + more
+    compacted.add_gaps(normalize(gone))
     held = [(low, high) for low, high in held if first <= low and high <= last]
     live = compacted.live(first, last, held)
-    assert list(live) == tidy(live)
+    assert list(live) == normalize(live)
     assert offsets_of(live) == set(range(first, last + 1)) - offsets_of(gone) | offsets_of(held)
 
 
@@ -62,33 +62,33 @@ def test_what_is_leased_at_a_time_has_few_gaps() -> None:
     """A consumer that begins at the beginning meets all that newer records have replaced."""
     state = PartitionState(is_queue=False)
     state.apply(batch_entry(1, 0, *[b"x"] * 100))
-    state.apply(command_entry(2, 1, [Command.SHARE, "a", 1, 0, list(Rules()), False]))
-    state.apply(command_entry(3, 1, [Command.COMPACT, packed((at, at) for at in range(0, 98, 2))]))
+    state.apply(command_entry(2, 1, [Command.CREATE_SUBSCRIPTION, "a", 1, 0, list(Rules()), False]))
+    state.apply(command_entry(3, 1, [Command.COMPACT, pack_ranges((at, at) for at in range(0, 98, 2))]))
     shared = state.shared["a"]
-    shared.gaps = state.compacted
+    shared.gaps = state.compaction
     index, leased = 4, 0
-    while ranges := LeaseChooser(shared).choose(100, 100, ranges_max=7):
-        assert sum(state.costs("a", *each) for each in ranges) <= 7 + 1
+    while ranges := LeaseSelector(shared).choose(100, 100, ranges_max=7):
+        assert sum(state.cost("a", *each) for each in ranges) <= 7 + 1
         ((_, runs),) = state.apply(command_entry(index, 1, [Command.LEASE, "a", "1.1.1", 100, ranges]))
         index, leased = index + 1, leased + sum(last - first + 1 for first, last, _ in runs)
     assert leased == shared.window.leased_count == 51
 
 
 def test_passes_are_remembered_until_their_tombstones_are_ripe() -> None:
-    compacted = Compacted()
+    compacted = CompactionState()
     for at in range(1, 6):
-        compacted.passed(10 * at, 100 * at, tombstones=1, ripe_ms=0)
-    assert [compacted.ripe(ms) for ms in (0, 99, 100, 350, 900)] == [0, 0, 10, 30, 50]
-    compacted.passed(60, 600, tombstones=1, ripe_ms=350)
+        compacted.finish_pass(10 * at, 100 * at, tombstones=1, cutoff_ms=0)
+    assert [compacted.compacted_by(ms) for ms in (0, 99, 100, 350, 900)] == [0, 0, 10, 30, 50]
+    compacted.finish_pass(60, 600, tombstones=1, cutoff_ms=350)
     assert compacted.passes == [(30, 300), (40, 400), (50, 500), (60, 600)]
-    compacted.passed(60, 700, tombstones=0, ripe_ms=350)
-    assert compacted.ripe(650) == 60, "a pass that only took tombstones makes none younger"
+    compacted.finish_pass(60, 700, tombstones=0, cutoff_ms=350)
+    assert compacted.compacted_by(650) == 60, "a pass that only took tombstones makes none younger"
 
 
 def test_however_many_passes_there_are_tombstones_become_ripe() -> None:
-    compacted = Compacted()
+    compacted = CompactionState()
     for now in range(1, 2_000):
-        compacted.passed(now, now, tombstones=1, ripe_ms=now - 100)
+        compacted.finish_pass(now, now, tombstones=1, cutoff_ms=now - 100)
         assert len(compacted.passes) <= compacted_module.PASSES_MAX
         if now > 300:
-            assert compacted.ripe(now - 100) > now - 300
+            assert compacted.compacted_by(now - 100) > now - 300

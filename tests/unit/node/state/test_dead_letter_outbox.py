@@ -18,12 +18,19 @@ from node.delivery.record_state import (
     UNDELIVERED,
     RecordState,
 )
-from node.records.cache import OPEN_BATCHES, RecordSource
-from node.records.decompress import OPEN_HERE_BYTES
+from node.records.cache import CACHED_BATCHES_MAX, RecordCache
+from node.records.decompress import INLINE_BYTES_MAX
 from node.records.entries import ENVELOPE_BYTES
 from node.state import dead_letter_outbox as outbox_module
-from node.state.dead_letter_outbox import MOVE_RECORDS, OUTBOX_PRODUCERS, Letter, Outbox, pack, producer_of
-from plait.wire.batch import BatchBuilder, check_records, checksum, iterate, open_body, read_header
+from node.state.dead_letter_outbox import (
+    MOVE_RECORDS,
+    OUTBOX_PRODUCERS,
+    DeadLetterSource,
+    Outbox,
+    pack_dead_letters,
+    producer_of,
+)
+from plait.wire.batch import BatchBuilder, check_records, checksum, decompress_body, iterate, read_header
 from plait.wire.checks import TIMESTAMP_MS_MAX
 from plait.wire.dead_letters import Death, died, read_deaths, unseen_deaths
 from plait.wire.delivery import Delivery, read_delivery
@@ -33,7 +40,7 @@ from replication.storage.log import GroupLog
 from tests.unit.node.memory_log import MemoryLog, batch_entry, entry_with
 
 T = TypeVar("T")
-LETTER = Letter("jobs", 7)
+LETTER = DeadLetterSource("jobs", 7)
 STAMP = 5_000
 
 
@@ -53,9 +60,9 @@ def test_what_was_given_up_first_is_moved_first() -> None:
     outbox = Outbox()
     put(outbox, [(5, 6), (2, 2)])
     assert (head(outbox), outbox.records) == ((5, 6), 3)
-    assert outbox.done(5, 6)
+    assert outbox.complete(5, 6)
     assert head(outbox) == (2, 2)
-    assert outbox.done(2, 2)
+    assert outbox.complete(2, 2)
     assert not outbox
     assert (outbox.moved, outbox.records) == (3, 0)
 
@@ -64,7 +71,7 @@ def test_a_long_range_is_moved_piece_by_piece() -> None:
     outbox = Outbox()
     put(outbox, [(0, 2 * MOVE_RECORDS)])
     assert head(outbox) == (0, MOVE_RECORDS - 1)
-    assert outbox.done(0, 9)
+    assert outbox.complete(0, 9)
     assert head(outbox) == (10, MOVE_RECORDS + 9)
 
 
@@ -73,7 +80,7 @@ def test_the_first_range_stays_what_it_is_and_the_others_grow() -> None:
     for offset in range(10):
         put(outbox, [(offset, offset)])
     assert head(outbox) == (0, 0), "it may be under way already"
-    outbox.done(0, 0)
+    outbox.complete(0, 0)
     assert head(outbox) == (1, 9)
     put(outbox, [(10, 10)])
     assert head(outbox) == (1, 9)
@@ -84,9 +91,9 @@ def test_word_of_a_move_that_is_not_of_the_head_changes_nothing(moved: Range) ->
     outbox = Outbox()
     put(outbox, [(2, 4)])
     before = outbox.snapshot()
-    assert not outbox.done(*moved)
+    assert not outbox.complete(*moved)
     assert outbox.snapshot() == before
-    assert not Outbox().done(0, 0)
+    assert not Outbox().complete(0, 0)
 
 
 RANGES = st.lists(st.tuples(st.integers(0, 30), st.integers(0, 3)).map(lambda pair: (pair[0], sum(pair))))
@@ -99,7 +106,7 @@ def test_a_restored_outbox_goes_on_like_the_one_that_was_kept(
     outbox = Outbox()
     put(outbox, before)
     for _ in range(min(moves, len(before))):
-        outbox.done(*head(outbox)) if outbox else None
+        outbox.complete(*head(outbox)) if outbox else None
     restored = Outbox.restored(outbox.snapshot())
     for each in (outbox, restored):
         put(each, after)
@@ -108,21 +115,21 @@ def test_a_restored_outbox_goes_on_like_the_one_that_was_kept(
     while outbox:
         assert head(restored) == head(outbox)
         moved = head(outbox)
-        assert restored.done(*moved)
-        assert outbox.done(*moved)
+        assert restored.complete(*moved)
+        assert outbox.complete(*moved)
 
 
-def source_of(*values: bytes) -> tuple[MemoryLog, RecordSource]:
+def source_of(*values: bytes) -> tuple[MemoryLog, RecordCache]:
     log = MemoryLog([batch_entry(offset + 1, offset, value) for offset, value in enumerate(values)])
-    return log, RecordSource(cast(GroupLog, log))
+    return log, RecordCache(cast(GroupLog, log))
 
 
 async def test_a_packed_batch_says_where_each_record_comes_from_and_continues_the_sequence() -> None:
     _, source = source_of(b"a", b"b", b"c")
     outbox = Outbox()
     put(outbox, [(0, 2)])
-    outbox.done(0, 0)
-    batch, moved = await pack(source, outbox, LETTER, never_delivered)
+    outbox.complete(0, 0)
+    batch, moved = await pack_dead_letters(source, outbox, LETTER, never_delivered)
     header = read_header(batch)
     assert moved == (1, 2)
     assert (header.producer_id, header.producer_epoch, header.base_sequence) == (OUTBOX_PRODUCERS + 7, 0, 1)
@@ -143,8 +150,8 @@ async def test_a_dead_letter_says_why_and_asks_for_nothing_that_held_in_its_queu
     outbox = Outbox()
     put(outbox, [(0, 0)], DELIVERIES)
     delivered = RecordState(DEAD_LETTER_PENDING, 3, 1_234)
-    source = RecordSource(cast(GroupLog, MemoryLog([entry])))
-    batch, _ = await pack(source, outbox, LETTER, lambda offset: delivered)
+    source = RecordCache(cast(GroupLog, MemoryLog([entry])))
+    batch, _ = await pack_dead_letters(source, outbox, LETTER, lambda offset: delivered)
     (record,) = iterate(batch)
     headers = dict(record.headers)
     assert read_delivery(record.headers) == Delivery(priority=7, group="g")
@@ -176,14 +183,14 @@ async def test_whatever_a_topic_has_taken_unopened_becomes_a_dead_letter(damage:
     pack_into(">I", batch, 17, checksum(batch))
     outbox = Outbox()
     put(outbox, [(0, 1)], DELIVERIES)
-    source = RecordSource(cast(GroupLog, MemoryLog([entry_with(1, 0, bytes(batch))])))
-    letters, moved = await pack(source, outbox, LETTER, never_delivered)
+    source = RecordCache(cast(GroupLog, MemoryLog([entry_with(1, 0, bytes(batch))])))
+    letters, moved = await pack_dead_letters(source, outbox, LETTER, never_delivered)
     first, second = iterate(letters)
     assert moved == (0, 1)
     assert b"first" in (first.value or b"")
     assert second.value == b"second"
     assert [dict(each.headers)["plait.dead-letter.offset"] for each in (first, second)] == [b"0", b"1"]
-    check_records(open_body(letters, read_header(letters)), read_header(letters))
+    check_records(decompress_body(letters, read_header(letters)), read_header(letters))
 
 
 async def test_letters_from_both_ends_of_time_are_sent_together() -> None:
@@ -194,7 +201,9 @@ async def test_letters_from_both_ends_of_time_are_sent_together() -> None:
         entries.append(entry_with(offset + 1, offset, builder.build()))
     outbox = Outbox()
     put(outbox, [(0, 2)])
-    letters, _ = await pack(RecordSource(cast(GroupLog, MemoryLog(entries))), outbox, LETTER, never_delivered)
+    letters, _ = await pack_dead_letters(
+        RecordCache(cast(GroupLog, MemoryLog(entries))), outbox, LETTER, never_delivered
+    )
     assert [record.timestamp_ms for record in iterate(letters)] == [-1, TIMESTAMP_MS_MAX, 0]
 
 
@@ -205,8 +214,8 @@ async def test_of_a_batch_that_nobody_can_open_there_are_dead_letters_too() -> N
     entries = [entry_with(1, 0, bytes(broken)), batch_entry(2, 2, b"third")]
     outbox = Outbox()
     put(outbox, [(0, 2)], DELIVERIES)
-    source, of_a_topic = RecordSource(cast(GroupLog, MemoryLog(entries))), Letter("orders", 7, "eu")
-    letters, moved = await pack(source, outbox, of_a_topic, never_delivered)
+    source, of_a_topic = RecordCache(cast(GroupLog, MemoryLog(entries))), DeadLetterSource("orders", 7, "eu")
+    letters, moved = await pack_dead_letters(source, outbox, of_a_topic, never_delivered)
     assert moved == (0, 2)
     assert [record.value for record in iterate(letters)] == [b"", b"", b"third"]
 
@@ -223,15 +232,15 @@ class Threads:
 
 async def test_a_batch_that_takes_long_to_open_is_sent_with_many_others_behind_it() -> None:
     """So many that it is open no more when its records are packed; an exception would end the node."""
-    large = [b"x" * OPEN_HERE_BYTES] * 2
+    large = [b"x" * INLINE_BYTES_MAX] * 2
     entries = [batch_entry(1, 0, *large, compression="gzip")]
-    entries += [batch_entry(offset, offset, b"small") for offset in range(2, 2 + OPEN_BATCHES)]
+    entries += [batch_entry(offset, offset, b"small") for offset in range(2, 2 + CACHED_BATCHES_MAX)]
     outbox = Outbox()
-    put(outbox, [(0, 1 + OPEN_BATCHES)], EXPIRED)
-    source = RecordSource(cast(GroupLog, MemoryLog(entries)), Threads())
-    letters, moved = await pack(source, outbox, LETTER, never_delivered)
-    assert moved == (0, 1 + OPEN_BATCHES)
-    assert [record.value for record in iterate(letters)] == [*large, *[b"small"] * OPEN_BATCHES]
+    put(outbox, [(0, 1 + CACHED_BATCHES_MAX)], EXPIRED)
+    source = RecordCache(cast(GroupLog, MemoryLog(entries)), Threads())
+    letters, moved = await pack_dead_letters(source, outbox, LETTER, never_delivered)
+    assert moved == (0, 1 + CACHED_BATCHES_MAX)
+    assert [record.value for record in iterate(letters)] == [*large, *[b"small"] * CACHED_BATCHES_MAX]
 
 
 def letter_of(offset: int, deaths: list[Death], producer_id: int = OUTBOX_PRODUCERS + 9) -> Entry:
@@ -266,14 +275,14 @@ async def test_what_died_where_it_is_to_go_and_nobody_had_since_goes_no_further(
 ) -> None:
     log = MemoryLog([letter_of(0, deaths), letter_of(1, deaths), letter_of(2, [])])
     outbox = Outbox()
-    outbox.direct(to)
+    outbox.set_target(to)
     put(outbox, [(0, 2)], EXPIRED)
-    source = RecordSource(cast(GroupLog, log))
-    batch, ended = await pack(source, outbox, LETTER, never_delivered)
+    source = RecordCache(cast(GroupLog, log))
+    batch, ended = await pack_dead_letters(source, outbox, LETTER, never_delivered)
     assert bool(batch) is goes
     if to != "jobs":
         assert ended == ((0, 2) if goes else (0, 1))
-    batch, _ = await pack(source, outbox, LETTER, lambda _: RecordState(DEAD_LETTER_PENDING, 1, 5))
+    batch, _ = await pack_dead_letters(source, outbox, LETTER, lambda _: RecordState(DEAD_LETTER_PENDING, 1, 5))
     assert batch, "a consumer had it here"
 
 
@@ -281,10 +290,10 @@ async def test_what_died_where_it_is_to_go_and_nobody_had_since_goes_no_further(
 async def test_a_message_that_somebody_has_sent_on_its_way_again_has_it_all_before_it(sender: int) -> None:
     """A client, with the headers of another message, or a redrive."""
     outbox = Outbox()
-    outbox.direct("A")
+    outbox.set_target("A")
     put(outbox, [(0, 0)], EXPIRED)
-    source = RecordSource(cast(GroupLog, MemoryLog([letter_of(0, [A, B], sender)])))
-    batch, _ = await pack(source, outbox, LETTER, never_delivered)
+    source = RecordCache(cast(GroupLog, MemoryLog([letter_of(0, [A, B], sender)])))
+    batch, _ = await pack_dead_letters(source, outbox, LETTER, never_delivered)
     (record,) = iterate(batch)
     assert [death.queue for death in unseen_deaths(record.headers)] == ["jobs"]
     assert [death.queue for death in read_deaths(record.headers)] == ["jobs", "B", "A"]
@@ -294,24 +303,24 @@ async def test_who_follows_lost_letters_is_not_taken_for_them() -> None:
     _, source = source_of(*([b"x"] * 9))
     outbox = Outbox()
     put(outbox, [(2, 3), (0, 1), (5, 8)])
-    outbox.done(2, 2)
-    outbox.lose(3)
+    outbox.complete(2, 2)
+    outbox.drop_before(3)
     assert ([*outbox.ranges()], outbox.records) == ([(3, 3), (5, 8)], 5), "the head may be on its way"
     assert (outbox.epoch, outbox.moved) == (0, 1)
-    outbox.lose(7)
+    outbox.drop_before(7)
     assert ([*outbox.ranges()], outbox.records) == ([(7, 8)], 2)
-    header = read_header((await pack(source, outbox, LETTER, never_delivered))[0])
+    header = read_header((await pack_dead_letters(source, outbox, LETTER, never_delivered))[0])
     assert (header.producer_epoch, header.base_sequence) == (1, 0)
     assert Outbox.restored(outbox.snapshot()).snapshot() == outbox.snapshot()
-    outbox.lose(99)
-    outbox.lose(99)
+    outbox.drop_before(99)
+    outbox.drop_before(99)
     assert (bool(outbox), outbox.records, outbox.epoch) == (False, 0, 2)
 
 
 def test_what_goes_nowhere_leaves_no_gap_in_the_numbers() -> None:
     outbox = Outbox()
     put(outbox, [(0, 5)])
-    assert outbox.done(0, 2, sent=False)
+    assert outbox.complete(0, 2, sent=False)
     assert (outbox.moved, outbox.records, head(outbox)) == (0, 3, (3, 5))
 
 
@@ -322,7 +331,7 @@ def test_what_is_given_up_for_another_reason_or_at_another_time_is_not_moved_tog
     found = []
     while outbox:
         found.append(tuple(outbox.head()))
-        outbox.done(*head(outbox))
+        outbox.complete(*head(outbox))
     assert found == [(0, 0, OVERFLOW, 5), (1, 2, OVERFLOW, 5), (3, 3, EXPIRED, 5), (4, 4, EXPIRED, 6)]
 
 
@@ -342,11 +351,11 @@ async def test_a_batch_ends_where_it_is_large_enough_wherever_its_records_lie(
     put(outbox, [(0, 9)])
     moves: list[Any] = []
     while outbox:
-        batch, moved = await pack(source, outbox, LETTER, never_delivered)
+        batch, moved = await pack_dead_letters(source, outbox, LETTER, never_delivered)
         assert [record.value for record in iterate(batch)] == [b"x" * 400] * (moved[1] - moved[0] + 1)
-        again, same = await pack(source, outbox, LETTER, never_delivered)
+        again, same = await pack_dead_letters(source, outbox, LETTER, never_delivered)
         assert (bytes(again), same) == (bytes(batch), moved)
-        outbox.done(*moved)
+        outbox.complete(*moved)
         moves.append(moved)
     assert moves == [(0, 1), (2, 3), (4, 5), (6, 7), (8, 9)]
 
@@ -357,9 +366,9 @@ def test_at_each_new_queue_the_outbox_is_another_producer() -> None:
     put(outbox, [(0, 5)])
     seen = []
     for queue in ("a", "b", "a"):
-        outbox.direct(queue)
-        seen.append(producer_of(7, outbox.direction))
-        outbox.done(*outbox.head()[:2])
+        outbox.set_target(queue)
+        seen.append(producer_of(7, outbox.target))
+        outbox.complete(*outbox.head()[:2])
         put(outbox, [(6 + len(seen), 6 + len(seen))])
     assert seen[0] == OUTBOX_PRODUCERS + 7, "as it was before directions were written down"
     assert len(set(seen)) == 3
@@ -368,22 +377,22 @@ def test_at_each_new_queue_the_outbox_is_another_producer() -> None:
 def test_an_outbox_that_goes_nowhere_is_emptied_and_begins_anew() -> None:
     outbox = Outbox()
     put(outbox, [(0, 1), (4, 4)])
-    before = producer_of(7, outbox.direction)
-    outbox.direct("")
-    assert [outbox.take(), outbox.take()] == [(0, 1), (4, 4)]
+    before = producer_of(7, outbox.target)
+    outbox.set_target("")
+    assert [outbox.pop(), outbox.pop()] == [(0, 1), (4, 4)]
     assert (bool(outbox), outbox.records) == (False, 0)
-    outbox.direct("a")
-    assert producer_of(7, outbox.direction) != before, "what was on its way may have arrived there"
+    outbox.set_target("a")
+    assert producer_of(7, outbox.target) != before, "what was on its way may have arrived there"
 
 
 def test_what_was_not_sent_can_be_taken_back_the_last_ones_first() -> None:
     outbox = Outbox()
     outbox.add([(0, MOVE_RECORDS + 9, 1)], 5)
     outbox.add([(2_000, 2_004, 1), (3_000, 3_000, 1)], 6)
-    assert outbox.take_back(3, head=False) == [(3_000, 3_000), (2_003, 2_004)]
-    assert outbox.take_back(8, head=False) == [(2_000, 2_002), (MOVE_RECORDS + 5, MOVE_RECORDS + 9)]
-    assert outbox.take_back(99, head=False) == [(MOVE_RECORDS, MOVE_RECORDS + 4)]
-    assert outbox.take_back(99, head=False) == []
+    assert outbox.cancel(3, head=False) == [(3_000, 3_000), (2_003, 2_004)]
+    assert outbox.cancel(8, head=False) == [(2_000, 2_002), (MOVE_RECORDS + 5, MOVE_RECORDS + 9)]
+    assert outbox.cancel(99, head=False) == [(MOVE_RECORDS, MOVE_RECORDS + 4)]
+    assert outbox.cancel(99, head=False) == []
     assert (outbox.records, outbox.head()[:2]) == (MOVE_RECORDS, (0, MOVE_RECORDS - 1))
-    assert outbox.take_back(99_999, head=True) == [(0, MOVE_RECORDS - 1)]
+    assert outbox.cancel(99_999, head=True) == [(0, MOVE_RECORDS - 1)]
     assert (outbox.records, bool(outbox)) == (0, False)

@@ -6,12 +6,12 @@ from typing import Any
 
 import cbor2
 
-from node.delivery.attributes import Special
+from node.delivery.attributes import RecordAttributes
 from node.delivery.purge import PURGE_RUNS_MAX, SWEEP_RUNS_MAX
 from node.delivery.subscription import Settled
 from node.records.entries import LEASE_POSITIONS, Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
-from node.state.redrive import DELETED, Redrive
+from node.state.redrive import TARGET_DELETED, Redrive
 from plait.wire.errors import InUse
 from tests.unit.node.memory_log import batch_entry, command_entry
 
@@ -77,17 +77,17 @@ def test_a_redrive_takes_what_nobody_holds_and_is_over_when_it_has_arrived() -> 
     assert log.apply(Command.REDRIVE, "", ORDER) == 10
     log.apply(Command.REDRIVE_STEP, "", 1, 0, 4, [["a", [[0, 1]]], ["b", [[2, 2]]]], [["why", 1]])
     redrive = log.state.redrive
-    assert (redrive.at, redrive.left, redrive.waiting, redrive.stayed) == (4, 8, 2, {"why": 1})
+    assert (redrive.scan_offset, redrive.remaining, redrive.waiting, redrive.stayed) == (4, 8, 2, {"why": 1})
     assert log.state.backlog_records() == 8
     log.apply(Command.REDRIVE_STEP, "", 1, 0, 4, [["a", [[3, 3]]]], [])
     assert redrive.waiting == 2, "a step that was taken already is not taken again"
     log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
     log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
     log.apply(Command.REDRIVE_STEP, "", 1, 4, 10, [["a", [[4, 9]]]], [])
-    assert (redrive.moved, redrive.waiting, redrive.outboxes["a"].moved, redrive.is_over) == (1, 7, 0, False)
+    assert (redrive.moved, redrive.waiting, redrive.outboxes["a"].moved, redrive.is_finished) == (1, 7, 0, False)
     log.apply(Command.REDRIVEN, "", 1, "a", 0, 0)
     log.apply(Command.REDRIVEN, "", 1, "a", 4, 9)
-    assert (redrive.moved, redrive.is_over, redrive.outboxes) == (8, True, {})
+    assert (redrive.moved, redrive.is_finished, redrive.outboxes) == (8, True, {})
     assert log.live == [1, 3]
 
 
@@ -129,7 +129,12 @@ def test_what_was_to_go_to_a_target_that_is_deleted_stays() -> None:
     log.apply(Command.REDRIVEN, "", 1, "a/0/7", 1, 4)
     log.apply(Command.REDRIVEN, "", 1, "b/0/8", 5, 9)
     redrive = log.state.redrive
-    assert (redrive.is_over, redrive.moved, redrive.waiting, redrive.stayed) == (True, 6, 0, {DELETED: 4})
+    assert (redrive.is_finished, redrive.moved, redrive.waiting, redrive.stayed) == (
+        True,
+        6,
+        0,
+        {TARGET_DELETED: 4},
+    )
     assert (log.live, log.state.backlog_records()) == ([1, 2, 3, 4], 4)
     assert log.apply(Command.LEASE, "", "1.1.1", 60_000, [[0, 9]])[1] == [(1, 1, 2), (2, 4, 1)]
 
@@ -151,16 +156,16 @@ def test_a_redrive_takes_what_is_to_come_later_and_gives_it_back_to_come_when_it
     log = Log(4)
     shared = log.state.shared[""]
     log.apply(Command.RETURN, "", [[log.lease("1.1.1", 0, 1), 0, 1]], 50)
-    shared.place(100, Special(4, 5, deliver_at_ms=170))
+    shared.add_records(100, RecordAttributes(4, 5, deliver_at_ms=170))
     log.state.next_offset = 6
     log.apply(Command.REDRIVE, "", ORDER)
-    assert shared.window.free(0, 5) == [(0, 5)]
+    assert shared.window.free_ranges(0, 5) == [(0, 5)]
     log.apply(Command.REDRIVE_STEP, "", 1, 0, 6, [["a/0/7", [[0, 0], [4, 4]]], ["b/0/8", [[1, 1], [5, 5]]]], [])
     assert log.state.redrive.waiting == 4
     log.apply(Command.REDRIVEN, "", 1, "a/0/7", 0, 0)
     log.apply(Command.REDRIVEN, "", 1, "a/0/7", 4, 4)
     log.apply(Command.REDRIVE_BACK, "", 1, "b/0/8")
-    assert (log.live, shared.window.free(0, 5)) == ([1, 2, 3, 5], [(1, 3), (5, 5)])
+    assert (log.live, shared.window.free_ranges(0, 5)) == ([1, 2, 3, 5], [(1, 3), (5, 5)])
     for stamp_ms, delayed in ((149, 2), (150, 1), (169, 1), (170, 0)):
         log.apply(Command.DUE, stamp_ms=stamp_ms)
         assert shared.summary().delayed == delayed

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.model.topic_settings import TopicSettings
-from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_DISCARDS, VERSION_SPECIALS, Command
+from node.records.entries import KIND_BATCH, LEASE_POSITIONS, VERSION_ATTRIBUTES, VERSION_DISCARDS, Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
 from plait.wire.batch import BatchBuilder
 from replication.machine.interface import Entry
@@ -165,7 +165,7 @@ def test_settling_in_a_subscription_that_is_not_there_loses_everything() -> None
 def test_what_a_newer_version_wrote_is_not_applied() -> None:
     state = PartitionState(is_queue=True)
     newer = bytearray(batch_entry(1, 0, b"a").payload)
-    newer[0] = VERSION_SPECIALS + 1
+    newer[0] = VERSION_ATTRIBUTES + 1
     wrong = [
         Entry(1, 1, KIND_BATCH, 0, 1, bytes(newer)),
         Entry(1, 1, 99, 0, 0, b""),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from node.state import producers
 from node.state.producers import (
     NEW,
-    PRODUCER_QUIET_MS_MAX,
+    PRODUCER_IDLE_MS_MAX,
     SEQUENCES,
     Duplicate,
     InFlight,
@@ -19,7 +19,7 @@ from node.state.producers import (
     SpeculativeProducers,
 )
 from plait.wire.errors import OutcomeUnknown, ProducerFenced, SequenceOutOfOrder
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 
 
 @dataclass(frozen=True)
@@ -91,10 +91,10 @@ def test_producers_that_say_nothing_for_long_are_forgotten() -> None:
     table.record(1, 0, 0, 1, 0, 0)
     table.record(2, 0, 0, 1, 1, 5)
     table.record(1, 0, 1, 1, 2, 10)
-    assert table.expire(PRODUCER_QUIET_MS_MAX + 4) == 0
-    assert table.expire(PRODUCER_QUIET_MS_MAX + 5) == 1
+    assert table.expire(PRODUCER_IDLE_MS_MAX + 4) == 0
+    assert table.expire(PRODUCER_IDLE_MS_MAX + 5) == 1
     assert (table.get(1) is not None, table.get(2)) == (True, None)
-    table.record(3, 0, 0, 1, 3, PRODUCER_QUIET_MS_MAX + 10)
+    table.record(3, 0, 0, 1, 3, PRODUCER_IDLE_MS_MAX + 10)
     assert len(table) == 1
 
 
@@ -116,24 +116,24 @@ def test_a_restored_table_goes_on_as_the_first_one(steps: list[tuple[int, int, i
     reborn = ProducerTable()
     offset = stamp = 0
     for producer_id, epoch, count, later in steps:
-        stamp += later * PRODUCER_QUIET_MS_MAX // 60
+        stamp += later * PRODUCER_IDLE_MS_MAX // 60
         for each in (table, reborn):
             each.record(producer_id, epoch, offset % 7, count, offset, stamp)
-        assert finished(reborn.snapshot()) == finished(table.snapshot())
-        reborn = finished(ProducerTable.restored(finished(reborn.snapshot())))
+        assert run_steps(reborn.snapshot()) == run_steps(table.snapshot())
+        reborn = run_steps(ProducerTable.restored(run_steps(reborn.snapshot())))
         offset += count
-    assert finished(reborn.snapshot()) == finished(table.snapshot())
+    assert run_steps(reborn.snapshot()) == run_steps(table.snapshot())
 
 
 def test_a_table_of_the_first_format_is_read() -> None:
-    table = finished(ProducerTable.restored([1, [[7, 3, 1_000, 0, 9, 100, 10, 19, 110]]]))
+    table = run_steps(ProducerTable.restored([1, [[7, 3, 1_000, 0, 9, 100, 10, 19, 110]]]))
     assert table.check(7, 3, 0, 10) == Duplicate(100)
     assert table.check(7, 3, 20, 1) is NEW
 
 
 def test_a_table_of_a_newer_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format 3"):
-        finished(ProducerTable.restored([3, []]))
+        run_steps(ProducerTable.restored([3, []]))
 
 
 def test_batches_under_way_are_followed_before_they_are_applied() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from node.records.entries import Command
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
-from node.state.queue_usage import HAS_ONE, HAS_OTHERS, IS_OVER, TAKEN, Usage
+from node.state.queue_usage import ATTACHED, HAS_EXCLUSIVE, HAS_OTHERS, QUEUE_EXPIRED, QueueUsage
 from tests.unit.node.memory_log import command_entry
 
 LIMIT_MS = 100
@@ -37,10 +37,10 @@ class History:
     def may_come(self, name: str, exclusive: bool) -> int:
         others = {other: alone for other, alone in self.consumers.items() if other != name}
         if self.over:
-            return IS_OVER
+            return QUEUE_EXPIRED
         if any(others.values()):
-            return HAS_ONE
-        return HAS_OTHERS if exclusive and others else TAKEN
+            return HAS_EXCLUSIVE
+        return HAS_OTHERS if exclusive and others else ATTACHED
 
     def unused_ms(self, now_ms: int, served: list[tuple[int, int]]) -> int:
         """Since somebody was there last or used it, without the times that nobody served it."""
@@ -80,8 +80,8 @@ def test_a_queue_is_over_when_nobody_has_used_it_for_so_long_while_it_was_served
             state.restore(state.snapshot())
         elif what == "come":
             may = history.may_come(name, flag)
-            assert apply(Command.ATTEND, name, flag) == may
-            if may == TAKEN:
+            assert apply(Command.ATTACH, name, flag) == may
+            if may == ATTACHED:
                 history.said.append((now_ms, "come", name, flag))
         elif what == "go":
             if name in history.consumers and not history.over:
@@ -101,13 +101,13 @@ def test_a_queue_is_over_when_nobody_has_used_it_for_so_long_while_it_was_served
 def test_consumers_of_a_nodes_earlier_lives_are_gone_with_them() -> None:
     state = PartitionState(is_queue=True)
     for index, name in enumerate(("1.1.5", "1.2.6", "2.1.7"), 1):
-        state.apply(command_entry(index, 5, [Command.ATTEND, name, False]))
+        state.apply(command_entry(index, 5, [Command.ATTACH, name, False]))
     state.apply(command_entry(4, 6, [Command.NODE_RESTARTED, 1, 2]))
     assert list(state.usage.consumers) == ["1.2.6", "2.1.7"]
 
 
 def test_a_queue_that_keeps_nothing_of_this_has_a_snapshot_that_older_nodes_read() -> None:
-    assert Usage().snapshot() == []
+    assert QueueUsage().snapshot() == []
     state = PartitionState(is_queue=True)
     state.apply(command_entry(1, 5, [Command.CONSUMER_GONE, "1.1.1"]))
     assert cbor2.loads(state.snapshot())[0] == SNAPSHOT_VERSION - 1

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.delivery.record_state import Rules
-from node.dispatch.lease_selector import LeaseChooser
-from node.partition.trace import story
+from node.dispatch.lease_selector import LeaseSelector
+from node.partition.trace import trace_record
 from node.records.entries import Command
 from node.state.machine import PartitionState
 from tests.unit.node.state.test_transactions import UNTIL_MS, Log
@@ -35,7 +35,7 @@ class Consumer:
     def __init__(self, log: Log, name: str) -> None:
         self.log, self.name = log, name
         self.got: list[int] = []
-        self.chooser = LeaseChooser(log.state.shared[name])
+        self.chooser = LeaseSelector(log.state.shared[name])
 
     def consume(self, limit: int) -> None:
         state = self.log.state
@@ -51,7 +51,7 @@ class Consumer:
 @pytest.mark.parametrize("how", ["begins", "is sought"])
 def test_it_begins_without_a_look_at_what_transactions_have(how: str) -> None:
     log = log_with_transactions(pieces=20)
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     if how == "is sought":
         Consumer(log, "eu").consume(100)
         log.command(1, Command.SEEK, "eu", 1, 0)
@@ -60,10 +60,10 @@ def test_it_begins_without_a_look_at_what_transactions_have(how: str) -> None:
 
 def test_what_is_leased_at_a_time_has_few_pieces_of_transactions() -> None:
     log = log_with_transactions(pieces=20)
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     consumer = Consumer(log, "eu")
     while ranges := consumer.chooser.choose(1_000, log.state.next_offset, 7):
-        assert sum(log.state.shared["eu"].costs(*each) for each in ranges) <= 2 * 7 + 2
+        assert sum(log.state.shared["eu"].cost(*each) for each in ranges) <= 2 * 7 + 2
         log.command(1, Command.LEASE, "eu", "1.1.1", 100, [list(each) for each in ranges])
         consumer.chooser.release(ranges)
     assert log.state.shared["eu"].window.leased_count == 20
@@ -77,17 +77,17 @@ def test_nobody_is_given_more_than_he_may_hold_since_transactions_lie_there() ->
     log.publish(1, count=100, producer_id=8)
     log.end(1, 8, committed=False)
     log.publish(1)
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, True)
-    log.command(1, Command.SIFT, "eu", 1, 0, 103, [[4, 89], [102, 102]])
-    chooser = LeaseChooser(log.state.shared["eu"])
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, True)
+    log.command(1, Command.FILTER, "eu", 1, 0, 103, [[4, 89], [102, 102]])
+    chooser = LeaseSelector(log.state.shared["eu"])
     assert chooser.choose(100, log.state.next_offset, 2) == [(0, 3), (90, 101)]
 
 
 def test_nobody_is_shown_what_is_not_committed() -> None:
     log = log_with_transactions(pieces=1)
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     shared = log.state.shared["eu"]
-    assert [story(shared, offset, 1)["state"] for offset in range(3)] == ["aborted", "ready", "held"]
+    assert [trace_record(shared, offset, 1)["state"] for offset in range(3)] == ["aborted", "ready", "held"]
 
 
 STEPS = st.lists(st.tuples(st.integers(0, 9), st.integers(0, 3), st.integers(1, 6)), max_size=50)
@@ -153,7 +153,7 @@ class Model:
         if name in self.consumers:
             at = self.log.command(1, Command.SEEK, name, ord(name), offset)
         else:
-            assert self.log.command(1, Command.SHARE, name, ord(name), offset, RULES, False)
+            assert self.log.command(1, Command.CREATE_SUBSCRIPTION, name, ord(name), offset, RULES, False)
             at = offset
         self.consumers[name] = at, Consumer(self.log, name)
 
@@ -169,7 +169,7 @@ class Model:
 
 def test_a_restored_partition_knows_what_nobody_may_see() -> None:
     log = log_with_transactions(pieces=3)
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     state = PartitionState(is_queue=False)
     state.restore(log.state.snapshot())
     log.state = state

@@ -15,9 +15,9 @@ from cluster.model.topic_settings import TopicSettings
 from node.delivery.record_state import Rules
 from node.partition.retention import trim_commands
 from node.records.entries import Command
-from node.state.compaction import packed
+from node.state.compaction import pack_ranges
 from node.state.machine import SNAPSHOT_VERSION, PartitionState
-from node.structures.ranges import Range, tidy
+from node.structures.ranges import Range, normalize
 from tests.unit.node.memory_log import batch_entry, command_entry
 
 PLAIN = list(Rules())
@@ -53,8 +53,8 @@ class Topic:
 
 def test_each_subscription_has_every_record_and_a_position_of_its_own() -> None:
     topic = Topic()
-    assert topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
-    assert topic.do(Command.SHARE, "b", 6, 7, PLAIN, False)
+    assert topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
+    assert topic.do(Command.CREATE_SUBSCRIPTION, "b", 6, 7, PLAIN, False)
     topic.do(Command.ACK, "a", [[topic.lease("a", 0, 3), 0, 2]])
     assert (topic.left("a"), topic.left("b")) == ([(3, 9)], [(7, 9)])
     topic.publish(2)
@@ -65,32 +65,32 @@ def test_each_subscription_has_every_record_and_a_position_of_its_own() -> None:
 def test_a_subscription_begins_within_what_there_is() -> None:
     topic = Topic()
     topic.do(Command.TRIM, 4)
-    topic.do(Command.SHARE, "first", 5, 0, PLAIN, False)
-    topic.do(Command.SHARE, "last", 6, 1 << 62, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "first", 5, 0, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "last", 6, 1 << 62, PLAIN, False)
     assert (topic.left("first"), topic.left("last")) == ([(4, 9)], [])
 
 
 def test_what_is_said_of_an_earlier_subscription_does_nothing_to_a_later_one_of_its_name() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, STRICT, False)
-    assert not topic.do(Command.SHARE, "a", 5, 9, PLAIN, False), "it is sent again"
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, STRICT, False)
+    assert not topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 9, PLAIN, False), "it is sent again"
     lease = topic.lease("a", 0, 0)
-    assert topic.do(Command.SHARE, "a", 8, 2, STRICT, False)
+    assert topic.do(Command.CREATE_SUBSCRIPTION, "a", 8, 2, STRICT, False)
     assert topic.left("a") == [(2, 9)]
     assert topic.do(Command.ACK, "a", [[lease, 0, 9]]).records == 0
-    assert not topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
+    assert not topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     assert topic.do(Command.SEEK, "a", 5, 0) is None
-    assert not topic.do(Command.UNSHARE, "a", 5)
+    assert not topic.do(Command.DELETE_SUBSCRIPTION, "a", 5)
     topic.do(Command.REJECT, "a", [[topic.lease("a", 2, 2), 2, 2]])
-    assert not topic.do(Command.LETTERED, "a", 5, 2, 2)
-    assert topic.do(Command.LETTERED, "a", 8, 2, 2)
-    assert topic.do(Command.UNSHARE, "a", 8)
+    assert not topic.do(Command.TOPIC_DEAD_LETTERED, "a", 5, 2, 2)
+    assert topic.do(Command.TOPIC_DEAD_LETTERED, "a", 8, 2, 2)
+    assert topic.do(Command.DELETE_SUBSCRIPTION, "a", 8)
     assert topic.state.shared == {}
 
 
 def test_who_is_sought_back_gets_all_again_and_leases_are_lost() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     topic.do(Command.ACK, "a", [[topic.lease("a", 0, 4), 0, 3]])
     held = topic.lease("a", 5, 6)
     assert topic.do(Command.SEEK, "a", 5, 2) == 2
@@ -104,18 +104,18 @@ def test_who_is_sought_back_gets_all_again_and_leases_are_lost() -> None:
 
 def test_each_subscription_gives_up_by_its_own_rules_and_has_dead_letters_of_its_own() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "strict", 5, 0, STRICT, False)
-    topic.do(Command.SHARE, "patient", 6, 0, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "strict", 5, 0, STRICT, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "patient", 6, 0, PLAIN, False)
     for name in ("strict", "patient"):
         for _ in range(2):
             topic.do(Command.RETURN, name, [[topic.lease(name, 0, 0), 0, 0]], 0)
-    subscribed = topic.state.subscribed
+    subscribed = topic.state.topic_subscriptions
     assert (subscribed["strict"].outbox.records, subscribed["patient"].outbox.records) == (1, 0)
-    assert subscribed["strict"].history(0).deliveries == 2
+    assert subscribed["strict"].delivery_state(0).deliveries == 2
     assert topic.state.outbox.records == 0
     topic.do(Command.TRIM, 5)
     assert topic.state.start_offset == 0, "it is still to be moved to the dead-letter queue"
-    assert topic.do(Command.LETTERED, "strict", 5, 0, 0)
+    assert topic.do(Command.TOPIC_DEAD_LETTERED, "strict", 5, 0, 0)
     topic.do(Command.TRIM, 5)
     assert topic.state.start_offset == 5
 
@@ -125,7 +125,7 @@ def test_retention_goes_through_few_exceptions_at_a_time() -> None:
     for _ in range(10):
         topic.publish(100)
     for number, name in enumerate("ab"):
-        topic.do(Command.SHARE, name, 5 + number, 0, STRICT, False)
+        topic.do(Command.CREATE_SUBSCRIPTION, name, 5 + number, 0, STRICT, False)
         lease_id = topic.lease(name, 0, 899)
         topic.do(Command.ACK, name, [[lease_id, each, each] for each in range(0, 900, 2)])
     topic.do(Command.REJECT, "a", [[topic.state.shared["a"].window.runs()[0][2].lease_id, 3, 3]])
@@ -141,59 +141,61 @@ def test_retention_goes_through_few_exceptions_at_a_time() -> None:
 
 def test_dead_letters_that_nobody_takes_hold_up_retention_up_to_a_point() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "strict", 5, 0, STRICT, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "strict", 5, 0, STRICT, False)
     topic.do(Command.REJECT, "strict", [[topic.lease("strict", 1, 1), 1, 1]])
     topic.do(Command.REJECT, "strict", [[topic.lease("strict", 5, 5), 5, 5]])
-    topic.do(Command.TRIM_LETTERS, 8, 1)
+    topic.do(Command.TRIM_DEAD_LETTERS, 8, 1)
     assert topic.state.start_offset == 1
-    topic.do(Command.TRIM_LETTERS, 8, 4)
-    outbox = topic.state.subscribed["strict"].outbox
+    topic.do(Command.TRIM_DEAD_LETTERS, 8, 4)
+    outbox = topic.state.topic_subscriptions["strict"].outbox
     assert (topic.state.start_offset, list(outbox.ranges())) == (5, [(5, 5)])
-    assert topic.state.subscribed["strict"].trimmed_records == 5
+    assert topic.state.topic_subscriptions["strict"].trimmed_records == 5
     restored = PartitionState(is_queue=False)
     restored.restore(topic.state.snapshot())
-    assert restored.subscribed["strict"].outbox.epoch == outbox.epoch == 1
+    assert restored.topic_subscriptions["strict"].outbox.epoch == outbox.epoch == 1
 
 
 def test_retention_says_what_it_took() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     topic.do(Command.ACK, "a", [[topic.lease("a", 0, 4), 0, 3]])
     topic.do(Command.TRIM, 7)
-    assert topic.state.subscribed["a"].trimmed_records == 3, "one that was leased, and two that never were"
+    assert topic.state.topic_subscriptions["a"].trimmed_records == 3, (
+        "one that was leased, and two that never were"
+    )
     assert topic.left("a") == [(7, 9)]
 
 
 def test_what_does_not_match_is_done_though_it_was_leased_for_the_former_subscription_of_the_name() -> None:
     """Its leader had chosen it before it heard of the new one."""
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, PLAIN, True)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, True)
     lease = topic.lease("a", 4, 5)
-    topic.do(Command.SIFT, "a", 5, 0, 10, [[0, 4], [6, 9]])
+    topic.do(Command.FILTER, "a", 5, 0, 10, [[0, 4], [6, 9]])
     assert topic.do(Command.RETURN, "a", [[lease, 4, 5]], 0).lost == [(4, 4)]
     assert topic.left("a") == [(5, 5)]
 
 
 def test_what_does_not_match_a_filter_is_done_and_the_rest_waits_in_its_place() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 2, PLAIN, True)
-    assert topic.do(Command.SIFT, "a", 5, 2, 8, [[2, 3], [5, 5]])
-    assert topic.state.subscribed["a"].sifted == 8
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 2, PLAIN, True)
+    assert topic.do(Command.FILTER, "a", 5, 2, 8, [[2, 3], [5, 5]])
+    assert topic.state.topic_subscriptions["a"].filtered_until == 8
     assert topic.left("a") == [(4, 4), (6, 9)]
-    assert not topic.do(Command.SIFT, "a", 5, 2, 8, [[4, 4]]), "it is known already"
+    assert not topic.do(Command.FILTER, "a", 5, 2, 8, [[4, 4]]), "it is known already"
     topic.do(Command.SEEK, "a", 5, 0)
-    assert not topic.do(Command.SIFT, "a", 5, 8, 10, [[8, 9]]), "it was sought since"
+    assert not topic.do(Command.FILTER, "a", 5, 8, 10, [[8, 9]]), "it was sought since"
     assert topic.left("a") == [(0, 9)]
     topic.do(Command.TRIM, 6)
-    assert topic.state.subscribed["a"].sifted == 6
+    assert topic.state.topic_subscriptions["a"].filtered_until == 6
 
 
 def test_older_nodes_can_read_a_partition_without_any() -> None:
     topic = Topic()
     assert cbor2.loads(topic.state.snapshot())[0] == SNAPSHOT_VERSION - 1
-    topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     assert cbor2.loads(topic.state.snapshot())[0] == SNAPSHOT_VERSION
-    topic.do(Command.UNSHARE, "a", 5)
+    topic.do(Command.DELETE_SUBSCRIPTION, "a", 5)
     assert cbor2.loads(topic.state.snapshot())[0] == SNAPSHOT_VERSION - 1
 
 
@@ -212,7 +214,7 @@ def test_it_has_what_nobody_acknowledged_whatever_happens_and_a_restored_replica
     model: dict[str, set[int]] = {}
     for number, (what, a, b, restore) in enumerate(steps):
         name, end = "ab"[a % 2], topic.state.next_offset
-        subscribed = topic.state.subscribed.get(name)
+        subscribed = topic.state.topic_subscriptions.get(name)
         own = subscribed.subscription_id if subscribed is not None else -1
         start = topic.state.start_offset
         place = min(max(a, start), end)
@@ -220,9 +222,9 @@ def test_it_has_what_nobody_acknowledged_whatever_happens_and_a_restored_replica
             topic.publish(b)
             for each in model.values():
                 each.update(range(end, end + b))
-        elif what == 1 and topic.do(Command.SHARE, name, number, a, PLAIN, b % 2 == 1):
+        elif what == 1 and topic.do(Command.CREATE_SUBSCRIPTION, name, number, a, PLAIN, b % 2 == 1):
             model[name] = set(range(place, end))
-        elif what == 2 and topic.do(Command.UNSHARE, name, own):
+        elif what == 2 and topic.do(Command.DELETE_SUBSCRIPTION, name, own):
             del model[name]
         elif what == 3 and topic.do(Command.SEEK, name, own, a) is not None:
             model[name] = set(range(place, end))
@@ -231,14 +233,16 @@ def test_it_has_what_nobody_acknowledged_whatever_happens_and_a_restored_replica
             gone = set(range(max(start, min(a, end))))
             for each in model.values():
                 each.difference_update(gone)
-        elif what == 5 and subscribed is not None and subscribed.sifted <= end:
-            behind = min(subscribed.sifted + b, end)
-            unwanted = [offset for offset in range(subscribed.sifted, behind) if offset % 3]
-            ranges = tidy((offset, offset) for offset in unwanted)
-            assert topic.do(Command.SIFT, name, own, subscribed.sifted, behind, [list(each) for each in ranges])
+        elif what == 5 and subscribed is not None and subscribed.filtered_until <= end:
+            behind = min(subscribed.filtered_until + b, end)
+            unwanted = [offset for offset in range(subscribed.filtered_until, behind) if offset % 3]
+            ranges = normalize((offset, offset) for offset in unwanted)
+            assert topic.do(
+                Command.FILTER, name, own, subscribed.filtered_until, behind, [list(each) for each in ranges]
+            )
             model[name].difference_update(unwanted)
         elif what >= 6 and name in model and start < end:
-            until = min(subscribed.sifted, end) if subscribed is not None else end
+            until = min(subscribed.filtered_until, end) if subscribed is not None else end
             first, last = min(a, until - 1), min(a + b, until - 1)
             lease_id, runs = topic.do(Command.LEASE, name, "1.1.1", 100, [[first, last]])
             for low, high, _ in runs if what > 6 else ():
@@ -260,19 +264,19 @@ def test_it_has_what_nobody_acknowledged_whatever_happens_and_a_restored_replica
 @pytest.mark.parametrize("committed", [True, False])
 def test_a_transaction_has_nothing_of_a_subscription_that_began_anew_since(how: str, committed: bool) -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     for producer_id in (7, 8):
         topic.do(Command.BEGIN_TRANSACTION, producer_id, 0, 1_000)
     lease = topic.lease("a", 2, 3)
-    assert topic.do(Command.TAKE_IN_TRANSACTION, 7, 0, "a", [[lease, 2, 3]]).records == 2
+    assert topic.do(Command.ACK_IN_TRANSACTION, 7, 0, "a", [[lease, 2, 3]]).records == 2
     if how == "sought":
         topic.do(Command.SEEK, "a", 5, 0)
     else:
-        topic.do(Command.UNSHARE, "a", 5)
-        topic.do(Command.SHARE, "a", 6, 0, PLAIN, False)
-    assert topic.do(Command.TAKE_IN_TRANSACTION, 7, 0, "a", [[lease, 2, 3]]).lost == [(2, 3)]
+        topic.do(Command.DELETE_SUBSCRIPTION, "a", 5)
+        topic.do(Command.CREATE_SUBSCRIPTION, "a", 6, 0, PLAIN, False)
+    assert topic.do(Command.ACK_IN_TRANSACTION, 7, 0, "a", [[lease, 2, 3]]).lost == [(2, 3)]
     again = topic.lease("a", 2, 3, "1.1.2")
-    assert topic.do(Command.TAKE_IN_TRANSACTION, 8, 0, "a", [[again, 2, 3]]).records == 2
+    assert topic.do(Command.ACK_IN_TRANSACTION, 8, 0, "a", [[again, 2, 3]]).records == 2
     topic.do(Command.END_TRANSACTION, 7, 0, committed, 1_000)
     assert topic.state.shared["a"].window.returned_within(2, 3) == [], "they are the other transaction's"
     topic.do(Command.END_TRANSACTION, 8, 0, not committed, 1_000)
@@ -281,10 +285,10 @@ def test_a_transaction_has_nothing_of_a_subscription_that_began_anew_since(how: 
 
 def test_what_is_held_or_becomes_a_dead_letter_stays_on_the_disk_when_compaction_takes_it() -> None:
     topic = Topic()
-    topic.do(Command.SHARE, "a", 5, 0, STRICT, False)
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, STRICT, False)
     topic.do(Command.REJECT, "a", [[topic.lease("a", 1, 1), 1, 1]])
     lease = topic.lease("a", 4, 5)
-    topic.do(Command.COMPACT, packed([(1, 2), (4, 6)]))
+    topic.do(Command.COMPACT, pack_ranges([(1, 2), (4, 6)]))
     assert list(topic.state.live_entries()) == [(0, 1), (3, 5), (7, 9)]
     topic.do(Command.ACK, "a", [[lease, 4, 4]])
     topic.do(Command.REJECT, "a", [[lease, 5, 5]])
@@ -294,15 +298,15 @@ def test_what_is_held_or_becomes_a_dead_letter_stays_on_the_disk_when_compaction
         "they are on their way all the same"
     )
     for offset in (1, 5):
-        assert topic.do(Command.LETTERED, "a", 5, offset, offset)
+        assert topic.do(Command.TOPIC_DEAD_LETTERED, "a", 5, offset, offset)
     assert list(topic.state.live_entries()) == [(0, 0), (3, 3), (7, 9)]
     assert topic.state.backlog_records() == 5
 
 
 def test_a_long_gap_is_passed_over_in_one_go() -> None:
     topic = Topic(1_000)
-    topic.do(Command.SHARE, "a", 5, 0, PLAIN, False)
-    topic.do(Command.COMPACT, packed([(1, 500), (600, 700)]))
+    topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
+    topic.do(Command.COMPACT, pack_ranges([(1, 500), (600, 700)]))
     assert topic.do(Command.LEASE, "a", "1.1.1", 100, [[0, 0]])[1] == [(0, 0, 1)]
     assert topic.left("a") == [(0, 0), (501, 999)]
     assert topic.do(Command.LEASE, "a", "1.1.1", 100, [[1, 1]])[1] == []

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.state import time_index
-from node.state.time_index import MILESTONES_MAX, Milestones
+from node.state.time_index import POINTS_MAX, TimeIndex
 
 
 @dataclass(frozen=True)
@@ -34,22 +34,22 @@ STEPS = st.lists(
 
 @pytest.fixture(autouse=True)
 def _few_points(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(time_index, "MILESTONES_MAX", 36)
-    monkeypatch.setattr(time_index, "GAPS", 3)
+    monkeypatch.setattr(time_index, "POINTS_MAX", 36)
+    monkeypatch.setattr(time_index, "INTERVALS", 3)
 
 
-def bytes_between(points: Milestones, first: int, last: int) -> int:
+def bytes_between(points: TimeIndex, first: int, last: int) -> int:
     return points._bytes_before(last + 1) - points._bytes_before(first)
 
 
-def noted(steps: list[tuple[int, int, int, int]]) -> tuple[Milestones, list[Batch]]:
-    points = Milestones()
+def noted(steps: list[tuple[int, int, int, int]]) -> tuple[TimeIndex, list[Batch]]:
+    points = TimeIndex()
     log: list[Batch] = []
     offset, stamp_ms = 0, 1_000
     for count, size_bytes, later_ms, skew_ms in steps:
         stamp_ms += later_ms
         log.append(Batch(offset, count, size_bytes, stamp_ms, stamp_ms + skew_ms))
-        points.note(offset, count, size_bytes, stamp_ms, stamp_ms + skew_ms)
+        points.add(offset, count, size_bytes, stamp_ms, stamp_ms + skew_ms)
         offset += count
     return points, log
 
@@ -101,14 +101,14 @@ def test_restored_milestones_go_on_as_the_first_ones(
     steps: list[tuple[int, int, int, int]], trims: list[int]
 ) -> None:
     points, _ = noted(steps)
-    reborn = Milestones.restored(cbor2.loads(cbor2.dumps(points.snapshot())))
+    reborn = TimeIndex.restored(cbor2.loads(cbor2.dumps(points.snapshot())))
     for each in (points, reborn):
         for trim in sorted(trims):
             each.trim(min(trim, each.next_offset))
         for number in range(40):
-            each.note(each.next_offset, 3, 100 + number, 1_000_000 + number, 1_000_000)
+            each.add(each.next_offset, 3, 100 + number, 1_000_000 + number, 1_000_000)
     assert reborn.snapshot() == points.snapshot()
-    assert len(points) <= time_index.MILESTONES_MAX
+    assert len(points) <= time_index.POINTS_MAX
 
 
 @given(STEPS, st.integers(0, 3_000))
@@ -149,13 +149,13 @@ def test_a_log_without_limits_is_never_trimmed() -> None:
 
 def test_points_stay_few_and_cover_the_whole_log_whatever_its_rhythm(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    points = Milestones()
+    points = TimeIndex()
     offset = stamp_ms = 0
     for number in range(20_000):  # bursts of 1,000 batches a second, and an hour of silence in between
         stamp_ms += 3_600_000 if number % 1_000 == 0 else 1
-        points.note(offset, 10, 1_000, stamp_ms, stamp_ms)
+        points.add(offset, 10, 1_000, stamp_ms, stamp_ms)
         offset += 10
-    assert MILESTONES_MAX // 4 < len(points) <= MILESTONES_MAX
+    assert POINTS_MAX // 4 < len(points) <= POINTS_MAX
     half = points.trim_point(stamp_ms, stamp_ms // 2, None)
     assert abs(half - 100_000) <= 12_000  # a burst, and the thinning's one percent
     assert abs(bytes_between(points, 0, 99_999) - 10_000_000) <= 20_000_000 // 100
@@ -163,4 +163,4 @@ def test_points_stay_few_and_cover_the_whole_log_whatever_its_rhythm(monkeypatch
 
 def test_milestones_of_a_newer_format_are_refused() -> None:
     with pytest.raises(ValueError, match="format 2"):
-        Milestones.restored([2, 0, [0], [0], [0], [0]])
+        TimeIndex.restored([2, 0, [0], [0], [0], [0]])

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from cluster.model.topic_settings import TopicSettings
-from node.delivery.attributes import Special
-from node.partition.trace import story
+from node.delivery.attributes import RecordAttributes
+from node.partition.trace import trace_record
 from node.records.entries import KIND_BATCH, Command, encode_batch
 from node.state import transactions
 from node.state.machine import PartitionState
-from node.state.transactions import PIECES_MAX
+from node.state.transactions import TRANSACTION_RANGES_MAX
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.batch import BatchBuilder, assigned, read_header
 from plait.wire.errors import BadRequest, TransactionAborted
@@ -41,7 +41,7 @@ class Log:
         count: int = 1,
         producer_id: int = -1,
         sequence: int = 0,
-        specials: tuple[Special, ...] = (),
+        specials: tuple[RecordAttributes, ...] = (),
     ) -> None:
         self._index += 1
         if producer_id < 0:
@@ -74,7 +74,7 @@ class Log:
 def test_a_message_that_expires_before_its_time_expires_though_it_was_held_then() -> None:
     log = Log(is_queue=True)
     log.begin(1, producer_id=7)
-    log.publish(1, producer_id=7, specials=(Special(0, 0, deliver_at_ms=100, expires_at_ms=50),))
+    log.publish(1, producer_id=7, specials=(RecordAttributes(0, 0, deliver_at_ms=100, expires_at_ms=50),))
     log.command(60, Command.DUE)
     log.end(70, 7, committed=True)
     log.command(100, Command.DUE)
@@ -84,13 +84,13 @@ def test_a_message_that_expires_before_its_time_expires_though_it_was_held_then(
 def test_what_was_taken_before_a_seek_is_no_more_of_its_transaction() -> None:
     """The same record, taken twice: the first transaction must not end what the second one holds."""
     log = Log(is_queue=False)
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     log.publish(1)
     for producer_id in (7, 8):
         log.begin(2, producer_id)
         lease_id, runs = log.command(2, Command.LEASE, "eu", "1.1.1", 10_000, [[0, 0]])
         assert runs == [(0, 0, 1)]
-        take = (Command.TAKE_IN_TRANSACTION, producer_id, 0, "eu", [[lease_id, 0, 0]])
+        take = (Command.ACK_IN_TRANSACTION, producer_id, 0, "eu", [[lease_id, 0, 0]])
         assert log.command(2, *take) == (1, [])
         if producer_id == 7:
             log.command(3, Command.SEEK, "eu", 1, 0)
@@ -104,24 +104,24 @@ def test_messages_that_ask_for_something_of_their_own_are_pieces_of_their_own() 
     """Ending a transaction touches each, while everybody else waits."""
     log = Log(is_queue=True)
     log.begin(1, producer_id=7)
-    specials = tuple(Special(at, at, dedup=f"{at}", dedup_until_ms=50) for at in range(3))
+    specials = tuple(RecordAttributes(at, at, dedup=f"{at}", dedup_until_ms=50) for at in range(3))
     log.publish(1, 3, producer_id=7, specials=specials)
-    assert log.state.transactions.open[7].pieces == 4
+    assert log.state.transactions.open[7].range_count == 4
     builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=3)
     builder.append(b"x", timestamp_ms=1)
     header = read_header(bytes(transactional(builder.build())))
-    log.state.transactions.check("orders/0", header, PIECES_MAX - 4)
+    log.state.transactions.check("orders/0", header, TRANSACTION_RANGES_MAX - 4)
     with pytest.raises(BadRequest):
-        log.state.transactions.check("orders/0", header, PIECES_MAX - 3)
+        log.state.transactions.check("orders/0", header, TRANSACTION_RANGES_MAX - 3)
 
 
 def test_what_is_acknowledged_again_needs_no_room_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transactions, "PIECES_MAX", 3)
+    monkeypatch.setattr(transactions, "TRANSACTION_RANGES_MAX", 3)
     log = Log(is_queue=True)
     log.publish(1, 8)
     log.begin(1, producer_id=7)
     lease_id, _ = log.command(1, Command.LEASE, "", "1.1.1", 10_000, [[0, 7]])
-    take = (Command.TAKE_IN_TRANSACTION, 7, 0, "", [[lease_id, 0, 0], [lease_id, 2, 2]])
+    take = (Command.ACK_IN_TRANSACTION, 7, 0, "", [[lease_id, 0, 0], [lease_id, 2, 2]])
     for _ in range(2):  # the first answer was lost
         assert log.command(1, *take) == (2, [])
     more = log.command(1, *take[:-1], [[lease_id, 4, 4], [lease_id, 6, 6]])
@@ -135,7 +135,7 @@ def test_a_record_that_is_acknowledged_twice_in_one_request_is_so_once() -> None
     log.begin(1, producer_id=7)
     lease_id, _ = log.command(1, Command.LEASE, "", "1.1.1", 10_000, [[0, 7]])
     items = [[lease_id, 4, 7], [lease_id, 0, 5], [lease_id, 0, 5]]
-    assert log.command(1, Command.TAKE_IN_TRANSACTION, 7, 0, "", items)[1] == []
+    assert log.command(1, Command.ACK_IN_TRANSACTION, 7, 0, "", items)[1] == []
     log.end(1, 7, committed=True)
     assert log.state.backlog_records() == 0
 
@@ -146,8 +146,11 @@ def test_a_subscription_that_begins_anew_says_of_what_was_given_up_that_it_was()
     log.publish(1, producer_id=7)
     log.end(1, 7, committed=False)
     log.publish(1, producer_id=7, sequence=1)  # its leader had taken it before it knew of the end
-    log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
-    assert [story(log.state.shared["eu"], offset, 1)["state"] for offset in (0, 1)] == ["aborted", "aborted"]
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
+    assert [trace_record(log.state.shared["eu"], offset, 1)["state"] for offset in (0, 1)] == [
+        "aborted",
+        "aborted",
+    ]
 
 
 def in_pieces(pieces: int, is_queue: bool = True) -> Log:
@@ -155,14 +158,14 @@ def in_pieces(pieces: int, is_queue: bool = True) -> Log:
     log = Log(is_queue)
     log.publish(1, 2 * pieces)
     if not is_queue:
-        log.command(1, Command.SHARE, "eu", 1, 0, RULES, False)
+        log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     name = "" if is_queue else "eu"
     log.begin(1, producer_id=7)
     lease_id, _ = log.command(1, Command.LEASE, name, "1.1.1", 10_000, [[0, 2 * pieces - 1]])
     items = [[lease_id, at, at] for at in range(0, 2 * pieces, 2)]
-    assert log.command(1, Command.TAKE_IN_TRANSACTION, 7, 0, name, items) == (pieces, [])
+    assert log.command(1, Command.ACK_IN_TRANSACTION, 7, 0, name, items) == (pieces, [])
     for number in range(pieces):
-        wish = Special(0, 0, deliver_at_ms=500, priority=number % 3) if is_queue else None
+        wish = RecordAttributes(0, 0, deliver_at_ms=500, priority=number % 3) if is_queue else None
         log.publish(1, producer_id=7, sequence=number, specials=(wish,) if wish is not None else ())
         log.publish(1)
     return log
@@ -190,13 +193,13 @@ def test_nothing_comes_to_a_transaction_whose_end_has_begun() -> None:
     log = in_pieces(5, is_queue=False)
     assert log.command(2, Command.END_TRANSACTION, 7, 0, True, UNTIL_MS, 1)
     assert isinstance(log.command(2, Command.BEGIN_TRANSACTION, 7, 0, UNTIL_MS), TransactionAborted)
-    assert isinstance(log.command(2, Command.TAKE_IN_TRANSACTION, 7, 0, "eu", []), TransactionAborted)
+    assert isinstance(log.command(2, Command.ACK_IN_TRANSACTION, 7, 0, "eu", []), TransactionAborted)
     late = log.state.next_offset
     log.publish(2, producer_id=7, sequence=5)  # its leader had taken it before
     while log.command(2, Command.END_TRANSACTION, 7, 0, False, UNTIL_MS, 1):
         pass  # what was decided first counts
     assert list(log.state.transactions.aborted) == [(late, late)]
-    assert log.state.readable_next == late + 1
+    assert log.state.last_stable_offset == late + 1
 
 
 def test_retention_does_not_take_what_nobody_could_read_yet() -> None:
@@ -217,7 +220,7 @@ def test_what_is_committed_later_comes_behind_the_end_at_which_a_subscription_be
     log.publish(1)
     log.begin(1, producer_id=7)
     log.publish(1, producer_id=7)
-    log.command(1, Command.SHARE, "eu", 1, HIGHEST_OFFSET if how == "begins" else 0, RULES, False)
+    log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, HIGHEST_OFFSET if how == "begins" else 0, RULES, False)
     if how == "is sought":
         assert log.command(1, Command.SEEK, "eu", 1, HIGHEST_OFFSET) == 1
     log.end(1, 7, committed=True)

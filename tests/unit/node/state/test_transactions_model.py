@@ -21,14 +21,14 @@ from cluster.transactions.commands import (
     decode_transaction_command,
     encode_transaction_command,
 )
-from cluster.transactions.table import Begun, Decision, TransactionTable
+from cluster.transactions.table import Decision, ProducerEpoch, TransactionTable
 from node.delivery.record_state import HELD
 from node.records.entries import Command
 from node.state.machine import QUEUE_SUBSCRIPTION, PartitionState
 from plait.wire.batch import BatchBuilder
 from plait.wire.errors import OutcomeUnknown, PlaitError
 from plait.wire.header import transactional
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 from tests.unit.node.memory_log import command_entry, entry_with
 
 TOPIC, QUEUES = 0, (1, 2)
@@ -102,7 +102,7 @@ class World(RuleBasedStateMachine):
             self.index, state.next_offset, bytes(transactional(batch)) if client else batch, self.now_ms
         )
         state.apply(entry)
-        return range(entry.mark, entry.mark + count)
+        return range(entry.base_offset, entry.base_offset + count)
 
     def newest(self, name: str) -> Client | None:
         return next((client for client in reversed(self.clients) if client.name == name), None)
@@ -114,7 +114,7 @@ class World(RuleBasedStateMachine):
         self.producers += 1
         begun = self.decide(BeginTransaction(name, self.producers, 5_000, self.now_ms))
         if begun is not None:
-            assert isinstance(begun, Begun)
+            assert isinstance(begun, ProducerEpoch)
             self.clients.append(Client(name, *begun))
 
     @precondition(lambda self: self.clients)
@@ -184,7 +184,7 @@ class World(RuleBasedStateMachine):
         leased = {(number, offset) for _, low, high in items for offset in range(low, high + 1)}
         assert leased <= self.available(), "a record was leased that nobody may see"
         asked = [*items, [lease_id + 1, end + 5, end + 5]] if lost else items
-        command = [Command.TAKE_IN_TRANSACTION, client.producer_id, client.epoch, "", asked]
+        command = [Command.ACK_IN_TRANSACTION, client.producer_id, client.epoch, "", asked]
         settled = self.send(number, command)
         if isinstance(settled, PlaitError) or settled.lost:
             assert lost or isinstance(settled, PlaitError)
@@ -246,7 +246,7 @@ class World(RuleBasedStateMachine):
     def something_arrives_late_or_again(self, which: int) -> None:
         number, command = self.late[-1 - which % len(self.late)]
         result = self.apply(number, command)
-        if command[0] == Command.TAKE_IN_TRANSACTION and not isinstance(result, PlaitError):
+        if command[0] == Command.ACK_IN_TRANSACTION and not isinstance(result, PlaitError):
             for client in self.clients:
                 if (client.producer_id, client.epoch) == tuple(command[1:3]) and result.records:
                     found = {(number, at) for _, low, high in command[4] for at in range(low, high + 1)}
@@ -255,8 +255,8 @@ class World(RuleBasedStateMachine):
     @rule(number=st.integers(0, 3))
     def a_replica_is_restored(self, number: int) -> None:
         if number == 3:
-            table = finished(TransactionTable.restored(finished(self.table.snapshot())))
-            assert finished(table.snapshot()) == finished(self.table.snapshot())
+            table = run_steps(TransactionTable.restored(run_steps(self.table.snapshot())))
+            assert run_steps(table.snapshot()) == run_steps(self.table.snapshot())
             self.table = table
             return
         state = PartitionState(number != TOPIC)
@@ -311,10 +311,10 @@ class World(RuleBasedStateMachine):
             for number, offset in client.published
             if number == TOPIC and TOPIC not in client.told
         ]
-        assert state.readable_next == min(undecided, default=state.next_offset)
-        seen = {offset for offset in range(state.readable_next) if offset not in state.transactions.aborted}
+        assert state.last_stable_offset == min(undecided, default=state.next_offset)
+        seen = {offset for offset in range(state.last_stable_offset) if offset not in state.transactions.aborted}
         available = {offset for number, offset in self.available() if number == TOPIC}
-        assert seen == {offset for offset in available if offset < state.readable_next}
+        assert seen == {offset for offset in available if offset < state.last_stable_offset}
 
     def teardown(self) -> None:
         """Whatever has happened: once all is decided and told, nothing is held any more."""
@@ -333,7 +333,7 @@ class World(RuleBasedStateMachine):
         for number, state in self.partitions.items():
             assert not state.transactions.open
             assert not state.transactions.held_records
-            assert state.readable_next == state.next_offset
+            assert state.last_stable_offset == state.next_offset
             assert all(
                 each.kind != HELD for shared in state.shared.values() for _, _, each in shared.window.runs()
             ), number

@@ -19,13 +19,13 @@ MUTANTS = (
         "readers see what is not decided",
         (),
         "The last stable offset is the end of the log.",
-        (edit(Transactions.stable, ("if first is None", "if True")),),
+        (edit(Transactions.last_stable_offset, ("if first is None", "if True")),),
     ),
     Mutant(
         "what was late opens a transaction for good",
         (),
         "A partition does not remember that a transaction has ended.",
-        (edit(Fences.refuse, ("if epoch <= self._ended.get(producer_id, (-1, 0))[0]:", "if False:")),),
+        (edit(Fences.check_open, ("if epoch <= self._ended.get(producer_id, (-1, 0))[0]:", "if False:")),),
     ),
     Mutant(
         "a decision is changed",
@@ -37,7 +37,7 @@ MUTANTS = (
         "acknowledgements are half done",
         (),
         "What is still on lease is taken, though other leases were lost.",
-        (edit(transaction_locks.take, ("return [], lost", "pass")),),
+        (edit(transaction_locks.lock_acked, ("return [], lost", "pass")),),
     ),
     Mutant(
         "acknowledged messages are gone though the transaction was given up",
@@ -45,8 +45,8 @@ MUTANTS = (
         "What a transaction took does not come back.",
         (
             edit(
-                Transactions._let_go_of_taken,
-                (".give_back(shared, stamp_ms, first, last)", ".finish_held(shared, first, last, ACKED)"),
+                Transactions._release_acked,
+                (".requeue_acked(shared, log_time_ms, first, last)", ".finish_locked(shared, first, last, ACKED)"),
             ),
         ),
     ),

@@ -9,8 +9,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from node.structures import sorted_ints
-from node.structures.deadline_index import Timetable
-from replication.machine.interface import finished
+from node.structures.deadline_index import DeadlineIndex
+from replication.machine.interface import run_steps
 
 SPAN = 40
 STEPS = st.lists(
@@ -29,7 +29,7 @@ def tight(monkeypatch: pytest.MonkeyPatch) -> None:
 @given(STEPS)
 @settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
-    table, slow = Timetable(), dict[int, int]()
+    table, slow = DeadlineIndex(), dict[int, int]()
     following = 0
     for step, a, b in steps:
         if step == "add":
@@ -42,13 +42,13 @@ def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
             for offset in range(a, a + b + 1):
                 slow.pop(offset, None)
         elif step == "again":
-            table.again(a, a + b)
+            table.resume(a, a + b)
         elif step == "restore":
-            snapshot = finished(table.snapshot())
-            table = finished(Timetable.restored(snapshot))
-            assert finished(table.snapshot()) == snapshot
+            snapshot = run_steps(table.snapshot())
+            table = run_steps(DeadlineIndex.restored(snapshot))
+            assert run_steps(table.snapshot()) == snapshot
         else:
-            told = {offset for first, last in table.due(a) for offset in range(first, last + 1)}
+            told = {offset for first, last in table.pop_due(a) for offset in range(first, last + 1)}
             late = {offset for offset, when in slow.items() if when <= a}
             assert told == late, "nothing was told before, as what is told is removed at once"
             for offset in late:
@@ -62,41 +62,41 @@ def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
 
 
 def test_all_that_is_due_is_told_by_time_and_offset_and_once() -> None:
-    table = Timetable()
+    table = DeadlineIndex()
     for first, last, when in ((0, 4, 9), (5, 5, 3), (6, 7, 9), (9, 9, 20)):
         table.add(first, last, when)
     assert table.next_ms() == 3
-    assert list(table.due(9)) == [(5, 5), (0, 4), (6, 7)]
-    assert list(table.due(9)) == []
+    assert list(table.pop_due(9)) == [(5, 5), (0, 4), (6, 7)]
+    assert list(table.pop_due(9)) == []
     assert (table.next_ms(), table.records) == (20, 9)
-    table.again(6, 6)
-    assert list(table.due(9)) == [(6, 7)]
+    table.resume(6, 6)
+    assert list(table.pop_due(9)) == [(6, 7)]
 
 
 def test_what_is_left_of_a_cut_run_is_still_due() -> None:
-    table = Timetable()
+    table = DeadlineIndex()
     table.add(0, 9, 5)
     table.remove(0, 3)
     table.remove(6, 6)
-    found: list[Any] = list(table.due(5))
+    found: list[Any] = list(table.pop_due(5))
     assert found == [(4, 5), (7, 9)]
 
 
 def test_what_is_hidden_is_not_told_and_keeps_its_time() -> None:
-    table = Timetable()
+    table = DeadlineIndex()
     table.add(0, 9, 5)
     table.add(10, 10, 7)
-    table.hide(0, 3)
-    table.again(4, 4)
-    assert list(table.coming(9)) == [(4, 9), (10, 10)]
-    table.hide(10, 10)
-    table.forget(0, 1)
+    table.suspend(0, 3)
+    table.resume(4, 4)
+    assert list(table.peek_due(9)) == [(4, 9), (10, 10)]
+    table.suspend(10, 10)
+    table.remove_suspended(0, 1)
     assert (table.next_ms(), table.at(1), table.at(10), table.records) == (5, None, 7, 9)
-    table.again(2, 3)
-    assert list(table.due(9)) == [(2, 9), (4, 9)]
+    table.resume(2, 3)
+    assert list(table.pop_due(9)) == [(2, 9), (4, 9)]
 
 
 @pytest.mark.parametrize("data", [b"123", (1).to_bytes(8, "little")])
 def test_what_is_no_snapshot_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
-        finished(Timetable.restored(data))
+        run_steps(DeadlineIndex.restored(data))

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections import deque
 
-from node.structures.incremental_free import DISCARD_NUMBERS, Remains, discard
+from node.structures.incremental_free import CHUNK_INTS, Garbage, free_chunk
 
 
 def test_everything_goes_and_never_too_much_at_a_time() -> None:
-    flat = list(range(3 * DISCARD_NUMBERS))
+    flat = list(range(3 * CHUNK_INTS))
     blocks = [list(range(500)) for _ in range(100)]
-    groups = {"small": deque([1]), "large": deque(range(DISCARD_NUMBERS))}
-    remains: list[Remains] = [flat, blocks, groups, [], {}]
+    groups = {"small": deque([1]), "large": deque(range(CHUNK_INTS))}
+    remains: list[Garbage] = [flat, blocks, groups, [], {}]
     steps = 0
     while remains:
         before = len(flat)
-        discard(remains)
-        assert before - len(flat) <= DISCARD_NUMBERS
+        free_chunk(remains)
+        assert before - len(flat) <= CHUNK_INTS
         steps += 1
     assert 4 < steps < 20
     assert not flat

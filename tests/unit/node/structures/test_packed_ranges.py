@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.structures.packed_ranges import PackedRanges
-from node.structures.ranges import Range, tidy
+from node.structures.ranges import Range, normalize
 from node.structures.run_map import HIGHEST_OFFSET
 from tests.unit.node.structures.test_ranges import OFFSETS, RANGES, offsets_of, tidy_of
 
@@ -17,7 +17,7 @@ def test_it_holds_what_a_set_holds(operations: list[tuple[bool, Range]], asked: 
     for adds, (first, last) in operations:
         span = set(range(first, last + 1))
         if not adds:
-            gone = tidy([(first, first + 1), (last, last + 3)])
+            gone = normalize([(first, first + 1), (last, last + 3)])
             fast.remove(gone)
             slow -= offsets_of(gone)
         elif span:
@@ -31,9 +31,9 @@ def test_it_holds_what_a_set_holds(operations: list[tuple[bool, Range]], asked: 
     if first <= last:
         touched = [each for each in tidy_of(slow) if offsets_of([each]) & set(range(first, last + 1))]
         assert fast.overlapping(first, last) == touched
-        assert fast.pieces(first, last) == len(touched)
+        assert fast.count_overlapping(first, last) == len(touched)
     following = [low for low, high in tidy_of(slow) if high >= first][most:]
-    assert fast.stretch(first, most) == (following[0] if following else HIGHEST_OFFSET)
+    assert fast.chunk_end(first, most) == (following[0] if following else HIGHEST_OFFSET)
 
 
 @given(st.sets(OFFSETS))

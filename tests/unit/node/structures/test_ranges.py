@@ -78,7 +78,7 @@ def test_questions_about_a_range_are_answered_as_by_a_set(offsets: set[int], ask
 
 @given(st.lists(RANGES), st.lists(RANGES))
 def test_lists_are_combined_as_sets_are(some: list[Range], others: list[Range]) -> None:
-    left, right = ranges.tidy(some), ranges.tidy(others)
+    left, right = ranges.normalize(some), ranges.normalize(others)
     assert left == tidy_of(offsets_of(some))
     assert ranges.intersect(left, right) == tidy_of(offsets_of(some) & offsets_of(others))
     assert ranges.subtract(left, right) == tidy_of(offsets_of(some) - offsets_of(others))

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.structures import run_map
-from node.structures.ranges import Ranges, tidy
-from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpacked
-from replication.machine.interface import finished
+from node.structures.ranges import Ranges, normalize
+from node.structures.run_map import HIGHEST_OFFSET, RunMap, unpack_runs
+from replication.machine.interface import run_steps
 
 LAST = 60
 VALUES = st.sampled_from([None, "a", "b", "c"])
@@ -59,7 +59,7 @@ def test_a_run_map_holds_what_a_dict_holds(assignments: list[tuple[int, int, str
         assert fast.changes(first, last + 1) == sum(a != b for a, b in pairwise(around))
         valued = [offset for offset in slow if offset <= last + 1]
         assert fast.none_from(last + 1) == max(valued, default=-1) + 1
-        assert list(Ranges(fast.edges())) == tidy((offset, offset) for offset in slow)
+        assert list(Ranges(fast.edges())) == normalize((offset, offset) for offset in slow)
         inside = {offset: value for offset, value in slow.items() if first - 2 <= offset <= last + 2}
         assert fast.within(max(0, first - 2), last + 2) == runs_of(inside)
 
@@ -102,7 +102,7 @@ def test_a_stretch_has_as_many_runs_as_it_may_and_not_many_fewer(
     fast: RunMap[str] = RunMap()
     for low, length, value in assignments:
         fast.assign(low, low + length, value)
-    behind = fast.stretch(first, most)
+    behind = fast.chunk_end(first, most)
     assert first < behind
     found = fast.overlapping(first, behind - 1)
     assert len(found) <= most + 1
@@ -118,8 +118,8 @@ def test_packed_runs_are_gap_length_and_number_of_each(assignments: list[tuple[i
     for first, last, value in made:
         data += pack("<qqq", first - behind, last - first + 1, ord(value))
         behind = last + 1
-    assert finished(made.freeze().packed(ord)) == data
-    assert list(unpacked(data)) == [(first, last, ord(value)) for first, last, value in made]
+    assert run_steps(made.freeze().packed(ord)) == data
+    assert list(unpack_runs(data)) == [(first, last, ord(value)) for first, last, value in made]
 
 
 @given(ASSIGNMENTS, ASSIGNMENTS)
@@ -143,8 +143,8 @@ def test_a_frozen_map_is_what_it_was(
             next(steps)
         except StopIteration as end:
             packed, steps = end.value, frozen.packed(lambda value: "abc".index(value))
-    packed = packed or finished(steps)
-    assert [(first, last, names[number]) for first, last, number in unpacked(packed)] == expected
-    assert finished(same.values()) == list(dict.fromkeys(value for _, _, value in expected))
+    packed = packed or run_steps(steps)
+    assert [(first, last, names[number]) for first, last, number in unpack_runs(packed)] == expected
+    assert run_steps(same.values()) == list(dict.fromkeys(value for _, _, value in expected))
     assert list(fast) == list(slow)
     assert len(fast) == len(slow)

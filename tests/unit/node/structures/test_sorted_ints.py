@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.structures import sorted_ints
-from node.structures.sorted_ints import SortedNumbers
+from node.structures.sorted_ints import SortedInts
 from replication.machine import snapshot_rows
-from replication.machine.interface import finished
+from replication.machine.interface import run_steps
 
 STEPS = st.lists(st.tuples(st.booleans(), st.integers(0, 60), st.integers(0, 9)), max_size=80)
 
@@ -17,12 +17,12 @@ STEPS = st.lists(st.tuples(st.booleans(), st.integers(0, 60), st.integers(0, 9))
 @pytest.fixture(autouse=True)
 def _small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_ints, "BLOCK_NUMBERS_MAX", 4)
-    monkeypatch.setattr(snapshot_rows, "SORTED_TOGETHER", 5)
+    monkeypatch.setattr(snapshot_rows, "SORT_CHUNK_KEYS", 5)
 
 
 @given(st.sets(st.integers(0, 60)), STEPS)
 def test_they_are_what_a_set_is(slow: set[int], steps: list[tuple[bool, int, int]]) -> None:
-    fast = finished(SortedNumbers.of(sorted(slow, reverse=True)))
+    fast = run_steps(SortedInts.build(sorted(slow, reverse=True)))
     for is_new, number, span in steps:
         if is_new:
             fast.add(number)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from plait.cli.app import hoisted
-from plait.cli.common.output import LEFT, RIGHT, plain_table, shown
+from plait.cli.app import move_global_flags
+from plait.cli.common.output import LEFT, RIGHT, format_cell, plain_table
 from plait.cli.main import main
 from plait.config import exit_codes
 
@@ -133,7 +133,7 @@ def test_errors_are_json_for_programs(capsys: pytest.CaptureFixture[str]) -> Non
     ],
 )
 def test_global_flags_may_stand_first(given: str, wanted: str) -> None:
-    assert " ".join(hoisted(given.split())) == wanted
+    assert " ".join(move_global_flags(given.split())) == wanted
 
 
 def test_columns_line_up() -> None:
@@ -145,4 +145,4 @@ def test_columns_line_up() -> None:
     ("value", "text"), [(None, "-"), (True, "yes"), (1234567, "1,234,567"), (1.5, "1.50"), ("x", "x")]
 )
 def test_values_as_people_read_them(value: object, text: str) -> None:
-    assert shown(value) == text
+    assert format_cell(value) == text

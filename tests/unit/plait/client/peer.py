@@ -16,7 +16,7 @@ from typing import Any
 import anyio
 
 from plait.wire import Buffer
-from plait.wire.batch import RecordRun, assign, open_body, positions, read_header, run_of
+from plait.wire.batch import RecordRun, assign, decompress_body, positions, read_header, run_of
 from plait.wire.errors import NotFound, NotLeader, PlaitError, SequenceOutOfOrder
 from plait.wire.frames import FrameReader
 from plait.wire.messages import (
@@ -68,7 +68,7 @@ class Log:
         found = {}
         for batch in self.batches[partition]:
             header = read_header(batch)
-            body = open_body(batch, header)
+            body = decompress_body(batch, header)
             places = positions(body)
             for delta in range(header.count):
                 found[header.base_offset + delta] = run_of(header, body, places, delta, delta)

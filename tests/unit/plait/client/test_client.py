@@ -173,7 +173,7 @@ async def test_few_messages_that_ask_for_something_are_in_one_batch(
     peer: Peer, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They cost the broker more than their bytes."""
-    monkeypatch.setattr(accumulator, "ASKING_RECORDS_MAX", 4)
+    monkeypatch.setattr(accumulator, "HEADER_RECORDS_MAX", 4)
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish_many([plait.Message(b"x", group=str(number)) for number in range(10)])

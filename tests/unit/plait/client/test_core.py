@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from plait.client.core import Answered, ConnectionCore, Ended, Event
+from plait.client.core import ConnectionCore, ConnectionEnded, Event, ResponseReceived
 from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, UnsupportedVersion
 from plait.wire.frames import FrameReader
@@ -57,7 +57,7 @@ def test_begins_with_hello_and_takes_welcome() -> None:
 def test_a_refused_hello_ends_the_connection() -> None:
     core: ConnectionCore[str] = ConnectionCore("tests", "")
     [event] = core.feed(b"".join(failed(1, UnsupportedVersion("too old"))))
-    assert isinstance(event, Ended)
+    assert isinstance(event, ConnectionEnded)
     assert isinstance(event.error, UnsupportedVersion)
 
 
@@ -68,8 +68,8 @@ def test_answers_find_their_requests_in_any_order() -> None:
     first, second = sent_by(core)
     data = b"".join([*failed(second.correlation, NotFound("no x")), *ok(first.correlation)])
     answers = core.feed(data)
-    assert [each.token for each in answers if isinstance(each, Answered)] == ["second", "first"]
-    results = [each.result for each in answers if isinstance(each, Answered)]
+    assert [each.token for each in answers if isinstance(each, ResponseReceived)] == ["second", "first"]
+    results = [each.result for each in answers if isinstance(each, ResponseReceived)]
     assert isinstance(results[0], NotFound)
     assert isinstance(results[1], Ok)
     assert core.pending == 0
@@ -107,7 +107,7 @@ def unasked() -> tuple[bytes, list[type[Event[str]]]]:
         *consumer_gone(4, NotFound("deleted")),
         *failed(0, BadRequest("you")),
     ]
-    return b"".join(parts), [Deliver, ConsumerGone, Ended]
+    return b"".join(parts), [Deliver, ConsumerGone, ConnectionEnded]
 
 
 def test_takes_what_comes_unasked() -> None:

@@ -4,22 +4,24 @@ from __future__ import annotations
 
 from random import Random
 
-from plait.client.failover import CALM_S, NO_LEADER_S, Address, Route
+from plait.client.failover import NO_LEADER_S, STABLE_S, Address, Failover
 from plait.wire.errors import NotLeader
 
 A, B, C = ("a", 1), ("b", 2), ("c", 3)
 
 
-def route(*addresses: Address) -> Route:
-    return Route(addresses, Random(1))
+def route(*addresses: Address) -> Failover:
+    return Failover(addresses, Random(1))
 
 
-def attempt(way: Route, now_s: float, node_id: int | None = None, lasted_s: float = 0.0) -> tuple[Address, float]:
+def attempt(
+    way: Failover, now_s: float, node_id: int | None = None, lasted_s: float = 0.0
+) -> tuple[Address, float]:
     """Go to the next one; with a node id it is reached, and lost again."""
     goal, wait_s = way.next()
     if node_id is not None:
-        way.came_up(node_id, now_s)
-    way.ended(now_s + lasted_s)
+        way.on_connect(node_id, now_s)
+    way.on_disconnect(now_s + lasted_s)
     return goal, wait_s
 
 
@@ -52,12 +54,12 @@ def test_the_only_broker_is_not_tried_again_without_a_wait() -> None:
 def test_a_broker_that_points_elsewhere_is_followed_also_out_of_the_list() -> None:
     way = route(A, B)
     way.next()
-    way.came_up(1, 0)
-    assert way.refused(NotLeader("no", leader=7, address="far:9"), 10)
-    way.ended(10)
+    way.on_connect(1, 0)
+    assert way.on_not_leader(NotLeader("no", leader=7, address="far:9"), 10)
+    way.on_disconnect(10)
     assert way.next() == (("far", 9), 0)
-    way.came_up(7, 10)
-    way.ended(10)
+    way.on_connect(7, 10)
+    way.on_disconnect(10)
     assert way.next()[0] == B, "then it goes on in the list"
 
 
@@ -66,9 +68,9 @@ def test_a_broker_of_a_known_id_is_found_without_an_address() -> None:
     for node_id in (1, 2, 3):
         attempt(way, 0, node_id)
     way.next()
-    way.came_up(1, 0)
-    assert way.refused(NotLeader("no", leader=3), 0)
-    way.ended(0)
+    way.on_connect(1, 0)
+    assert way.on_not_leader(NotLeader("no", leader=3), 0)
+    way.on_disconnect(0)
     assert way.next()[0] == C
 
 
@@ -78,37 +80,37 @@ def test_brokers_that_point_at_each_other_are_visited_slower_and_slower() -> Non
     for turn in range(8):
         goal, wait_s = way.next()
         waits.append(wait_s)
-        way.came_up(1 if goal == A else 2, 0)
-        assert way.refused(NotLeader("no", leader=9, address="b:2" if goal == A else "a:1"), turn * 0.01)
-        way.ended(turn * 0.01)
+        way.on_connect(1 if goal == A else 2, 0)
+        assert way.on_not_leader(NotLeader("no", leader=9, address="b:2" if goal == A else "a:1"), turn * 0.01)
+        way.on_disconnect(turn * 0.01)
     assert waits[-1] > 4 * waits[1] > 0
     way.next()
-    way.came_up(1, 0)
-    way.refused(NotLeader("no", leader=9, address="b:2"), CALM_S)
-    way.ended(CALM_S)
+    way.on_connect(1, 0)
+    way.on_not_leader(NotLeader("no", leader=9, address="b:2"), STABLE_S)
+    way.on_disconnect(STABLE_S)
     assert way.next()[1] == 0, "after a calm time the next move is quick again"
 
 
 def test_a_broker_that_knows_no_leader_is_given_some_time() -> None:
     way = route(A, B)
     way.next()
-    way.came_up(1, 0)
+    way.on_connect(1, 0)
     nobody = NotLeader("an election is on", leader=0)
-    assert not way.refused(nobody, 0)
-    assert not way.refused(nobody, NO_LEADER_S * 0.9)
-    way.led()
-    assert not way.refused(nobody, NO_LEADER_S * 1.1), "it has led meanwhile"
-    assert way.refused(nobody, NO_LEADER_S * 2.2)
-    way.ended(3)
+    assert not way.on_not_leader(nobody, 0)
+    assert not way.on_not_leader(nobody, NO_LEADER_S * 0.9)
+    way.on_success()
+    assert not way.on_not_leader(nobody, NO_LEADER_S * 1.1), "it has led meanwhile"
+    assert way.on_not_leader(nobody, NO_LEADER_S * 2.2)
+    way.on_disconnect(3)
     assert way.next()[0] == B
 
 
 def test_a_broker_that_points_at_itself_or_a_client_with_nowhere_to_go_stays() -> None:
     way = route(A)
     way.next()
-    way.came_up(1, 0)
-    assert not way.refused(NotLeader("soon", leader=1, address="a:1"), 0)
-    assert not way.refused(NotLeader("who knows", leader=2), 0)
-    assert not way.refused(NotLeader("nonsense", leader=2, address=":::"), 0)
-    assert not way.refused(NotLeader("nobody"), 100)
-    assert not way.refused(NotLeader("nobody"), 200)
+    way.on_connect(1, 0)
+    assert not way.on_not_leader(NotLeader("soon", leader=1, address="a:1"), 0)
+    assert not way.on_not_leader(NotLeader("who knows", leader=2), 0)
+    assert not way.on_not_leader(NotLeader("nonsense", leader=2, address=":::"), 0)
+    assert not way.on_not_leader(NotLeader("nobody"), 100)
+    assert not way.on_not_leader(NotLeader("nobody"), 200)

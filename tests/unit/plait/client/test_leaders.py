@@ -10,9 +10,9 @@ import trio
 import trio.testing
 
 import plait
-from plait.client.connection import DEAD_OF_SEVERAL_S
+from plait.client.connection import FAILOVER_DEAD_S
 from plait.client.environment import Outside
-from plait.client.failover import Route
+from plait.client.failover import Failover
 from plait.wire import Buffer
 from plait.wire.errors import NotLeader
 from plait.wire.messages import Consume, Publish, Settle, ok
@@ -161,7 +161,7 @@ async def test_a_broker_that_falls_silent_is_left_for_another(autojump_clock: tr
         cluster.leader = cluster.peers[1]
         began_s = trio.current_time()
         await queue.publish(b"one")
-        assert trio.current_time() - began_s < DEAD_OF_SEVERAL_S + 1
+        assert trio.current_time() - began_s < FAILOVER_DEAD_S + 1
 
 
 async def test_what_is_under_way_is_answered_before_the_broker_is_left(
@@ -205,9 +205,9 @@ def _published(correlation: int) -> list[Buffer]:
 
 
 def test_a_broker_that_looked_for_a_leader_in_vain_is_left_at_once() -> None:
-    route = Route([("node1", 1), ("node2", 2)], Random(1))
+    route = Failover([("node1", 1), ("node2", 2)], Random(1))
     route.next()
-    route.came_up(1, 0.0)
-    assert not route.refused(NotLeader("nobody is known yet", leader=0), 0.0), "it may know in a moment"
-    assert route.refused(NotLeader("nobody was found", leader=0, searched_ms=5_000), 0.1)
+    route.on_connect(1, 0.0)
+    assert not route.on_not_leader(NotLeader("nobody is known yet", leader=0), 0.0), "it may know in a moment"
+    assert route.on_not_leader(NotLeader("nobody was found", leader=0, searched_ms=5_000), 0.1)
     assert route.next()[0] == ("node2", 2)

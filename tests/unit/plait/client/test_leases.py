@@ -6,17 +6,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from plait.client.leases import SETTLE_FRAME_RANGES_MAX, LeaseBook, Settling
+from plait.client.leases import SETTLE_FRAME_RANGES_MAX, LeaseTracker, Settlement
 from plait.wire.errors import LeaseLost
 
 
-def offsets_of(settling: Settling) -> list[int]:
+def offsets_of(settling: Settlement) -> list[int]:
     return [offset for frame in settling.frames() for _, first, last in frame for offset in range(first, last + 1)]
 
 
 @given(st.lists(st.integers(1, 20), min_size=1, max_size=5), st.randoms(use_true_random=False), st.booleans())
 def test_every_settled_offset_is_sent_once(runs: list[int], random: object, shuffle: bool) -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     records = []
     first = 0
     for number, count in enumerate(runs):
@@ -35,7 +35,7 @@ def test_every_settled_offset_is_sent_once(runs: list[int], random: object, shuf
 
 
 def test_acks_returns_and_partitions_go_separately() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     zero, one = book.grant(0, 1, 0, 4, 1, 0.0), book.grant(1, 2, 0, 4, 1, 0.0)
     book.settle(zero, 0, "ack")
     book.settle(zero, 1, "return")
@@ -47,7 +47,7 @@ def test_acks_returns_and_partitions_go_separately() -> None:
 
 def test_dirty_is_said_once_a_turn() -> None:
     turns: list[None] = []
-    book = LeaseBook(lambda: turns.append(None))
+    book = LeaseTracker(lambda: turns.append(None))
     lease = book.grant(0, 1, 0, 4, 1, 0.0)
     for offset in range(4):
         book.settle(lease, offset, "ack")
@@ -55,21 +55,21 @@ def test_dirty_is_said_once_a_turn() -> None:
 
 
 def test_many_gaps_need_many_frames() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 2 * SETTLE_FRAME_RANGES_MAX + 2, 1, 0.0)
     for offset in range(0, lease.last + 1, 2):
         book.settle(lease, offset, "ack")
     [settling] = book.collect()
     frames = settling.frames()
     assert [len(frame) for frame in frames] == [SETTLE_FRAME_RANGES_MAX, 1]
-    settling.answered([])
-    assert not settling.answer.done
-    settling.answered([])
-    assert settling.answer.done
+    settling.on_response([])
+    assert not settling.future.done
+    settling.on_response([])
+    assert settling.future.done
 
 
 async def test_the_lease_of_a_lost_connection_is_lost() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 2, 1, 0.0)
     book.settle(lease, 0, "ack")
     [unsent] = book.forget()
@@ -83,20 +83,20 @@ async def test_the_lease_of_a_lost_connection_is_lost() -> None:
 
 
 async def test_only_those_are_told_whose_lease_was_lost() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 3, 1, 0.0)
     for offset in range(3):
         book.settle(lease, offset, "ack")
     [settling] = book.collect()
     settling.frames()
-    settling.answered([(1, 1)])
+    settling.on_response([(1, 1)])
     await settling.confirmed(0)
     with pytest.raises(LeaseLost):
         await settling.confirmed(1)
 
 
 def test_leases_are_extended_when_they_are_old_enough() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     book.grant(0, 1, 0, 2, 1, now_s=0.0)
     book.grant(0, 2, 2, 2, 1, now_s=9.0)
     book.renew(10.0, older_s=5.0, span_ms=30_000)

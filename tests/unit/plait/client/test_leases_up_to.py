@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from plait.client.leases import LeaseBook
+from plait.client.leases import LeaseTracker
 from plait.wire.errors import LeaseLost
 
 
 def test_all_that_was_delivered_before_is_settled_in_that_partition_alone() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     book.grant(0, 1, 0, 4, 1, 0.0)
     other = book.grant(1, 2, 0, 3, 1, 0.0)
     second = book.grant(0, 3, 10, 5, 1, 0.0)
@@ -23,7 +23,7 @@ def test_all_that_was_delivered_before_is_settled_in_that_partition_alone() -> N
 
 
 def test_what_was_given_back_before_is_not_acknowledged_with_a_later_one() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 20, 1, 0.0)
     book.settle_soon(lease, 1, "return")
     book.settle_up_to_soon(lease, 3, "ack")
@@ -34,7 +34,7 @@ def test_what_was_given_back_before_is_not_acknowledged_with_a_later_one() -> No
 
 
 async def test_a_message_that_was_settled_with_a_later_one_needs_no_word_of_its_own() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease, later = book.grant(0, 1, 0, 4, 1, 0.0), book.grant(0, 2, 4, 4, 1, 0.0)
     book.settle_up_to(lease, 3, "ack")
     book.collect()
@@ -45,12 +45,12 @@ async def test_a_message_that_was_settled_with_a_later_one_needs_no_word_of_its_
 
 
 async def test_who_settles_many_is_told_when_one_of_them_was_lost() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 4, 1, 0.0)
     settling, settled = book.settle_up_to(lease, 2, "ack")
     book.collect()
     settling.frames()
-    settling.answered([(1, 1), (7, 9)])
+    settling.on_response([(1, 1), (7, 9)])
     with pytest.raises(LeaseLost, match="offset 1 "):
         await settling.confirmed_all(settled)
     book.forget()
@@ -67,7 +67,7 @@ def test_every_record_is_settled_once_however_it_comes(
     runs: list[tuple[int, int]], steps: list[tuple[int, bool]]
 ) -> None:
     """Against a list of what is open, in the order of delivery."""
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     records = []
     for number, (partition, count) in enumerate(runs):
         lease = book.grant(partition, number, 10 * number, count, 1, 0.0)
@@ -98,10 +98,10 @@ def test_every_record_is_settled_once_however_it_comes(
 
 
 def test_what_a_transaction_has_taken_is_not_settled_with_a_later_one() -> None:
-    book = LeaseBook(lambda: None)
+    book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 4, 1, 0.0)
-    book.taken(lease, 1)
-    book.taken(lease, 0)
+    book.untrack(lease, 1)
+    book.untrack(lease, 0)
     book.settle_up_to_soon(lease, 3, "ack")
     [settling] = book.collect()
     assert settling.frames() == [[[1, 2, 3]]]

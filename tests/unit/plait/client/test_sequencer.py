@@ -8,7 +8,7 @@ from collections import deque
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from plait.client.sequencer import BATCHES_UNDER_WAY_MAX, Batch, Outcome, Sequencer
+from plait.client.sequencer import BATCHES_IN_FLIGHT_MAX, Batch, Outcome, Sequencer
 from plait.wire.errors import (
     BatchInvalid,
     OutcomeUnknown,
@@ -45,7 +45,7 @@ def known(idempotent: bool = True) -> Sequencer:
     first = batch_of()
     sequencer.add(first)
     sequencer.take(0.0)
-    sequencer.answered(first, stored_at(0), 0.0)
+    sequencer.on_stored(first, stored_at(0), 0.0)
     return sequencer
 
 
@@ -59,9 +59,9 @@ def test_sends_at_most_five_and_the_next_when_one_is_answered() -> None:
     batches = [batch_of() for _ in range(7)]
     for batch in batches:
         sequencer.add(batch)
-    assert sequencer.take(0.0) == batches[:BATCHES_UNDER_WAY_MAX]
+    assert sequencer.take(0.0) == batches[:BATCHES_IN_FLIGHT_MAX]
     assert sequencer.take(0.0) == []
-    assert [outcome.batch for outcome in sequencer.answered(batches[0], stored_at(0), 0.0)] == [batches[0]]
+    assert [outcome.batch for outcome in sequencer.on_stored(batches[0], stored_at(0), 0.0)] == [batches[0]]
     assert sequencer.take(0.0) == [batches[5]]
 
 
@@ -71,7 +71,7 @@ def test_the_first_batch_of_a_producer_goes_alone_until_the_broker_knows_it() ->
     sequencer.add(first)
     sequencer.add(second)
     assert sequencer.take(0.0) == [first], "were it refused, the second one would be taken for the first"
-    sequencer.answered(first, stored_at(0), 0.0)
+    sequencer.on_stored(first, stored_at(0), 0.0)
     assert sequencer.take(0.0) == [second]
 
 
@@ -82,7 +82,7 @@ def test_sequences_count_records_and_survive_a_lost_connection() -> None:
         sequencer.add(batch)
     sequencer.take(0.0)
     assert [stamped(batch) for batch in batches] == [(7, 1), (7, 4), (7, 6)]
-    assert sequencer.lost() == []
+    assert sequencer.on_disconnect() == []
     assert sequencer.take(0.0) == batches
     assert [stamped(batch) for batch in batches] == [(7, 1), (7, 4), (7, 6)]
 
@@ -102,7 +102,7 @@ def test_without_idempotence_a_lost_answer_is_an_unknown_outcome() -> None:
     batch = batch_of()
     sequencer.add(batch)
     sequencer.take(0.0)
-    [outcome] = sequencer.lost()
+    [outcome] = sequencer.on_disconnect()
     assert isinstance(outcome.error, OutcomeUnknown)
     assert sequencer.take(0.0) == []
 
@@ -112,9 +112,9 @@ def test_a_refusal_says_nothing_of_an_earlier_try_that_nobody_answered() -> None
     batch = batch_of()
     sequencer.add(batch)
     sequencer.take(0.0)
-    assert sequencer.lost() == []
+    assert sequencer.on_disconnect() == []
     assert sequencer.take(0.0) == [batch]
-    (outcome,) = sequencer.refused(batch, StorageDamaged("the broker's disk has failed; nothing was done"), 0.0)
+    (outcome,) = sequencer.on_error(batch, StorageDamaged("the broker's disk has failed; nothing was done"), 0.0)
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
@@ -124,9 +124,9 @@ def test_overloaded_waits_as_long_as_told_and_then_sends_all_again_in_order() ->
     sequencer.add(first)
     sequencer.add(second)
     sequencer.take(0.0)
-    assert sequencer.refused(first, Overloaded("full", retry_after_ms=500), 10.0) == []
+    assert sequencer.on_error(first, Overloaded("full", retry_after_ms=500), 10.0) == []
     assert sequencer.take(20.0) == []  # the second is still under way
-    assert sequencer.refused(second, SequenceOutOfOrder("gap"), 10.0) == []
+    assert sequencer.on_error(second, SequenceOutOfOrder("gap"), 10.0) == []
     assert sequencer.take(10.4) == []
     assert sequencer.next_time_s(10.4) == 10.5
     assert sequencer.take(10.5) == [first, second]
@@ -138,7 +138,7 @@ def test_a_refused_batch_is_not_sent_again_in_the_last_moment() -> None:
     batch = batch_of(deadline_s=10.0)
     sequencer.add(batch)
     assert sequencer.take(9.5) == [batch]  # the first try is always worth it
-    sequencer.refused(batch, Overloaded("full", retry_after_ms=10), 9.6)
+    sequencer.on_error(batch, Overloaded("full", retry_after_ms=10), 9.6)
     assert sequencer.take(9.7) == []
     [outcome] = sequencer.expire(10.0)
     assert isinstance(outcome.error, Overloaded)
@@ -149,7 +149,7 @@ def test_a_full_disk_is_left_in_peace_for_as_long_as_told() -> None:
     batch = batch_of()
     sequencer.add(batch)
     sequencer.take(0.0)
-    sequencer.refused(batch, StorageFull("full", retry_after_ms=5_000), 1.0)
+    sequencer.on_error(batch, StorageFull("full", retry_after_ms=5_000), 1.0)
     assert sequencer.take(5.9) == []
     assert sequencer.take(6.0) == [batch]
 
@@ -159,7 +159,7 @@ def test_overloaded_to_the_end_is_the_error_that_the_producer_sees() -> None:
     batch = batch_of(deadline_s=30.0)
     sequencer.add(batch)
     sequencer.take(0.0)
-    sequencer.refused(batch, Overloaded("full", retry_after_ms=50_000), 1.0)
+    sequencer.on_error(batch, Overloaded("full", retry_after_ms=50_000), 1.0)
     assert sequencer.expire(29.0) == []
     [outcome] = sequencer.expire(30.0)
     assert isinstance(outcome.error, Overloaded)
@@ -180,7 +180,7 @@ def test_a_batch_sent_and_not_answered_in_time_is_unknown_and_its_late_answer_is
     [outcome] = sequencer.expire(5.0)
     assert isinstance(outcome.error, OutcomeUnknown)
     assert sequencer.expire(6.0) == []
-    assert sequencer.answered(batch, stored_at(0), 7.0) == []
+    assert sequencer.on_stored(batch, stored_at(0), 7.0) == []
 
 
 def test_what_follows_a_batch_refused_for_good_goes_under_a_new_producer_id() -> None:
@@ -189,15 +189,15 @@ def test_what_follows_a_batch_refused_for_good_goes_under_a_new_producer_id() ->
     for batch in batches:
         sequencer.add(batch)
     sequencer.take(0.0)
-    [outcome] = sequencer.refused(batches[0], BatchInvalid("bad"), 0.0)
+    [outcome] = sequencer.on_error(batches[0], BatchInvalid("bad"), 0.0)
     assert isinstance(outcome.error, BatchInvalid)
     for batch in batches[1:]:
-        assert sequencer.refused(batch, SequenceOutOfOrder("gap"), 0.0) == []
+        assert sequencer.on_error(batch, SequenceOutOfOrder("gap"), 0.0) == []
     assert sequencer.take(0.0) == []
     assert sequencer.needs_identity
     sequencer.identify(8, 0)
     assert sequencer.take(0.0) == batches[1:2]
-    sequencer.answered(batches[1], stored_at(0), 0.0)
+    sequencer.on_stored(batches[1], stored_at(0), 0.0)
     assert sequencer.take(0.0) == batches[2:]
     assert [stamped(batch) for batch in batches[1:]] == [(8, 0), (8, 1)]
 
@@ -207,7 +207,7 @@ def test_a_throttled_answer_delays_the_next_batch() -> None:
     first, second = batch_of(), batch_of()
     sequencer.add(first)
     sequencer.take(0.0)
-    sequencer.answered(first, stored_at(0, throttle_ms=250), 1.0)
+    sequencer.on_stored(first, stored_at(0, throttle_ms=250), 1.0)
     sequencer.add(second)
     assert sequencer.take(1.2) == []
     assert sequencer.take(1.25) == [second]
@@ -222,7 +222,7 @@ class ScriptedBroker:
 
     def publish(self, batch: Batch, mood: str) -> Published | PlaitError:
         producer_id, sequence = stamped(batch)
-        remembered = self.known.setdefault(producer_id, deque(maxlen=BATCHES_UNDER_WAY_MAX))
+        remembered = self.known.setdefault(producer_id, deque(maxlen=BATCHES_IN_FLIGHT_MAX))
         for first, _, offset in remembered:
             if first == sequence:
                 return Published(0, offset, 0, 0, True)
@@ -273,13 +273,13 @@ class World:
         elif action == "answer" and self.answers:
             batch, answer = self.answers.popleft()
             if isinstance(answer, Published):
-                self.note(self.sequencer.answered(batch, answer, self.now_s))
+                self.note(self.sequencer.on_stored(batch, answer, self.now_s))
             else:
-                self.note(self.sequencer.refused(batch, answer, self.now_s))
+                self.note(self.sequencer.on_error(batch, answer, self.now_s))
         elif action == "lose":
             self.requests.clear()
             self.answers.clear()
-            self.note(self.sequencer.lost())
+            self.note(self.sequencer.on_disconnect())
         elif action == "time":
             self.now_s += 3
             self.note(self.sequencer.expire(self.now_s))

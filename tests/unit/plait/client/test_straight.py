@@ -12,7 +12,7 @@ import trio.testing
 
 import plait
 from plait.client.environment import Outside
-from plait.client.leaders import LEADER_AFTER_ANSWERS, LEADER_RETRY_S
+from plait.client.leaders import LEADER_AFTER_FORWARDS, LEADER_RETRY_S
 from plait.wire.errors import NotLeader
 from plait.wire.messages import Publish, Request
 from tests.unit.plait.client.peer import PeerCluster, Verdict
@@ -65,11 +65,11 @@ async def test_a_client_publishes_straight_to_the_leader_once_that_is_worth_a_co
 ) -> None:
     cluster = Forwarding()
     async with topic_of(cluster) as topic:
-        await publish(topic, numbers(0, LEADER_AFTER_ANSWERS - 1))
+        await publish(topic, numbers(0, LEADER_AFTER_FORWARDS - 1))
         assert cluster.connects == ["node1"]
-        await publish(topic, numbers(LEADER_AFTER_ANSWERS - 1, 50))
+        await publish(topic, numbers(LEADER_AFTER_FORWARDS - 1, 50))
         assert cluster.connects == ["node1", "node2"]
-        assert cluster.published()[0] <= LEADER_AFTER_ANSWERS + 2
+        assert cluster.published()[0] <= LEADER_AFTER_FORWARDS + 2
     assert cluster.values == numbers(0, 50)
     assert not cluster.peers[1].streams, "the further connection ends with the client"
 

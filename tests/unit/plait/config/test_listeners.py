@@ -8,9 +8,16 @@ import pytest
 
 from plait.cli.main import main
 from plait.config import exit_codes
-from plait.config.listeners import addresses_of, http_door, is_loopback, judge, native_door, peer_door
+from plait.config.listeners import (
+    check_exposure,
+    http_listener,
+    is_loopback,
+    native_listener,
+    peer_listener,
+    resolve_host,
+)
 from plait.config.settings import SettingsError, load
-from plait.serve import planned
+from plait.serve import plan_startup
 
 NAMES = {
     "here": ["127.0.0.1", "::1"],
@@ -53,54 +60,54 @@ def test_off_loopback(host: str) -> None:
 
 
 def test_this_machine_knows_its_own_name_for_loopback() -> None:
-    assert "127.0.0.1" in set(addresses_of("127.0.0.1"))
+    assert "127.0.0.1" in set(resolve_host("127.0.0.1"))
     with pytest.raises(OSError):  # noqa: PT011 - which one is the machine's
-        list(addresses_of("no.such.name.invalid"))
+        list(resolve_host("no.such.name.invalid"))
 
 
 def test_whatever_is_on_loopback_is_open() -> None:
-    doors = [native_door(("127.0.0.1", 4150)), peer_door(("::1", 4151), False)]
-    assert judge(doors, False, resolve) == []
-    assert judge(doors, True, resolve) == []
+    doors = [native_listener(("127.0.0.1", 4150)), peer_listener(("::1", 4151), False)]
+    assert check_exposure(doors, False, resolve) == []
+    assert check_exposure(doors, True, resolve) == []
 
 
 def test_clients_off_loopback_need_a_word_of_consent() -> None:
-    door = native_door(("0.0.0.0", 4150))
+    door = native_listener(("0.0.0.0", 4150))
     with pytest.raises(SettingsError) as found:
-        judge([door], False, resolve)
+        check_exposure([door], False, resolve)
     assert str(found.value) == (
         "setting native: 0.0.0.0:4150 can be reached from other machines, and would be open to unauthenticated "
         "clients; nothing was started: listen on loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
-    assert judge([door], True, resolve) == [
+    assert check_exposure([door], True, resolve) == [
         "0.0.0.0:4150 is open to unauthenticated clients: anyone who can connect may do anything"
     ]
 
 
 def test_nodes_off_loopback_need_a_secret_or_a_word_of_consent() -> None:
-    open_door = peer_door(("::", 4151), False)
+    open_door = peer_listener(("::", 4151), False)
     with pytest.raises(SettingsError) as found:
-        judge([open_door], False, resolve)
+        check_exposure([open_door], False, resolve)
     assert str(found.value) == (
         "setting peer: [::]:4151 can be reached from other machines, and would be open to unauthenticated "
         "peers; nothing was started: give all nodes the same --cluster-secret-file, listen on "
         "loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
-    assert judge([open_door], True, resolve)[0].startswith("[::]:4151 is open to unauthenticated peers")
-    assert judge([peer_door(("::", 4151), True)], False, resolve) == []
+    assert check_exposure([open_door], True, resolve)[0].startswith("[::]:4151 is open to unauthenticated peers")
+    assert check_exposure([peer_listener(("::", 4151), True)], False, resolve) == []
 
 
 def test_pages_off_loopback_need_a_word_of_consent() -> None:
     with pytest.raises(SettingsError, match="setting http: there:4152 can be reached from other machines"):
-        judge([http_door(("there", 4152))], False, resolve)
-    assert judge([http_door(("there", 4152))], True, resolve) == [
+        check_exposure([http_listener(("there", 4152))], False, resolve)
+    assert check_exposure([http_listener(("there", 4152))], True, resolve) == [
         "there:4152 is open to unauthenticated HTTP clients: anyone who can connect may read health and metrics"
     ]
 
 
 def test_consent_for_clients_does_not_take_the_secret_away() -> None:
-    doors = [native_door(("there", 4150)), peer_door(("there", 4151), True)]
-    assert len(judge(doors, True, resolve)) == 1
+    doors = [native_listener(("there", 4150)), peer_listener(("there", 4151), True)]
+    assert len(check_exposure(doors, True, resolve)) == 1
 
 
 @pytest.mark.parametrize(
@@ -131,7 +138,7 @@ def test_a_broker_is_not_started(arguments: list[str], message: str, capsys: pyt
     ],
 )
 def test_clients_are_told(arguments: list[str], told: tuple[str, int] | None) -> None:
-    assert planned(load(arguments, {})).addresses.native_told == told
+    assert plan_startup(load(arguments, {})).addresses.native_advertised == told
 
 
 @pytest.mark.parametrize(
@@ -151,8 +158,8 @@ def test_consent_is_a_switch(arguments: list[str], variables: dict[str, str], in
 
 def test_consent_is_written_in_the_log_at_every_start() -> None:
     secret = ["--cluster-secret", "sixteen characters", "--peer", "0.0.0.0:4161", "--http", "off"]
-    assert planned(load(secret, {})).warnings == []
-    plan = planned(load(["--native", "0.0.0.0:4150", "--insecure", *secret], {}))
+    assert plan_startup(load(secret, {})).warnings == []
+    plan = plan_startup(load(["--native", "0.0.0.0:4150", "--insecure", *secret], {}))
     assert len(plan.warnings) == 1
     assert "0.0.0.0:4150 is open to unauthenticated clients" in plan.warnings[0]
-    assert len(planned(load(["--native", "0.0.0.0:4150", "--insecure"], {})).warnings) == 3
+    assert len(plan_startup(load(["--native", "0.0.0.0:4150", "--insecure"], {})).warnings) == 3

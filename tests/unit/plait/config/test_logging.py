@@ -9,7 +9,7 @@ import pytest
 import structlog
 
 from plait.config import logging
-from plait.config.logging import EVENTS_MAX, SAME_LINES_MAX, SAME_WINDOW_S, Floods
+from plait.config.logging import EVENTS_MAX, REPEAT_WINDOW_S, REPEATS_MAX, RateLimiter
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +21,7 @@ def former_settings() -> Iterator[None]:
 
 
 def test_json_lines_have_time_level_logger_event_and_node_first(capsys: pytest.CaptureFixture[str]) -> None:
-    logging.set_up("json", "info")
+    logging.configure("json", "info")
     logger = structlog.get_logger("plait.test")
     logger.info("before")
     logging.set_node(7)
@@ -42,7 +42,7 @@ def test_json_lines_have_time_level_logger_event_and_node_first(capsys: pytest.C
 
 
 def test_a_traceback_is_part_of_its_line(capsys: pytest.CaptureFixture[str]) -> None:
-    logging.set_up("json", "info")
+    logging.configure("json", "info")
     try:
         raise ValueError("a\nb")
     except ValueError as error:
@@ -52,7 +52,7 @@ def test_a_traceback_is_part_of_its_line(capsys: pytest.CaptureFixture[str]) -> 
 
 
 def test_lines_for_people_say_the_same(capsys: pytest.CaptureFixture[str]) -> None:
-    logging.set_up("console", "info")
+    logging.configure("console", "info")
     structlog.get_logger("plait.test").info("it happened", partition="orders/0")
     line = capsys.readouterr().err
     assert "[info     ] it happened" in line
@@ -60,26 +60,26 @@ def test_lines_for_people_say_the_same(capsys: pytest.CaptureFixture[str]) -> No
 
 
 def test_a_flood_is_cut_and_told_of(capsys: pytest.CaptureFixture[str]) -> None:
-    logging.set_up("json", "info")
+    logging.configure("json", "info")
     logger = structlog.get_logger("plait.test")
-    for number in range(3 * SAME_LINES_MAX):
+    for number in range(3 * REPEATS_MAX):
         logger.info("again", number=number)
     logger.info("another")
     lines = [json.loads(line) for line in capsys.readouterr().err.splitlines()]
-    assert [line["event"] for line in lines] == ["again"] * SAME_LINES_MAX + ["another"]
+    assert [line["event"] for line in lines] == ["again"] * REPEATS_MAX + ["another"]
 
 
 def test_what_was_left_out_is_counted() -> None:
-    floods = Floods()
-    assert all(floods.admits("a", 5.0) == (True, 0) for _ in range(SAME_LINES_MAX))
+    floods = RateLimiter()
+    assert all(floods.admits("a", 5.0) == (True, 0) for _ in range(REPEATS_MAX))
     assert [floods.admits("a", 6.0) for _ in range(3)] == [(False, 0)] * 3
     assert floods.admits("b", 6.0) == (True, 0)
-    assert floods.admits("a", 5.0 + SAME_WINDOW_S) == (True, 3)
-    assert floods.admits("a", 5.0 + SAME_WINDOW_S) == (True, 0)
+    assert floods.admits("a", 5.0 + REPEAT_WINDOW_S) == (True, 3)
+    assert floods.admits("a", 5.0 + REPEAT_WINDOW_S) == (True, 0)
 
 
 def test_events_that_are_never_the_same_take_no_memory() -> None:
-    floods = Floods()
+    floods = RateLimiter()
     for number in range(3 * EVENTS_MAX):
         floods.admits(str(number), 0.0)
     assert len(floods._counts) <= EVENTS_MAX
@@ -89,7 +89,7 @@ def test_events_that_are_never_the_same_take_no_memory() -> None:
 def test_client_text_cannot_control_the_terminal_or_forge_events(
     form: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    logging.set_up(form, "info")
+    logging.configure(form, "info")
     text = "a\x1b[2J\x9b\u202e"
     error = ValueError(f"{text}\nforged")
     structlog.get_logger("plait.test").error("failed", client=text, clients=[text], exc_info=error)

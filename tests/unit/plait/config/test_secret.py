@@ -10,7 +10,7 @@ from plait.cli.main import main
 from plait.config import exit_codes
 from plait.config.secret import SECRET_CHARACTERS_MAX, SECRET_CHARACTERS_MIN, cluster_secret
 from plait.config.settings import Settings, SettingsError, fields, help_text, load
-from plait.serve import planned
+from plait.serve import plan_startup
 
 SECRET = "correct horse battery staple"
 
@@ -72,7 +72,7 @@ def test_mistakes_are_named(tmp_path: Path) -> None:
 
 def test_it_is_shown_nowhere(tmp_path: Path) -> None:
     settings = load(["--cluster-secret", SECRET], {})
-    plan = planned(settings)
+    plan = plan_startup(settings)
     assert plan.secret == SECRET.encode()
     for shown in (repr(settings), str(settings), repr(plan), help_text()):
         assert SECRET not in shown

@@ -19,7 +19,7 @@ from plait.config.settings import (
     parse_address,
     parse_size,
 )
-from plait.serve import node_settings, planned
+from plait.serve import node_settings, plan_startup
 from plait.wire.batch import BatchLimits
 from replication.storage.settings import StorageSettings
 
@@ -194,7 +194,7 @@ def test_what_a_node_is_told_by_name_counts_more_than_what_the_cluster_is_set_to
     flags: list[str], dead_after_ms: int | None, low_bytes: int, shares_space: bool
 ) -> None:
     settings = load(flags, {})
-    told = node_settings(settings, planned(settings))
+    told = node_settings(settings, plan_startup(settings))
     assert told.controller.dead_after_ms == dead_after_ms
     assert (told.storage.low_space_bytes, told.shares_space) == (low_bytes, shares_space)
     assert told.storage.critical_space_bytes < max(low_bytes, 1)

@@ -12,8 +12,8 @@ from plait.wire.batch import (
     BatchLimits,
     check_records,
     checksum,
+    decompress_body,
     encode_batch,
-    open_body,
     read_header,
     validate,
 )
@@ -52,7 +52,7 @@ def record(*parts: bytes) -> bytes:
 
 def check(batch: bytes) -> None:
     header = validate(batch, LIMITS)
-    check_records(open_body(batch, header), header, LIMITS.max_record_bytes)
+    check_records(decompress_body(batch, header), header, LIMITS.max_record_bytes)
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -62,7 +62,7 @@ def test_a_sound_batch_passes(codec):
         builder.append(b"v" * n, b"k" if n % 2 else None, [("h", b"x"), ("n", None)] if n % 3 else (), 1000 + n)
     batch = builder.build()
     assert validate(memoryview(batch), BatchLimits()).count == 100
-    check_records(open_body(batch, read_header(batch)), read_header(batch))
+    check_records(decompress_body(batch, read_header(batch)), read_header(batch))
 
 
 @pytest.mark.parametrize("flip", range(16, 70))  # the leader epoch before is not covered: the leader writes it
@@ -129,7 +129,7 @@ def test_a_compressed_record_is_measured_when_it_is_opened():
     batch = encode_batch([b"x" * 1001], 1000, compression="zstd")
     header = validate(batch, LIMITS)
     with pytest.raises(RecordTooLarge):
-        check_records(open_body(batch, header), header, LIMITS.max_record_bytes)
+        check_records(decompress_body(batch, header), header, LIMITS.max_record_bytes)
 
 
 @pytest.mark.parametrize("over", [-1, 0, 1])
@@ -205,6 +205,6 @@ def test_headers_are_limited_per_batch():
     for _ in range(3):
         builder.append(b"", headers=[("a", b""), ("b", b"")])
     header = read_header(batch := builder.build())
-    check_records(open_body(batch, header), header, max_headers=6)
+    check_records(decompress_body(batch, header), header, max_headers=6)
     with pytest.raises(BatchInvalid, match="over 5 headers"):
-        check_records(open_body(batch, header), header, max_headers=5)
+        check_records(decompress_body(batch, header), header, max_headers=5)

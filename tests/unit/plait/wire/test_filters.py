@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from plait.wire.batch import BatchBuilder, iterate, open_body, read_header
+from plait.wire.batch import BatchBuilder, decompress_body, iterate, read_header
 from plait.wire.errors import SettingInvalid
 from plait.wire.filters import HEADERS_MAX, PATTERN_BYTES_MAX, Filter, Matcher, Pattern, filter_from
 from plait.wire.records import Record
@@ -87,7 +87,7 @@ def test_a_batch_in_which_something_matches_is_never_passed_over(headers: list[d
     wanted = Matcher(Filter({"a": b"b\x02b"}))
     matching = any(wanted.matches(found) for found in iterate(batch))
     assert matching == any(each.get("a") == b"b\x02b" for each in headers)
-    assert wanted.may_match(bytes(open_body(batch, read_header(batch)))) or not matching
+    assert wanted.may_match(bytes(decompress_body(batch, read_header(batch)))) or not matching
 
 
 def test_filters_travel_as_plain_values() -> None:

@@ -10,7 +10,6 @@ from plait.wire.fields import I31_MAX, I63_MAX, SETTINGS_MAX, TEXT_CHARACTERS_MA
 from plait.wire.frames import FrameReader, encode_frame
 from plait.wire.kinds import TAKE_RANGES_MAX
 from plait.wire.messages import (
-    Answer,
     Assigned,
     Cancel,
     Change,
@@ -29,6 +28,7 @@ from plait.wire.messages import (
     Describe,
     Described,
     DescribeGroup,
+    Empty,
     Failed,
     Fetch,
     Fetched,
@@ -43,21 +43,21 @@ from plait.wire.messages import (
     Located,
     MemberCommit,
     NewProducer,
-    Nothing,
     Ok,
     Ping,
     Positions,
-    ProducerMade,
+    ProducerCreated,
     Publish,
     Published,
     Resize,
+    Response,
     Settle,
     Settled,
     Subscriptions,
     Welcome,
     correlation_of,
-    parse_answer,
     parse_request,
+    parse_response,
     read_result,
 )
 from plait.wire.transactions import (
@@ -179,8 +179,8 @@ def one_frame(parts) -> tuple[list[object], memoryview]:
     return found
 
 
-def answer(parts) -> Answer:
-    return parse_answer(*one_frame(parts))
+def answer(parts) -> Response:
+    return parse_response(*one_frame(parts))
 
 
 def pinned(encoded: str) -> bytes:
@@ -431,11 +431,11 @@ def test_full_lists_fit_into_a_head_whatever_their_numbers():
 @pytest.mark.parametrize(
     ("result", "fields"),
     [
-        (Nothing(), []),
+        (Empty(), []),
         (Described({"name": "q"}), [{"name": "q"}]),
         (Assigned(7, {"t": [0, 2]}), [7, {"t": [0, 2]}]),
         (Listed([{"name": "q"}, {"name": "r"}]), [[{"name": "q"}, {"name": "r"}]]),
-        (ProducerMade(5, 0), [5, 0]),
+        (ProducerCreated(5, 0), [5, 0]),
         (Published(0, 17, 1700, 0, True), [0, 17, 1700, 0, True]),
         (Published(0, 17, 1700, 0, True, 3, "host:1"), [0, 17, 1700, 0, True, 3, "host:1"]),
         (Fetched(0, 9, 5), [0, 9, 5]),
@@ -516,15 +516,15 @@ ROW = [1, 100, 1700, 0, 1, 1, 0, 3]
 )
 def test_the_client_refuses_answers_that_make_no_sense(head):
     with pytest.raises(errors.BadRequest):
-        parse_answer(head, memoryview(b"abc"))
+        parse_response(head, memoryview(b"abc"))
 
 
 def test_the_sound_row_of_these_tests_passes():
-    found = parse_answer([messages.DELIVER, 0, 1, 0, [ROW]], memoryview(b"abc"))
+    found = parse_response([messages.DELIVER, 0, 1, 0, [ROW]], memoryview(b"abc"))
     assert found == Deliver(1, 0, [Delivered(1, 1, RecordRun(100, 1700, False, 0, 1, memoryview(b"abc")))])
 
 
 def test_a_long_answer_that_is_no_list_is_refused():
     for payload in (b"\x01", b"", b"\x81", b"\xa0"):
         with pytest.raises(errors.BadRequest):
-            parse_answer([messages.LONG_OK, 1], memoryview(payload))
+            parse_response([messages.LONG_OK, 1], memoryview(payload))

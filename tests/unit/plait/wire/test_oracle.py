@@ -11,7 +11,7 @@ from kafka.partitioner.default import murmur2 as kafka_murmur2
 from kafka.record.default_records import DefaultRecordBatch as KafkaBatch
 from kafka.record.default_records import DefaultRecordBatchBuilder as KafkaBuilder
 
-from plait.wire.batch import CODECS, BatchBuilder, BatchLimits, check_records, iterate, open_body, validate
+from plait.wire.batch import CODECS, BatchBuilder, BatchLimits, check_records, decompress_body, iterate, validate
 from plait.wire.partitioning import murmur2
 
 CONTENT = st.none() | st.binary(max_size=300)
@@ -61,7 +61,7 @@ def they_read(kind, batch: bytes):
 def we_read(batch: bytes):
     header = validate(batch, BatchLimits())
     assert (header.producer_id, header.producer_epoch, header.base_sequence) == (77, 3, 12)
-    check_records(open_body(batch, header), header)
+    check_records(decompress_body(batch, header), header)
     return [(each.value, each.key, list(each.headers), each.timestamp_ms) for each in iterate(batch)]
 
 

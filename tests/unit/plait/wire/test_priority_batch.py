@@ -8,24 +8,24 @@ from hypothesis import strategies as st
 
 from plait.wire.batch import BatchBuilder, iterate
 from plait.wire.delivery import Delivery, read_delivery
-from plait.wire.priority_batch import ArrangedBuilder, Asked, rank_of
+from plait.wire.priority_batch import PreparedHeaders, PriorityBatchBuilder, sort_priority
 
 PRIORITIES = st.lists(st.integers(0, 9), min_size=1, max_size=40)
 
 
 def arranged(asked: list[Delivery], *, as_one: bool = True) -> tuple[list[bytes], list[int]]:
     """The values in the batch, which are the numbers in the order of adding; and the places that it names."""
-    builder = ArrangedBuilder(BatchBuilder(1_000))
+    builder = PriorityBatchBuilder(BatchBuilder(1_000))
     for number, each in enumerate(asked):
         headers = each.headers()
-        builder.append(b"%d" % number, None, Asked(headers) if as_one else headers, 1_000 + number)
+        builder.append(b"%d" % number, None, PreparedHeaders(headers) if as_one else headers, 1_000 + number)
     assert builder.count == len(asked)
     records = list(iterate(builder.build()))
     assert [record.offset for record in records] == list(range(len(asked)))
     for record in records:
         number = int(record.value or b"")
         assert (list(record.headers), record.timestamp_ms) == (asked[number].headers(), 1_000 + number)
-    places = list(range(len(asked))) if builder.places is None else builder.places
+    places = list(range(len(asked))) if builder.indexes is None else builder.indexes
     return [record.value or b"" for record in records], places
 
 
@@ -46,11 +46,11 @@ def test_where_one_belongs_behind_others_all_keep_their_places(ordered: Delivery
 def test_of_two_priorities_the_first_counts_as_it_does_for_the_broker() -> None:
     headers = [("plait.priority", b"1"), ("plait.priority", b"9")]
     assert read_delivery(headers) == Delivery(priority=1)
-    assert rank_of(headers) == 1
+    assert sort_priority(headers) == 1
 
 
 def test_a_timestamp_out_of_range_is_refused_and_nothing_was_added() -> None:
-    builder = ArrangedBuilder(BatchBuilder(1_000))
+    builder = PriorityBatchBuilder(BatchBuilder(1_000))
     with pytest.raises(ValueError, match="timestamp"):
         builder.append(b"a", None, (), -2)
     assert builder.count == 0

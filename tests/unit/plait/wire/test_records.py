@@ -13,11 +13,11 @@ from plait.wire.batch import (
     BatchBuilder,
     BatchHeader,
     Record,
+    decompress_body,
     encode_batch,
     header_runs,
     iterate,
     iterate_run,
-    open_body,
     positions,
     read_header,
     records_of,
@@ -55,7 +55,7 @@ def test_a_run_holds_exactly_its_records(records, data):
     first = data.draw(st.integers(0, len(records) - 1))
     last = data.draw(st.integers(first, len(records) - 1))
     header = read_header(batch)
-    body = open_body(batch, header)
+    body = decompress_body(batch, header)
     run = run_of(header, body, positions(body), first, last)
     assert (run.first_offset, run.last_offset, run.count) == (1000 + first, 1000 + last, last - first + 1)
     assert list(iterate_run(run)) == list(iterate(batch))[first : last + 1]
@@ -72,7 +72,7 @@ def runs_by_walking(body: bytes, header: BatchHeader) -> list[tuple[int, bytes]]
 @given(RECORDS, st.integers(1, 5), st.data())
 def test_headers_of_neighbours_are_those_that_a_walk_finds(records, times, data):
     batch = build([each for each in records for _ in range(times)][:80])
-    header, body = read_header(batch), bytearray(open_body(batch, read_header(batch)))
+    header, body = read_header(batch), bytearray(decompress_body(batch, read_header(batch)))
     assert header_runs(body, header.count) == runs_by_walking(body, header)
     body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
     try:
@@ -85,7 +85,7 @@ def test_headers_of_neighbours_are_those_that_a_walk_finds(records, times, data)
 
 
 def test_positions_end_where_the_body_ends():
-    body = open_body(batch := encode_batch([b"", b"x" * 100, b"y" * 9000], 5), read_header(batch))
+    body = decompress_body(batch := encode_batch([b"", b"x" * 100, b"y" * 9000], 5), read_header(batch))
     found = positions(body)
     assert found == [0, 7, 7 + 109, len(body)]
     assert positions(b"") == [0]
@@ -110,7 +110,7 @@ def with_attributes(batch: bytes, attributes: int, max_timestamp_ms: int) -> byt
 def test_append_time_is_the_timestamp_of_every_record():
     batch = with_attributes(build([(b"a", None, [], 1000), (b"b", None, [], 1001)]), 0x08, 5000)
     assert [each.timestamp_ms for each in iterate(batch)] == [5000, 5000]
-    body = open_body(batch, header := read_header(batch))
+    body = decompress_body(batch, header := read_header(batch))
     run = run_of(header, body, positions(body), 1, 1)
     assert run.append_time
     assert [each.timestamp_ms for each in iterate_run(run)] == [5000]
@@ -134,14 +134,14 @@ def test_a_damaged_batch_is_noticed_unless_asked_not_to_look():
 @pytest.mark.parametrize("count", [0, 1, 3])
 def test_a_run_with_another_count_than_its_body_is_refused(count):
     batch = encode_batch([b"a", b"b"], 1000)
-    body = open_body(batch, read_header(batch))
+    body = decompress_body(batch, read_header(batch))
     with pytest.raises(BatchInvalid):
         list(iterate_run(RecordRun(0, 1000, False, 0, count, body)))
 
 
 def test_the_offsets_of_a_run_follow_from_its_places_whatever_its_records_say():
     one, two = (encode_batch([value], 1000) for value in (b"a", b"b"))
-    body = b"".join(bytes(open_body(batch, read_header(batch))) for batch in (one, two))
+    body = b"".join(bytes(decompress_body(batch, read_header(batch))) for batch in (one, two))
     assert [record.offset for record in iterate_run(RecordRun(100, 1000, False, 5, 2, body))] == [105, 106]
 
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from plait.wire.batch import BatchBuilder, iterate, open_body, positions, read_header
-from plait.wire.sparse_batch import has_gaps, offset_deltas, thinned
+from plait.wire.batch import BatchBuilder, decompress_body, iterate, positions, read_header
+from plait.wire.sparse_batch import has_gaps, offset_deltas, retain_records
 
 BASE = 1_000
 
@@ -32,7 +32,7 @@ def test_what_is_kept_is_as_it_was(count: int, kept: list[set[int]], compression
     batch = batch_of(count, compression)
     expected = list(iterate(batch))
     for offsets in kept:  # one that was thinned can be thinned again
-        left = thinned(batch, ranges_of(offsets))
+        left = retain_records(batch, ranges_of(offsets))
         fewer = [record for record in expected if record.offset in offsets]
         assert (left is None) == (fewer == expected)
         batch, expected = left or batch, fewer
@@ -40,18 +40,18 @@ def test_what_is_kept_is_as_it_was(count: int, kept: list[set[int]], compression
         header = read_header(batch)
         assert (header.base_offset, header.last_offset, header.count) == (BASE, BASE + count - 1, len(expected))
         assert (header.producer_id, header.base_sequence, header.max_timestamp_ms) == (7, 40, 499 + count)
-        body = open_body(batch, header)
+        body = decompress_body(batch, header)
         deltas = offset_deltas(body, header, positions(body))
         assert [BASE + delta for delta in deltas] == [record.offset for record in expected]
 
 
 @pytest.mark.parametrize("kept", [[(0, 2_000)], [(BASE, BASE + 1), (BASE + 2, BASE + 3)]])
 def test_a_batch_that_loses_nothing_is_left_alone(kept: list[tuple[int, int]]) -> None:
-    assert thinned(batch_of(4), kept) is None
+    assert retain_records(batch_of(4), kept) is None
 
 
 def test_a_batch_may_be_left_without_records() -> None:
-    left = thinned(batch_of(4), [])
+    left = retain_records(batch_of(4), [])
     assert left is not None
     assert has_gaps(read_header(left))
     assert list(iterate(left)) == []

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from replication.group.driver import Group
-from replication.machine.interface import Become, Entry, Proposal, Range, Role, RoleChange
+from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from replication.storage.damage import StorageFailed
@@ -37,7 +37,7 @@ class Told:
     def snapshot(self) -> bytes:
         return b""
 
-    def restore(self, state: bytes) -> Become:
+    def restore(self, state: bytes) -> RestoreCallback:
         """See StateMachine."""
         return lambda: None
 

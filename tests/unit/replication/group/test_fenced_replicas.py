@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from replication.group.driver import Group
-from replication.machine.interface import Prepare
+from replication.machine.interface import PrepareRestore
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, Lost, Message, SnapshotOffer
 from replication.runtime.actor import Host
@@ -34,10 +34,10 @@ class Links:
     def send(self, group_id: int, node_id: int, message: Message) -> None:
         """See Links."""
 
-    def asleep(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
+    def on_quiesced(self, group: int, term: int, leader_node: int, follower_nodes: Iterable[int]) -> None:
         """See Links."""
 
-    def awake(self, group: int) -> None:
+    def on_woken(self, group: int) -> None:
         """See Links."""
 
     def may_campaign(self, group: int, turn: Callable[[], None]) -> bool:
@@ -45,7 +45,7 @@ class Links:
         self.campaigned.set()
         return True
 
-    def campaign_over(self, group: int) -> None:
+    def end_campaign(self, group: int) -> None:
         self.places.discard(group)
 
 
@@ -58,7 +58,7 @@ class Strange:
         node_id: int,
         offer: SnapshotOffer,
         agreed_index: int,
-        prepare: Prepare,
+        prepare: PrepareRestore,
     ) -> tuple[int, bytes]:
         state = b"of another version"
         install = log.begin_install(offer.index, offer.index_term, agreed_index)

@@ -37,7 +37,7 @@ async def test_a_replica_whose_damage_was_truncated_says_that_it_is_whole(autoju
     links = Heard()
     async with replica(links) as (store, group, _):
         await _append(group, 2, 1, 4)
-        store.log(1).damaged(ROTTEN)
+        store.log(1).record_damage(ROTTEN)
         await trio.sleep(0.05)
         assert links.answers[-1].damaged
         await _append(group, 3, 2, 1)
@@ -52,7 +52,7 @@ async def test_damage_that_is_truncated_in_the_moment_in_which_it_is_found_is_no
     async with replica(links) as (store, group, _):
         await _append(group, 2, 1, 4)
         group.receive(3, Append(3, 1, 3, 2, 2, [Entry(3, 3, 1, 2, 1, b"")], 1, 1))
-        store.log(1).damaged(ROTTEN)
+        store.log(1).record_damage(ROTTEN)
         await trio.sleep(0.05)
         assert store.log(1).last_index == 3
         assert not links.answers[-1].damaged

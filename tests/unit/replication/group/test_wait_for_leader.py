@@ -31,7 +31,7 @@ async def test_it_returns_when_there_is_a_leader(autojump_clock: MockClock) -> N
         known: list[int] = []
 
         async def wait() -> None:
-            await group.led()
+            await group.wait_for_leader()
             known.append(group.leader_node)
 
         async with trio.open_nursery() as waiting:
@@ -50,7 +50,7 @@ async def test_it_returns_when_there_will_be_none(how: str, autojump_clock: Mock
         group = _group(nursery, store)
         await group.open(Membership({1: 1, 2: 2}))
         async with trio.open_nursery() as waiting:
-            waiting.start_soon(group.led)
+            waiting.start_soon(group.wait_for_leader)
             await trio.testing.wait_all_tasks_blocked()
             assert waiting.child_tasks, "nobody leads: one of two voters is not there"
             if how == "fenced":

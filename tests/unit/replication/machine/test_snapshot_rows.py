@@ -8,19 +8,19 @@ from itertools import islice
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replication.machine.interface import finished
-from replication.machine.snapshot_rows import PIECE_ROWS, Moments, pack_rows, unpack_rows
+from replication.machine.interface import run_steps
+from replication.machine.snapshot_rows import CHUNK_ROWS, TableViews, pack_rows, unpack_rows
 
 
 def test_rows_are_packed_and_read_in_pieces() -> None:
-    rows = [[number, f"name {number}"] for number in range(3 * PIECE_ROWS + 1)]
+    rows = [[number, f"name {number}"] for number in range(3 * CHUNK_ROWS + 1)]
     assert len(list(pack_rows(rows))) == 4
-    assert list(unpack_rows(finished(pack_rows(rows)))) == rows
+    assert list(unpack_rows(run_steps(pack_rows(rows)))) == rows
 
 
 def test_few_rows_are_as_older_versions_write_and_read_them() -> None:
-    rows = [[number, "a"] for number in range(PIECE_ROWS)]
-    assert finished(pack_rows(rows)) == rows
+    rows = [[number, "a"] for number in range(CHUNK_ROWS)]
+    assert run_steps(pack_rows(rows)) == rows
     assert list(unpack_rows(rows)) == rows
 
 
@@ -29,7 +29,7 @@ CHANGES = st.lists(st.tuples(st.sampled_from(["write", "take out", "begin again"
 
 @given(st.dictionaries(st.integers(0, 9), st.integers()), CHANGES)
 def test_a_table_is_written_as_it_was(table: dict[int, int], changes: list[tuple[str, int]]) -> None:
-    moments: Moments[int] = Moments()
+    moments: TableViews[int] = TableViews()
     written: list[tuple[dict[int, int], dict[int, int], Iterator[tuple[int, int]]]] = []
     for what, key in [("begin again", 0), *changes]:
         if what == "begin again":
@@ -39,7 +39,7 @@ def test_a_table_is_written_as_it_was(table: dict[int, int], changes: list[tuple
             for _, found, rows in written:
                 found.update(islice(rows, 1))
         else:
-            moments.before(key)
+            moments.before_change(key)
             table.pop(key, None)
             if what == "write":
                 table[key] = len(table)

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from plait.wire.frames import encode_plain
-from replication.peers.auth import ACCEPTOR, DIALLER, NONCE, PROOF, ClusterKey, Proofs
-from replication.peers.protocol import CONTROL, Hello, Identity, Refusal, Welcome, confirm_word
+from replication.peers.auth import ACCEPTOR, DIALER, NONCE, PROOF, Authenticator, ClusterKey
+from replication.peers.protocol import CONTROL, Hello, Identity, Refusal, Welcome, confirm_header
 
 SECRET = b"the secret of this cluster"
 KEY = ClusterKey(SECRET)
@@ -24,12 +24,12 @@ WELCOME = Welcome(1, ONE, 5)
 Word = list[Any]
 
 
-def dialler(seed: int = 1, key: ClusterKey | None = KEY) -> Proofs:
-    return Proofs(key, DIALLER, Random(seed))
+def dialler(seed: int = 1, key: ClusterKey | None = KEY) -> Authenticator:
+    return Authenticator(key, DIALER, Random(seed))
 
 
-def acceptor(seed: int = 2, key: ClusterKey | None = KEY) -> Proofs:
-    return Proofs(key, ACCEPTOR, Random(seed))
+def acceptor(seed: int = 2, key: ClusterKey | None = KEY) -> Authenticator:
+    return Authenticator(key, ACCEPTOR, Random(seed))
 
 
 def changed(word: Word, **extras: Any) -> Word:
@@ -38,14 +38,14 @@ def changed(word: Word, **extras: Any) -> Word:
     return [*word[:-1], {name: value for name, value in whole.items() if value is not None}]
 
 
-def handshake(dialling: Proofs, answering: Proofs) -> tuple[Word, Word, Word]:
+def handshake(dialling: Authenticator, answering: Authenticator) -> tuple[Word, Word, Word]:
     """All of one, as it was said."""
-    hello = dialling.say(HELLO.word())
-    answering.hear(hello)
-    welcome = answering.say(WELCOME.word())
-    dialling.hear(welcome)
-    confirm = dialling.say(confirm_word())
-    answering.hear(confirm)
+    hello = dialling.sign(HELLO.to_header())
+    answering.verify(hello)
+    welcome = answering.sign(WELCOME.to_header())
+    dialling.verify(welcome)
+    confirm = dialling.sign(confirm_header())
+    answering.verify(confirm)
     return hello, welcome, confirm
 
 
@@ -56,9 +56,9 @@ def test_two_that_know_the_secret_believe_each_other() -> None:
     hello, welcome, confirm = HELLO_SAID, WELCOME_SAID, CONFIRM_SAID
     assert [sorted(word[-1]) for word in (hello, welcome, confirm)] == [[NONCE, PROOF], [NONCE, PROOF], [PROOF]]
     assert [changed(word, nonce=None, proof=None) for word in (hello, welcome, confirm)] == [
-        HELLO.word(),
-        WELCOME.word(),
-        confirm_word(),
+        HELLO.to_header(),
+        WELCOME.to_header(),
+        confirm_header(),
     ]
 
 
@@ -76,7 +76,11 @@ def test_no_two_proofs_and_nonces_are_equal() -> None:
 
 
 def test_without_a_secret_nothing_is_added() -> None:
-    assert handshake(dialler(key=None), acceptor(key=None)) == (HELLO.word(), WELCOME.word(), confirm_word())
+    assert handshake(dialler(key=None), acceptor(key=None)) == (
+        HELLO.to_header(),
+        WELCOME.to_header(),
+        confirm_header(),
+    )
 
 
 PROOF_SAID = HELLO_SAID[-1][PROOF]
@@ -92,7 +96,7 @@ WRONG_HELLOS: dict[str, Word] = {
     "another nonce": changed(HELLO_SAID, nonce=bytes(32)),
     "no nonce": changed(HELLO_SAID, nonce=None),
     "another extra": changed(HELLO_SAID, past=[1, 2]),
-    "another secret": dialler(key=OTHER).say(HELLO.word()),
+    "another secret": dialler(key=OTHER).sign(HELLO.to_header()),
     "the acceptor's proof": changed(HELLO_SAID, proof=WELCOME_SAID[-1][PROOF]),
     "the last word's proof": changed(HELLO_SAID, proof=CONFIRM_SAID[-1][PROOF]),
     "another node": [*HELLO_SAID[:5], 3, *HELLO_SAID[6:]],
@@ -113,28 +117,28 @@ WRONG_HELLOS: dict[str, Word] = {
 def test_a_hello_with_a_wrong_proof_is_refused_and_gets_no_proof_to_try_secrets_on(what: str) -> None:
     answering = acceptor()
     with pytest.raises(Refusal) as found:
-        answering.hear(WRONG_HELLOS[what])
+        answering.verify(WRONG_HELLOS[what])
     assert found.value.code == "secret"
-    assert answering.say(found.value.word()) == found.value.word()
-    assert answering.say(WELCOME.word()) == WELCOME.word()
+    assert answering.sign(found.value.to_header()) == found.value.to_header()
+    assert answering.sign(WELCOME.to_header()) == WELCOME.to_header()
 
 
 def say_welcome(key: ClusterKey = KEY, hello: Word = HELLO_SAID, seed: int = 9) -> Word:
     answering = acceptor(seed, key)
-    answering.believes(hello)
-    return answering.say(WELCOME.word())
+    answering.is_authentic(hello)
+    return answering.sign(WELCOME.to_header())
 
 
 WRONG_WELCOMES: dict[str, Callable[[], Word]] = {
     "one of another connection": lambda: handshake(dialler(5), acceptor(6))[1],
     "an old one, for the same node": lambda: handshake(dialler(7), acceptor())[1],
-    "another secret": lambda: Proofs(OTHER, DIALLER, Random(9)).say(WELCOME.word()),
-    "no proof": lambda: WELCOME.word(),
-    "the HELLO's own proof": lambda: [*WELCOME.word()[:-1], HELLO_SAID[-1]],
+    "another secret": lambda: Authenticator(OTHER, DIALER, Random(9)).sign(WELCOME.to_header()),
+    "no proof": lambda: WELCOME.to_header(),
+    "the HELLO's own proof": lambda: [*WELCOME.to_header()[:-1], HELLO_SAID[-1]],
     "of another node": lambda: [*WELCOME_SAID[:3], 3, *WELCOME_SAID[4:]],
     "in another life": lambda: [*WELCOME_SAID[:4], 8, *WELCOME_SAID[5:]],
     "with another version": lambda: [2, 0, *WELCOME_SAID[2:]],
-    "made as a dialler": lambda: Proofs(KEY, DIALLER, Random(9)).say(WELCOME.word()),
+    "made as a dialler": lambda: Authenticator(KEY, DIALER, Random(9)).sign(WELCOME.to_header()),
     "the dialler's HELLO, sent back": lambda: HELLO_SAID,
     "without the HELLO before it": lambda: [
         *WELCOME_SAID[:-1],
@@ -149,25 +153,25 @@ WRONG_WELCOMES: dict[str, Callable[[], Word]] = {
 @pytest.mark.parametrize("what", WRONG_WELCOMES)
 def test_a_welcome_with_a_wrong_proof_is_refused(what: str) -> None:
     dialling = dialler()
-    assert dialling.say(HELLO.word()) == HELLO_SAID
+    assert dialling.sign(HELLO.to_header()) == HELLO_SAID
     with pytest.raises(Refusal) as found:
-        dialling.hear(WRONG_WELCOMES[what]())
+        dialling.verify(WRONG_WELCOMES[what]())
     assert found.value.code == "secret"
-    dialling.hear(say_welcome())  # the right one would have done
+    dialling.verify(say_welcome())  # the right one would have done
 
 
 def test_a_copy_of_a_whole_handshake_is_not_let_in() -> None:
     answering = acceptor(seed=10)
-    answering.hear(HELLO_SAID)  # a first word may be a copy
-    answering.say(WELCOME.word())
+    answering.verify(HELLO_SAID)  # a first word may be a copy
+    answering.sign(WELCOME.to_header())
     with pytest.raises(Refusal, match="differs from mine"):
-        answering.hear(CONFIRM_SAID)
+        answering.verify(CONFIRM_SAID)
 
 
 @pytest.mark.parametrize(
     "confirm",
     [
-        confirm_word(),
+        confirm_header(),
         [4, {PROOF: WELCOME_SAID[-1][PROOF]}],
         [4, {PROOF: HELLO_SAID[-1][PROOF]}],
         [4, {PROOF: CONFIRM_SAID[-1][PROOF][:31]}],
@@ -177,21 +181,21 @@ def test_a_copy_of_a_whole_handshake_is_not_let_in() -> None:
 )
 def test_a_confirm_with_a_wrong_proof_is_refused(confirm: Word) -> None:
     answering = acceptor()
-    answering.hear(HELLO_SAID)
-    assert answering.say(WELCOME.word()) == WELCOME_SAID
+    answering.verify(HELLO_SAID)
+    assert answering.sign(WELCOME.to_header()) == WELCOME_SAID
     with pytest.raises(Refusal) as found:
-        answering.hear(confirm)
+        answering.verify(confirm)
     assert found.value.code == "secret"
 
 
 def test_a_refusal_is_believed_when_it_is_proven() -> None:
     dialling, answering = dialler(), acceptor()
-    answering.hear(dialling.say(HELLO.word()))
-    no = answering.say(Refusal("older_life", "why").word())
+    answering.verify(dialling.sign(HELLO.to_header()))
+    no = answering.sign(Refusal("older_life", "why").to_header())
     for made_up in ([3, "older_life", "why"], [3, "older_life", "why", {}], [*no[:1], "self", *no[2:]]):
-        assert not dialling.believes(made_up)
-    assert dialling.believes(no)
-    assert dialler(key=None).believes([3, "older_life", "why", {}])
+        assert not dialling.is_authentic(made_up)
+    assert dialling.is_authentic(no)
+    assert dialler(key=None).is_authentic([3, "older_life", "why", {}])
 
 
 @pytest.mark.parametrize(
@@ -206,9 +210,9 @@ def test_whoever_is_refused_is_told_what_to_do(
     theirs: ClusterKey | None, mine: ClusterKey | None, sentence: str
 ) -> None:
     with pytest.raises(Refusal) as found:
-        acceptor(key=mine).hear(dialler(key=theirs).say(HELLO.word()))
-    assert found.value.sentence.startswith(sentence)
-    assert "give all nodes of the cluster the same --cluster-secret-file" in found.value.sentence
+        acceptor(key=mine).verify(dialler(key=theirs).sign(HELLO.to_header()))
+    assert found.value.message.startswith(sentence)
+    assert "give all nodes of the cluster the same --cluster-secret-file" in found.value.message
 
 
 def test_a_key_shows_nothing_of_its_secret() -> None:
@@ -218,12 +222,12 @@ def test_a_key_shows_nothing_of_its_secret() -> None:
 def test_words_of_any_handshake_can_be_proven() -> None:
     """A node that has no id yet: it asks in its third word, when the other side's is known to be new."""
     joining, answering = dialler(), acceptor()
-    answering.hear(joining.say([5, "plait join", {}]))
-    joining.hear(answering.say([6, {}]))
-    ask = joining.say([7, "rack-1", {}])
-    answering.hear(ask)
-    told = answering.say([8, 4, ["n1", "n2"], {}])
-    joining.hear(told)
+    answering.verify(joining.sign([5, "plait join", {}]))
+    joining.verify(answering.sign([6, {}]))
+    ask = joining.sign([7, "rack-1", {}])
+    answering.verify(ask)
+    told = answering.sign([8, 4, ["n1", "n2"], {}])
+    joining.verify(told)
     assert told[:2] == [8, 4]
     with pytest.raises(Refusal):
-        acceptor(seed=11).hear(ask)
+        acceptor(seed=11).verify(ask)

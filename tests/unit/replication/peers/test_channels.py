@@ -17,22 +17,24 @@ from plait.wire.errors import (
     PlaitError,
     Unavailable,
 )
-from replication.peers.channels import Answer, Channels
+from replication.peers.channels import Channels, Response
 from replication.peers.settings import PeerSettings
 from replication.runtime.actor import Promise, rejected
 
-SMALL = PeerSettings(piece_bytes=10, bulk_frame_bytes=40, asks_max=5, ask_bytes=500, payload_bytes_max=2_000)
+SMALL = PeerSettings(
+    chunk_bytes=10, bulk_frame_bytes=40, requests_max=5, request_bytes=500, payload_bytes_max=2_000
+)
 
 
 class Side:
     """One node: it keeps what it was asked until the test answers."""
 
     def __init__(self, settings: PeerSettings = SMALL) -> None:
-        self.asked: list[tuple[str, list[Any], bytes, Promise[Answer]]] = []
+        self.asked: list[tuple[str, list[Any], bytes, Promise[Response]]] = []
         self.channels = Channels(9, settings, self.serve)
 
-    def serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Answer]:
-        promise: Promise[Answer] = Promise()
+    def serve(self, channel: str, head: list[Any], payload: memoryview) -> Promise[Response]:
+        promise: Promise[Response] = Promise()
         self.asked.append((channel, head, bytes(payload), promise))
         return promise
 
@@ -42,7 +44,7 @@ def frame(source: Side, target: Side) -> bool:
     found = source.channels.take()
     if found is not None:
         words, parts = found
-        target.channels.hear(words, memoryview(b"".join(parts)))
+        target.channels.receive(words, memoryview(b"".join(parts)))
     return found is not None
 
 
@@ -54,7 +56,7 @@ def flow(a: Side, b: Side) -> None:
 
 def test_a_question_travels_and_its_answer_comes_back() -> None:
     a, b = Side(), Side()
-    promise = a.channels.ask("snapshot", [1, {"k": b"v"}], [b"pay", memoryview(b"load")], 1)
+    promise = a.channels.call("snapshot", [1, {"k": b"v"}], [b"pay", memoryview(b"load")], 1)
     flow(a, b)
     ((channel, head, payload, answer),) = b.asked
     assert (channel, head, payload) == ("snapshot", [1, {"k": b"v"}], b"payload")
@@ -68,8 +70,8 @@ def test_a_question_travels_and_its_answer_comes_back() -> None:
 
 def test_the_items_of_frames_are_these() -> None:
     a = Side()
-    a.channels.ask("c", [7], [bytes(25)], 1)
-    a.channels.ask("c", [], [], 1)
+    a.channels.call("c", [7], [bytes(25)], 1)
+    a.channels.call("c", [], [], 1)
     assert a.channels.take() == (
         [[1, 2, "c", b"\x80", 0, 0], [1, 1, "c", b"\x81\x07", 25, 10], [2, 1, 10], [2, 1, 5]],
         [
@@ -81,16 +83,16 @@ def test_the_items_of_frames_are_these() -> None:
 
 
 def test_large_ones_take_turns_and_small_ones_go_first_but_never_alone() -> None:
-    a, b = Side(PeerSettings(piece_bytes=10, bulk_frame_bytes=20)), Side()
-    a.channels.ask("large", [1], [bytes(40)], 1)
-    a.channels.ask("large", [2], [bytes(40)], 1)
+    a, b = Side(PeerSettings(chunk_bytes=10, bulk_frame_bytes=20)), Side()
+    a.channels.call("large", [1], [bytes(40)], 1)
+    a.channels.call("large", [2], [bytes(40)], 1)
     for number in range(3):
-        a.channels.ask("small", [number], [bytes(10)], 1)
+        a.channels.call("small", [number], [bytes(10)], 1)
     seen = []
     while (found := a.channels.take()) is not None:
         words, parts = found
         seen.append([item[1] for item in words])
-        b.channels.hear(words, memoryview(b"".join(parts)))
+        b.channels.receive(words, memoryview(b"".join(parts)))
     assert seen == [[3, 4, 1], [5, 2], [1, 2], [1, 2], [1, 2]]
     assert [head[0] for _, head, _, _ in b.asked] == [0, 1, 2, 1, 2]
 
@@ -103,7 +105,7 @@ def test_what_the_server_fails_with_is_what_the_asker_gets() -> None:
     ]
     for error, expected in errors:
         a, b = Side(), Side()
-        promise = a.channels.ask("c", [], [], 1)
+        promise = a.channels.call("c", [], [], 1)
         flow(a, b)
         b.asked[0][3].reject(error)
         flow(a, b)
@@ -113,10 +115,10 @@ def test_what_the_server_fails_with_is_what_the_asker_gets() -> None:
 
 
 def test_an_answer_that_cannot_be_sent_is_a_defect_of_the_server() -> None:
-    answers: list[Answer] = [([object()], []), ([], [bytes(2_001)]), (["h" * 70_000], [])]
+    answers: list[Response] = [([object()], []), ([], [bytes(2_001)]), (["h" * 70_000], [])]
     for answer in answers:
         a, b = Side(), Side()
-        promise = a.channels.ask("c", [], [], 1)
+        promise = a.channels.call("c", [], [], 1)
         flow(a, b)
         b.asked[0][3].resolve(answer)
         flow(a, b)
@@ -127,18 +129,18 @@ def test_a_question_that_can_never_be_sent_is_refused_at_once() -> None:
     a = Side()
     for head, payload in (([object()], []), (["h" * 70_000], []), ([], [bytes(2_001)])):
         with pytest.raises(BadRequest):
-            a.channels.ask("c", head, payload, 1)
+            a.channels.call("c", head, payload, 1)
     assert a.channels.take() is None
 
 
 def test_time_that_runs_out_says_whether_it_can_have_been_done() -> None:
     a, b = Side(), Side()
-    sent = a.channels.ask("c", [1], [], 100)
+    sent = a.channels.call("c", [1], [], 100)
     flow(a, b)
-    begun = a.channels.ask("c", [2], [bytes(100)], 200)
+    begun = a.channels.call("c", [2], [bytes(100)], 200)
     assert frame(a, b)
-    waiting = a.channels.ask("c", [3], [], 300)
-    later = a.channels.ask("c", [4], [], 301)
+    waiting = a.channels.call("c", [3], [], 300)
+    later = a.channels.call("c", [4], [], 301)
     a.channels.expire(99)
     assert not sent.done
     a.channels.expire(300)
@@ -161,7 +163,7 @@ def test_time_that_runs_out_says_whether_it_can_have_been_done() -> None:
 
 def test_a_question_that_nobody_waits_for_is_called_off() -> None:
     a, b = Side(), Side()
-    served, begun, waiting = (a.channels.ask("c", [n], [bytes(100 if n else 0)], 1) for n in range(3))
+    served, begun, waiting = (a.channels.call("c", [n], [bytes(100 if n else 0)], 1) for n in range(3))
     frame(a, b)
     for promise in (served, begun, waiting):
         promise.abandon()
@@ -172,7 +174,7 @@ def test_a_question_that_nobody_waits_for_is_called_off() -> None:
     assert b.channels.serving == 0
     b.asked[0][3].resolve(([], []))  # which nobody hears
     flow(a, b)
-    again = a.channels.ask("c", [4], [], 1)
+    again = a.channels.call("c", [4], [], 1)
     flow(a, b)
     b.asked[1][3].resolve((["fine"], []))
     flow(a, b)
@@ -181,7 +183,7 @@ def test_a_question_that_nobody_waits_for_is_called_off() -> None:
 
 def test_an_answer_that_is_being_sent_is_not_called_back() -> None:
     a, b = Side(), Side()
-    promise = a.channels.ask("c", [1], [], 1)
+    promise = a.channels.call("c", [1], [], 1)
     flow(a, b)
     b.asked[0][3].resolve(([], [bytes(200)]))
     frame(b, a)
@@ -193,15 +195,15 @@ def test_an_answer_that_is_being_sent_is_not_called_back() -> None:
 
 def test_with_the_connection_everything_ends_and_nothing_of_it_comes_back() -> None:
     a, b = Side(), Side()
-    sent = a.channels.ask("c", [1], [], 100)
+    sent = a.channels.call("c", [1], [], 100)
     flow(a, b)
-    begun = a.channels.ask("c", [2], [bytes(100)], 100)
+    begun = a.channels.call("c", [2], [bytes(100)], 100)
     frame(a, b)
     a.channels.reset()
     b.channels.reset()
     assert [type(promise.error) for promise in (sent, begun)] == [OutcomeUnknown, Unavailable]
     assert (a.channels.outstanding, b.channels.serving) == (0, 0)
-    again = a.channels.ask("c", [3], [], 100)
+    again = a.channels.call("c", [3], [], 100)
     assert b.asked[0][3].abandoned
     b.asked[0][3].resolve((["late"], []))  # asked on the old connection
     flow(a, b)
@@ -213,11 +215,11 @@ def test_with_the_connection_everything_ends_and_nothing_of_it_comes_back() -> N
 
 def test_too_much_outstanding_is_refused_here_and_too_much_to_serve_there() -> None:
     a, b = Side(), Side()
-    assert [type(a.channels.ask("c", [], [], 1).error) for _ in range(6)] == [type(None)] * 5 + [Overloaded]
+    assert [type(a.channels.call("c", [], [], 1).error) for _ in range(6)] == [type(None)] * 5 + [Overloaded]
     a = Side()
-    assert [type(a.channels.ask("c", [], [bytes(300)], 1).error) for _ in range(2)] == [type(None), Overloaded]
-    a = Side(PeerSettings(piece_bytes=10, bulk_frame_bytes=40))
-    promises = [a.channels.ask("c", [], [bytes(100)], 1) for _ in range(8)]
+    assert [type(a.channels.call("c", [], [bytes(300)], 1).error) for _ in range(2)] == [type(None), Overloaded]
+    a = Side(PeerSettings(chunk_bytes=10, bulk_frame_bytes=40))
+    promises = [a.channels.call("c", [], [bytes(100)], 1) for _ in range(8)]
     flow(a, b)
     assert [type(promise.error) for promise in promises] == [type(None)] * 5 + [Overloaded] * 3
     assert len(b.asked) == 5
@@ -231,25 +233,25 @@ def test_too_much_outstanding_is_refused_here_and_too_much_to_serve_there() -> N
 def test_a_handler_that_refuses_at_once() -> None:
     a = Side()
     b = Channels(1, SMALL, lambda channel, head, payload: rejected(NotFound(channel)))
-    promise = a.channels.ask("c", [], [], 1)
+    promise = a.channels.call("c", [], [], 1)
     for source, target in ((a.channels, b), (b, a.channels)):
         found = source.take()
         assert found is not None
-        target.hear(found[0], memoryview(b"".join(found[1])))
+        target.receive(found[0], memoryview(b"".join(found[1])))
     assert type(promise.error) is NotFound
 
 
 def test_any_mix_of_sizes_arrives_whole() -> None:
     for seed in range(30):
         random = Random(seed)
-        a, b = Side(PeerSettings(piece_bytes=7, bulk_frame_bytes=30)), Side(PeerSettings(piece_bytes=7))
+        a, b = Side(PeerSettings(chunk_bytes=7, bulk_frame_bytes=30)), Side(PeerSettings(chunk_bytes=7))
         expected: dict[int, bytes] = {}
         promises = {}
         for number in range(40):
             payload = random.randbytes(random.choice((0, 1, 7, 8, 100)))
             expected[number] = payload
             cut = random.randrange(len(payload) + 1)
-            promises[number] = a.channels.ask("c", [number], [payload[:cut], payload[cut:]], 1)
+            promises[number] = a.channels.call("c", [number], [payload[:cut], payload[cut:]], 1)
             for side, other in ((a, b), (b, a)):
                 if random.random() < 0.5:
                     frame(side, other)
@@ -293,12 +295,12 @@ def test_any_mix_of_sizes_arrives_whole() -> None:
 )
 def test_frames_that_are_none_are_refused(words: list[Any], raw: bytes) -> None:
     with pytest.raises(BadRequest, match="the connection ends"):
-        Side().channels.hear(words, memoryview(raw))
+        Side().channels.receive(words, memoryview(raw))
 
 
 def test_pieces_and_answers_of_what_nobody_knows_are_dropped() -> None:
     side = Side()
-    side.channels.hear(
+    side.channels.receive(
         [[2, 9, 2], [3, 9, b"\x80", 2, 2], [4, 9, 1], [5, 9, "x", "y", {}], [6, 9]], memoryview(b"12345")
     )
     assert side.channels.take() is None
@@ -309,7 +311,7 @@ def test_a_peer_that_asks_on_and_takes_no_answers_is_cut_off() -> None:
 
     def ask_on() -> None:
         for number in range(70_000):
-            side.channels.hear([[1, number, "c", b"\x80", 0, 0]], memoryview(b""))
+            side.channels.receive([[1, number, "c", b"\x80", 0, 0]], memoryview(b""))
 
     with pytest.raises(BadRequest, match="without reading responses"):
         ask_on()

@@ -16,17 +16,17 @@ from replication.peers.codec import (
     COPY_BYTES,
     KINDS,
     Addressed,
+    decode_entries,
     decode_messages,
-    decode_run,
     encode_message,
     payload_bytes,
 )
-from replication.peers.protocol import CONTROL_WORDS, seal, unseal
+from replication.peers.protocol import CONTROL_FRAME, seal, unseal
 from replication.raft import messages as raft
 from replication.raft.messages import Append, Beat, Lost, Message, VoteAnswer
 from replication.runtime.environment import Buffer
-from replication.storage.entry_batch import Run, encoded
-from replication.storage.wal_format import HARD_STATE, RECORD_BYTES, encode_entries, encode_note
+from replication.storage.entry_batch import EntryBatch, encode_entry_batch
+from replication.storage.wal_format import HARD_STATE, RECORD_BYTES, encode_control_record, encode_entries
 
 NUMBERS = st.integers(0, 2**63 - 1) | st.integers(0, 300)
 TERMS = st.integers(0, 2**64 - 1)
@@ -70,7 +70,7 @@ def encode(batch: list[Addressed]) -> tuple[list[Any], list[Buffer]]:
 
 
 def frame_of(batch: list[Addressed]) -> bytes:
-    return bytes(seal(CONTROL_WORDS, *encode(batch)))
+    return bytes(seal(CONTROL_FRAME, *encode(batch)))
 
 
 def read(reader: FrameReader, data: bytes) -> list[list[Addressed]]:
@@ -191,22 +191,22 @@ def test_bytes_that_no_message_takes_are_refused() -> None:
 
 
 def raw_of(group: int, entries: list[Entry]) -> memoryview:
-    found = encoded(group, entries)
+    found = encode_entry_batch(group, entries)
     return memoryview(b"".join([found.records, *found.payloads]))
 
 
 def test_a_run_is_all_of_its_bytes_and_of_one_group() -> None:
     entries = [Entry(5, 1, 1, 0, 1, b"a"), Entry(6, 1, 1, 0, 1, b"bc")]
     raw = raw_of(7, entries)
-    assert decode_run(7, 4, 2, raw) == entries
+    assert decode_entries(7, 4, 2, raw) == entries
     with pytest.raises(BadRequest, match="add up"):
-        decode_run(7, 4, 2, memoryview(raw.tobytes() + b"x"))
+        decode_entries(7, 4, 2, memoryview(raw.tobytes() + b"x"))
     with pytest.raises(BadRequest, match="entry count"):
-        decode_run(7, 4, 3, raw)
+        decode_entries(7, 4, 3, raw)
     with pytest.raises(BadRequest, match="not entries of this group"):
-        decode_run(8, 4, 2, raw)
+        decode_entries(8, 4, 2, raw)
     with pytest.raises(BadRequest, match="not entries of this group"):
-        decode_run(7, 4, 1, memoryview(encode_note(HARD_STATE, 7, 5, 1)))
+        decode_entries(7, 4, 1, memoryview(encode_control_record(HARD_STATE, 7, 5, 1)))
 
 
 @pytest.mark.parametrize("indexes", [(5, 7), (6, 5), (5, 5), (4, 5), (6, 7)])
@@ -222,7 +222,7 @@ def test_what_came_is_written_and_sent_on_as_it_came(append: Append) -> None:
     (again,) = decode_messages(words, memoryview(b"".join(parts)))
     assert isinstance(again[1], Append)
     if append.entries:
-        assert isinstance(again[1].entries, Run)
+        assert isinstance(again[1].entries, EntryBatch)
         assert encode([again])[0] == words
         assert b"".join(encode([again])[1]) == b"".join(parts)
 

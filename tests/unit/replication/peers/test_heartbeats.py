@@ -10,7 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
-from replication.peers.heartbeats import BUCKETS, Beat, Rounds, Sleepers, mix, read_beat
+from replication.peers.heartbeats import (
+    BUCKETS,
+    HeartbeatState,
+    NodeHeartbeat,
+    QuiescedGroups,
+    mix,
+    read_heartbeat,
+)
 
 MISMATCH = 5
 
@@ -19,16 +26,16 @@ class Side:
     """One node of two."""
 
     def __init__(self) -> None:
-        self.led, self.followed = Sleepers(), Sleepers()
-        self.rounds = Rounds(self.led, self.followed, MISMATCH)
+        self.led, self.followed = QuiescedGroups(), QuiescedGroups()
+        self.rounds = HeartbeatState(self.led, self.followed, MISMATCH)
 
 
 def talk(a: Side, b: Side, beats: int = 1) -> list[tuple[list[int], list[int]]]:
     """What each round wakes at a and at b; words go through their bytes' form."""
     found = []
     for _ in range(beats):
-        at_b = b.rounds.hear(read_beat(a.rounds.speak().words()))
-        at_a = a.rounds.hear(read_beat(b.rounds.speak().words()))
+        at_b = b.rounds.receive(read_heartbeat(a.rounds.next_heartbeat().to_fields()))
+        at_a = a.rounds.receive(read_heartbeat(b.rounds.next_heartbeat().to_fields()))
         found.append((at_a, at_b))
     return found
 
@@ -47,7 +54,7 @@ def test_sides_that_agree_wake_nobody_and_say_nothing_more() -> None:
     asleep(a, b, *range(100))
     asleep(b, a, *range(100, 150))
     assert talk(a, b, 20) == [QUIET] * 20
-    assert a.rounds.speak().slept == []
+    assert a.rounds.next_heartbeat().quiesced == []
 
 
 def test_a_follower_alone_asleep_wakes_its_bucket_after_some_beats_and_asks_the_leader_to() -> None:
@@ -87,40 +94,40 @@ def test_a_beat_that_is_missing_is_made_good_by_a_whole_one() -> None:
     asleep(a, b, 1)
     talk(a, b)
     asleep(a, b, 2)
-    a.rounds.speak()  # lost, with the news of 2
+    a.rounds.next_heartbeat()  # lost, with the news of 2
     assert talk(a, b, 20) == [QUIET] * 20
-    assert not b.rounds.speak().again
+    assert not b.rounds.next_heartbeat().needs_full
 
 
 def test_one_that_comes_twice_or_late_says_nothing() -> None:
     a, b = Side(), Side()
     asleep(a, b, 1)
-    first = a.rounds.speak()
-    assert b.rounds.hear(first) == []
+    first = a.rounds.next_heartbeat()
+    assert b.rounds.receive(first) == []
     asleep(a, b, 2)
-    second, third = a.rounds.speak(), a.rounds.speak()
-    assert b.rounds.hear(third) == []
-    assert b.rounds.hear(second) == []
-    assert b.rounds.speak().again
+    second, third = a.rounds.next_heartbeat(), a.rounds.next_heartbeat()
+    assert b.rounds.receive(third) == []
+    assert b.rounds.receive(second) == []
+    assert b.rounds.next_heartbeat().needs_full
     for _ in range(20):
-        assert b.rounds.hear(first) == []
+        assert b.rounds.receive(first) == []
 
 
 def test_a_lost_beat_with_the_request_to_wake_is_repeated() -> None:
     a, b = Side(), Side()
     a.led.add(9, 3)
     for _ in range(3 * MISMATCH):
-        b.rounds.hear(a.rounds.speak())
-        heard = b.rounds.speak()
+        b.rounds.receive(a.rounds.next_heartbeat())
+        heard = b.rounds.next_heartbeat()
         if heard.wake and heard.sequence > MISMATCH + 1:
-            assert a.rounds.hear(heard) == [9]
+            assert a.rounds.receive(heard) == [9]
             return
     raise AssertionError("it never asked again")
 
 
 @given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 9), st.booleans()), max_size=40))
 def test_digests_depend_on_what_sleeps_and_on_nothing_else(steps: list[tuple[int, int, bool]]) -> None:
-    grown, expected = Sleepers(), dict[int, int]()
+    grown, expected = QuiescedGroups(), dict[int, int]()
     for group, term, falls in steps:
         if falls:
             grown.add(group, term)
@@ -128,7 +135,7 @@ def test_digests_depend_on_what_sleeps_and_on_nothing_else(steps: list[tuple[int
         else:
             grown.discard(group)
             expected.pop(group, None)
-    fresh = Sleepers()
+    fresh = QuiescedGroups()
     for group in sorted(expected, reverse=True):
         fresh.add(group, expected[group])
     assert (grown.counts, grown.digests, grown.terms) == (fresh.counts, fresh.digests, expected)
@@ -160,10 +167,10 @@ def test_the_mix_tells_pairs_apart() -> None:
 )
 def test_words_that_are_no_beat_are_refused(words: Any) -> None:
     with pytest.raises(BadRequest, match="beat"):
-        read_beat(words)
+        read_heartbeat(words)
 
 
 def test_the_words_of_a_beat_are_these() -> None:
-    beat = Beat(7, True, False, [3], [0, 1, 2**64 - 1])
-    assert beat.words() == [7, True, False, [3], [0, 1, 2**64 - 1]]
-    assert read_beat(beat.words()) == beat
+    beat = NodeHeartbeat(7, True, False, [3], [0, 1, 2**64 - 1])
+    assert beat.to_fields() == [7, True, False, [3], [0, 1, 2**64 - 1]]
+    assert read_heartbeat(beat.to_fields()) == beat

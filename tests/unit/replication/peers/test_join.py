@@ -11,13 +11,13 @@ from replication.peers.join import (
     NODES_MAX,
     Join,
     Joined,
-    challenge_word,
+    challenge_header,
     is_join,
     read_challenge,
     read_join,
     read_joined,
 )
-from replication.peers.protocol import VERSION_MAX, Refusal, Told, encode_word
+from replication.peers.protocol import VERSION_MAX, Refusal, RemoteRefusal, encode_handshake
 
 ASKED = Join(12345, "new", "new:4151", "new:4150", "rack", 1)
 TOLD = Joined(1, "cluster", 4, {1: "a:4151", 2: "b:4151"})
@@ -32,28 +32,28 @@ def head_of(frame: bytes) -> list[object]:
 
 @pytest.mark.parametrize("join", [ASKED, Join(1, "n", "p", "", "", 0, "cluster", 7)])
 def test_a_join_survives_its_encoding(join):
-    head = head_of(encode_word(join.word()))
+    head = head_of(encode_handshake(join.word()))
     assert is_join(head)
     assert read_join(head) == join
 
 
 def test_a_joined_survives_its_encoding():
-    head = head_of(encode_word(TOLD.word()))
+    head = head_of(encode_handshake(TOLD.to_header()))
     assert not is_join(head)
     assert read_joined(head) == TOLD
 
 
 def test_a_refusal_is_told():
-    with pytest.raises(Told, match="no room") as caught:
-        read_joined(head_of(encode_word(Refusal("busy", "no room").word())))
+    with pytest.raises(RemoteRefusal, match="no room") as caught:
+        read_joined(head_of(encode_handshake(Refusal("busy", "no room").to_header())))
     assert caught.value.code == "busy"
 
 
 def test_a_challenge_is_one_word_and_nothing_else_is_one():
-    assert challenge_word() == [7, {}]
+    assert challenge_header() == [7, {}]
     assert read_challenge([7, {"nonce": b"n"}]) == {"nonce": b"n"}
-    with pytest.raises(Told, match="no room"):
-        read_challenge(Refusal("busy", "no room").word())
+    with pytest.raises(RemoteRefusal, match="no room"):
+        read_challenge(Refusal("busy", "no room").to_header())
     for head in ([], [7], [7, 1], [6, {}], [7, {}, 1]):
         with pytest.raises(Refusal, match="expected a CHALLENGE"):
             read_challenge(head)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from replication.peers.campaign_scheduler import Line
-from replication.peers.campaigns import Campaigns
-from replication.peers.node_events import SLICE_GROUPS, GroupMember, News
+from replication.peers.campaign_scheduler import CampaignScheduler
+from replication.peers.campaigns import CampaignLimiter
+from replication.peers.node_events import SLICE_GROUPS, GroupMember, NodeEvents
 from replication.raft.messages import Message
 from replication.runtime.actor import Actor, Host, MailboxFull
 from tests.sim.environment import SimClock
@@ -64,11 +64,11 @@ class Turns(Host):
         raise error
 
 
-def world(groups: int) -> tuple[Turns, News, list[tuple[int, str]]]:
+def world(groups: int) -> tuple[Turns, NodeEvents, list[tuple[int, str]]]:
     told: list[tuple[int, str]] = []
     members: dict[int, GroupMember] = {group: Member(group, told) for group in range(groups)}
     host = Turns()
-    return host, News(host, members), told
+    return host, NodeEvents(host, members), told
 
 
 def test_all_groups_are_told_in_order_and_in_slices() -> None:
@@ -107,7 +107,7 @@ def test_a_group_that_cannot_listen_keeps_nothing_from_the_others(error: Excepti
     told: list[tuple[int, str]] = []
     members: dict[int, GroupMember] = {1: Member(1, told, fails=error), 2: Member(2, told)}
     host = Turns()
-    news = News(host, members)
+    news = NodeEvents(host, members)
     news.node_changed(7, up=True)
     while host.turn():
         pass
@@ -116,18 +116,18 @@ def test_a_group_that_cannot_listen_keeps_nothing_from_the_others(error: Excepti
 
 async def test_those_in_line_are_called_when_a_place_is_free() -> None:
     host = Turns()
-    line = Line(host, Campaigns(2, hold_ns=10**15))
+    line = CampaignScheduler(host, CampaignLimiter(2, hold_ns=10**15))
     called: list[int] = []
     asked = [line.may_start(group, lambda group=group: called.append(group)) for group in range(5)]  # type: ignore[misc]  # bound
     assert asked == [True, True, False, False, False]
     assert host.alarms[line] > 0
-    line.ended(2)
-    line.ended(0)
+    line.release(2)
+    line.release(0)
     while host.turn():
         pass
     assert called == [3]
-    line.ended(1)
-    line.ended(3)
+    line.release(1)
+    line.release(3)
     while host.turn():
         pass
     assert called == [3, 4]

@@ -11,22 +11,22 @@ from hypothesis import strategies as st
 
 from plait.wire.errors import BadRequest
 from plait.wire.frames import FrameReader, encode_frame
-from replication.peers.incarnations import Life
+from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import (
     BULK,
-    BULK_WORDS,
+    BULK_FRAME,
     CONTROL,
     HANDSHAKE_BYTES_MAX,
-    Hearing,
+    HandshakeReader,
     Hello,
     Identity,
     Refusal,
-    Told,
+    RemoteRefusal,
     Welcome,
-    confirm_word,
-    encode_word,
-    judge_hello,
-    judge_welcome,
+    check_hello,
+    check_welcome,
+    confirm_header,
+    encode_handshake,
     read_confirm,
     read_hello,
     read_welcome,
@@ -41,9 +41,9 @@ HELLO_WORDS: list[Any] = [1, "plait peer", 1, 1, "c1", 2, 3, 99, "control", 1, {
 
 
 def heard(data: bytes) -> list[Any]:
-    hearing = Hearing()
+    hearing = HandshakeReader()
     hearing.feed(data)
-    word = hearing.word()
+    word = hearing.next_message()
     assert word is not None
     return word
 
@@ -55,32 +55,32 @@ def refusal_of(head: list[Any]) -> Refusal:
 
 
 def test_the_words_of_a_handshake_are_these() -> None:
-    assert heard(encode_word(Hello(TWO, 99, CONTROL, 1).word())) == HELLO_WORDS
-    assert Welcome(1, ONE, 5, {"nonce": b"n"}).word() == [2, 1, "c1", 1, 7, 5, {"nonce": b"n"}]
-    assert confirm_word() == [4, {}]
-    assert Refusal("cluster", "why").word() == [3, "cluster", "why", {}]
+    assert heard(encode_handshake(Hello(TWO, 99, CONTROL, 1).to_header())) == HELLO_WORDS
+    assert Welcome(1, ONE, 5, {"nonce": b"n"}).to_header() == [2, 1, "c1", 1, 7, 5, {"nonce": b"n"}]
+    assert confirm_header() == [4, {}]
+    assert Refusal("cluster", "why").to_header() == [3, "cluster", "why", {}]
 
 
 def test_what_was_said_is_read() -> None:
     hello = Hello(TWO, 99, BULK, 1, extras={"proof": b"p"})
-    assert read_hello(heard(encode_word(hello.word()))) == hello
+    assert read_hello(heard(encode_handshake(hello.to_header()))) == hello
     welcome = Welcome(1, replace(ONE, past={6: 60, 7: 70}), 5)
-    assert read_welcome(heard(encode_word(welcome.word()))) == welcome
+    assert read_welcome(heard(encode_handshake(welcome.to_header()))) == welcome
     assert read_confirm([4, {"proof": b"q"}]) == {"proof": b"q"}
 
 
 def test_a_handshake_byte_by_byte_and_frames_behind_it() -> None:
-    hearing = Hearing()
-    hello = encode_word(Hello(TWO, 99, CONTROL, 1).word())
+    hearing = HandshakeReader()
+    hello = encode_handshake(Hello(TWO, 99, CONTROL, 1).to_header())
     for at in range(len(hello) - 1):
         hearing.feed(hello[at : at + 1])
-        assert hearing.word() is None
-    hearing.feed(hello[-1:] + encode_word(confirm_word()) + bytes(seal(BULK_WORDS, ["behind"], [b"raw"])))
-    assert hearing.word() == HELLO_WORDS
-    assert hearing.word() == [4, {}]
+        assert hearing.next_message() is None
+    hearing.feed(hello[-1:] + encode_handshake(confirm_header()) + bytes(seal(BULK_FRAME, ["behind"], [b"raw"])))
+    assert hearing.next_message() == HELLO_WORDS
+    assert hearing.next_message() == [4, {}]
     ((head, payload),) = hearing.reader.frames()
     kind, words, raw = unseal(head, payload)
-    assert (kind, words, bytes(raw)) == (BULK_WORDS, ["behind"], b"raw")
+    assert (kind, words, bytes(raw)) == (BULK_FRAME, ["behind"], b"raw")
 
 
 @pytest.mark.parametrize(
@@ -118,11 +118,11 @@ def test_versions_that_do_not_meet_are_refused_whatever_else_a_later_one_says() 
     for least, most in ((2, 3), (0, 0)):
         refusal = refusal_of([1, "plait peer", least, most, {"anything": 1}])
         assert refusal.code == "version"
-        assert refusal.sentence == f"you speak versions {least} to {most} of the peer protocol, I speak 1 to 1"
+        assert refusal.message == f"you speak versions {least} to {most} of the peer protocol, I speak 1 to 1"
 
 
 def test_the_highest_version_of_both_is_spoken() -> None:
-    assert judge_hello(Hello(TWO, 99, CONTROL, 1, 0, 9), ONE, Life(0)) == 1
+    assert check_hello(Hello(TWO, 99, CONTROL, 1, 0, 9), ONE, Incarnation(0)) == 1
 
 
 @pytest.mark.parametrize(
@@ -140,9 +140,9 @@ def test_the_highest_version_of_both_is_spoken() -> None:
 )
 def test_whoever_does_not_fit_is_told_why(hello: Hello, code: str, sentence: str) -> None:
     with pytest.raises(Refusal) as found:
-        judge_hello(hello, ONE, seen=Life(3))
+        check_hello(hello, ONE, seen=Incarnation(3))
     assert found.value.code == code
-    assert sentence in found.value.sentence
+    assert sentence in found.value.message
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_a_copy_that_has_counted_as_far_is_not_taken_for_the_disk(past: dict[int
     hello = Hello(Identity("c1", 2, max(past, default=3), past), 9, CONTROL, 1)
     found = ""
     try:
-        judge_hello(hello, ONE, seen=Life(3, 30))
+        check_hello(hello, ONE, seen=Incarnation(3, 30))
     except Refusal as refusal:
         found = refusal.code
     assert found == code
@@ -171,25 +171,25 @@ def test_a_past_that_is_none_is_refused(told: Any) -> None:
 
 
 def test_the_dialler_judges_as_well() -> None:
-    judge_welcome(Welcome(1, TWO, 9), ONE, 2, seen=Life(3))
+    check_welcome(Welcome(1, TWO, 9), ONE, 2, seen=Incarnation(3))
     for identity, code in (
         (Identity("c1", 3, 3), "target"),
         (Identity("c2", 2, 3), "cluster"),
         (Identity("c1", 2, 2), "older_life"),
     ):
         with pytest.raises(Refusal) as found:
-            judge_welcome(Welcome(1, identity, 9), ONE, 2, seen=Life(3))
+            check_welcome(Welcome(1, identity, 9), ONE, 2, seen=Incarnation(3))
         assert found.value.code == code
 
 
 def test_a_refusal_is_told_and_nonsense_is_refused() -> None:
-    with pytest.raises(Told) as told:
+    with pytest.raises(RemoteRefusal) as told:
         read_welcome([3, "cluster", "a sentence"])
-    assert (told.value.code, told.value.sentence) == ("cluster", "a sentence")
+    assert (told.value.code, told.value.message) == ("cluster", "a sentence")
     for head in ([], [2], [3], [2, 5, "c1", 1, 7, 5, {}], [2, 1, "c1", -1, 7, 5, {}], [4, {}]):
         with pytest.raises(Refusal):
             read_welcome(head)
-    with pytest.raises(Told, match="a sentence"):
+    with pytest.raises(RemoteRefusal, match="a sentence"):
         read_confirm([3, "older_life", "a sentence"])
     for head in ([], [4], [4, 1], [4, {}, 1], [3, "code"]):
         with pytest.raises(Refusal):
@@ -197,24 +197,24 @@ def test_a_refusal_is_told_and_nonsense_is_refused() -> None:
 
 
 def test_a_handshake_that_grows_and_grows_is_refused_before_it_is_held() -> None:
-    hearing = Hearing()
+    hearing = HandshakeReader()
     hearing.feed((1 << 20).to_bytes(4, "big"))
-    assert hearing.word() is None
+    assert hearing.next_message() is None
 
     def drip() -> None:
         for _ in range(HANDSHAKE_BYTES_MAX):
             hearing.feed(b"x")
-            hearing.word()
+            hearing.next_message()
 
     with pytest.raises(Refusal, match="at most"):
         drip()
 
 
 def test_a_handshake_with_payload_is_refused() -> None:
-    hearing = Hearing()
+    hearing = HandshakeReader()
     hearing.feed(b"".join(encode_frame([4, {}], [b"payload"])))
     with pytest.raises(Refusal, match="no payload"):
-        hearing.word()
+        hearing.next_message()
 
 
 # the seal
@@ -225,16 +225,16 @@ def test_the_bytes_of_a_sealed_frame_are_these() -> None:
     crc = crc32c(words + raw, crc32c(b"\x0b" + len(words).to_bytes(4, "big")))
     head = b"\x82\x0b\x04"
     expected = (2 + 3 + 4 + 4 + 4).to_bytes(4, "big") + b"\0\3" + head + crc.to_bytes(4, "big") + words + raw
-    assert bytes(seal(BULK_WORDS, [1, "a"], [b"re", b"st"])) == expected
+    assert bytes(seal(BULK_FRAME, [1, "a"], [b"re", b"st"])) == expected
 
 
 @given(st.lists(st.integers(0, 9) | st.text(max_size=3), max_size=5), st.lists(st.binary(max_size=20), max_size=3))
 def test_what_was_sealed_is_unsealed(words: list[Any], parts: list[bytes]) -> None:
     reader = FrameReader()
-    reader.feed(bytes(seal(BULK_WORDS, words, parts)))
+    reader.feed(bytes(seal(BULK_FRAME, words, parts)))
     ((head, payload),) = reader.frames()
     kind, found, raw = unseal(head, payload)
-    assert (kind, found, bytes(raw)) == (BULK_WORDS, words, b"".join(parts))
+    assert (kind, found, bytes(raw)) == (BULK_FRAME, words, b"".join(parts))
 
 
 @pytest.mark.parametrize(

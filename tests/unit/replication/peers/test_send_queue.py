@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 from replication.machine.interface import Entry
-from replication.peers.send_queue import FRAME_MESSAGES_MAX, Outbox
+from replication.peers.send_queue import FRAME_MESSAGES_MAX, SendQueue
 from replication.peers.settings import PeerSettings
 from replication.raft.messages import Append, Beat, Message, SnapshotOffer
 
@@ -21,7 +21,7 @@ OFFER = SnapshotOffer(1, 2, 3, 4, 3, 6)
 
 
 def test_what_fits_leaves_in_the_order_in_which_it_was_posted() -> None:
-    outbox = Outbox(SMALL)
+    outbox = SendQueue(SMALL)
     posted: list[tuple[int, Message]] = [(1, append(100)), (2, BEAT), (1, append(100, 2)), (3, OFFER), (1, BEAT)]
     assert all(outbox.post(*item) for item in posted)
     assert outbox.take() == posted
@@ -30,7 +30,7 @@ def test_what_fits_leaves_in_the_order_in_which_it_was_posted() -> None:
 
 
 def test_words_overtake_appends_that_have_to_wait_and_nothing_else_does() -> None:
-    outbox = Outbox(SMALL)
+    outbox = SendQueue(SMALL)
     for index in range(1, 5):
         assert outbox.post(1, append(200, index))
     outbox.post(1, OFFER)
@@ -45,7 +45,7 @@ def test_words_overtake_appends_that_have_to_wait_and_nothing_else_does() -> Non
 
 
 def test_one_that_is_larger_than_a_frame_or_the_queue_leaves_alone() -> None:
-    outbox = Outbox(SMALL)
+    outbox = SendQueue(SMALL)
     assert outbox.post(1, append(4_000))
     assert not outbox.post(1, append(1))
     assert outbox.post(1, BEAT)
@@ -54,7 +54,7 @@ def test_one_that_is_larger_than_a_frame_or_the_queue_leaves_alone() -> None:
 
 
 def test_too_many_messages_or_bytes_and_what_no_frame_holds_are_dropped() -> None:
-    outbox = Outbox(SMALL)
+    outbox = SendQueue(SMALL)
     assert not outbox.post(1, append(5_001))
     assert outbox.post(1, append(900))
     assert not outbox.post(1, append(200))
@@ -62,7 +62,7 @@ def test_too_many_messages_or_bytes_and_what_no_frame_holds_are_dropped() -> Non
 
 
 def test_clearing_names_the_groups() -> None:
-    outbox = Outbox(SMALL)
+    outbox = SendQueue(SMALL)
     for group in (5, 3, 5):
         outbox.post(group, BEAT)
     outbox.post(4, append(10))
@@ -71,7 +71,7 @@ def test_clearing_names_the_groups() -> None:
 
 
 def test_a_frame_has_a_bounded_number_of_messages() -> None:
-    outbox = Outbox(PeerSettings())
+    outbox = SendQueue(PeerSettings())
     for index in range(3 * FRAME_MESSAGES_MAX):
         outbox.post(index, BEAT if index % 2 else append(0))
     assert len(outbox.take()) == FRAME_MESSAGES_MAX
@@ -79,7 +79,7 @@ def test_a_frame_has_a_bounded_number_of_messages() -> None:
 
 def test_each_lane_keeps_its_order_whatever_is_posted_and_taken() -> None:
     for seed in range(50):
-        random, outbox = Random(seed), Outbox(SMALL)
+        random, outbox = Random(seed), SendQueue(SMALL)
         posted: list[tuple[int, Message]] = []
         taken: list[tuple[int, Message]] = []
         for number in range(200):

@@ -8,7 +8,7 @@ import pytest
 
 from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.core import RaftCore
-from replication.raft.log import Vote, last_agreeing
+from replication.raft.log import Vote, last_possible_match
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendAnswer, Beat, Message, SnapshotOffer, VoteAnswer
 from replication.raft.settings import NS_PER_MS, RaftSettings
@@ -93,10 +93,10 @@ def test_a_conflict_before_any_damage_cuts_off_what_follows() -> None:
 
 def test_where_logs_may_agree_is_looked_for_before_the_damage() -> None:
     _, log = follower([1, 1, 1, 1, 1], 3, 4)
-    assert last_agreeing(log, 4, 1) == 2
-    assert last_agreeing(log, 5, 1) == 5
+    assert last_possible_match(log, 4, 1) == 2
+    assert last_possible_match(log, 5, 1) == 5
     log.holes = (2, 3, 4)
-    assert last_agreeing(log, 4, 1) == 1
+    assert last_possible_match(log, 4, 1) == 1
 
 
 def test_a_damaged_replica_votes_but_never_stands() -> None:
@@ -209,9 +209,9 @@ def test_entries_that_cannot_be_read_for_a_follower_are_not_asked_for_without_en
     progress = core.progress[2]
     progress.next = 3
     core.dirty = True
-    assert core.take().wanted == [(2, 3)]
+    assert core.take().to_load == [(2, 3)]
     core.loaded(61 * SECOND_NS, 2, 3, [])
-    assert core.take().wanted == [], "the disk is not asked again at once"
+    assert core.take().to_load == [], "the disk is not asked again at once"
 
 
 def test_damage_found_during_a_pre_vote_ends_the_candidacy() -> None:

@@ -62,7 +62,7 @@ def test_a_leader_that_cannot_read_what_a_follower_lacks_has_a_snapshot_made_tha
     core.progress[2].match = 1
     core.progress[2].probe()
     core.dirty = True
-    assert core.take().wanted == [(2, 2)]
+    assert core.take().to_load == [(2, 2)]
     core.loaded(61 * SECOND_NS, 2, 2, [])
     assert core.take().checkpoint
     log.compact(Snapshot(5, 2, THREE, 0))

@@ -28,25 +28,25 @@ def test_equal_memberships_give_equal_bytes_whatever_order_they_were_made_in() -
 
 
 def test_a_change_of_voters_goes_through_two_sets() -> None:
-    joint = Membership({1: 1, 2: 2, 3: 3}).entering({2: 2, 3: 3, 4: 4}, {})
+    joint = Membership({1: 1, 2: 2, 3: 3}).begin_change({2: 2, 3: 3, 4: 4}, {})
     assert joint.joint
     assert [sorted(voters) for voters in joint.voter_sets()] == [[2, 3, 4], [1, 2, 3]]
     assert sorted(joint.members()) == [1, 2, 3, 4]
-    assert sorted(joint.left().members()) == [2, 3, 4]
+    assert sorted(joint.leave_joint().members()) == [2, 3, 4]
 
 
 def test_a_change_of_learners_alone_needs_one_step() -> None:
-    changed = Membership({1: 1}).entering({1: 1}, {2: 2})
+    changed = Membership({1: 1}).begin_change({1: 1}, {2: 2})
     assert not changed.joint
     assert 2 in changed
     assert not changed.is_voter(2)
 
 
 def test_a_voter_that_becomes_a_learner_votes_until_the_change_is_done() -> None:
-    joint = Membership({1: 1, 2: 2}).entering({1: 1}, {2: 2})
+    joint = Membership({1: 1, 2: 2}).begin_change({1: 1}, {2: 2})
     assert joint.is_voter(2)
-    assert not joint.left().is_voter(2)
-    assert 2 in joint.left()
+    assert not joint.leave_joint().is_voter(2)
+    assert 2 in joint.leave_joint()
 
 
 @pytest.mark.parametrize("payload", [b"\xa0", cbor2.dumps([2, [], [], []]), cbor2.dumps([1, []]), cbor2.dumps(7)])

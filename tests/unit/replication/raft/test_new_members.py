@@ -19,7 +19,7 @@ class ListLog:
     """A log without a past, durable as soon as it is written."""
 
     snapshot_index = 0
-    last_mark = 0
+    last_offset = 0
 
     def __init__(self, entries: list[Entry]) -> None:
         self.entries = entries

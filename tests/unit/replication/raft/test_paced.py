@@ -6,7 +6,7 @@ from random import Random
 
 from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.core import RaftCore
-from replication.raft.leader import PACED_LAG_ENTRIES
+from replication.raft.leader import THROTTLE_LAG_ENTRIES
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendAnswer
@@ -14,14 +14,14 @@ from replication.raft.settings import RaftSettings
 from tests.unit.replication.raft.test_new_members import SECOND_NS, ListLog
 
 NOW_NS = 11 * SECOND_NS
-MANY = 4 * PACED_LAG_ENTRIES
+MANY = 4 * THROTTLE_LAG_ENTRIES
 
 
 class ShortLog(ListLog):
     """Gives as many entries at a time as one message has here."""
 
     def cached(self, first_index: int, max_bytes: int) -> list[Entry]:
-        return super().cached(first_index, max_bytes)[:PACED_LAG_ENTRIES]
+        return super().cached(first_index, max_bytes)[:THROTTLE_LAG_ENTRIES]
 
 
 def leader() -> tuple[RaftCore, ListLog]:
@@ -54,12 +54,12 @@ def appends(core: RaftCore) -> tuple[dict[int, list[int]], list[tuple[int, int]]
     for message in output.messages:
         if isinstance(message, Append) and message.entries:
             found.setdefault(message.target, []).append(message.entries[0].index)
-    return found, list(output.wanted)
+    return found, list(output.to_load)
 
 
 def test_only_what_the_paced_one_lacks_is_asked_for() -> None:
     core, log = leader()
-    core.paced = (2,)
+    core.throttled = (2,)
     refuse(core, [message for message in core.take().messages if isinstance(message, Append)])
     sent, wanted = appends(core)
     assert (list(sent), wanted) == ([3], [(2, 1)])
@@ -70,7 +70,7 @@ def test_only_what_the_paced_one_lacks_is_asked_for() -> None:
 
 def test_the_paced_one_is_loaded_for_until_it_lacks_little_and_then_sent_what_is_new() -> None:
     core, log = leader()
-    core.paced = (2,)
+    core.throttled = (2,)
     refuse(core, [message for message in core.take().messages if isinstance(message, Append)])
     _, wanted = appends(core)
     loaded: list[int] = []
@@ -82,13 +82,13 @@ def test_the_paced_one_is_loaded_for_until_it_lacks_little_and_then_sent_what_is
         core.loaded(NOW_NS, 2, index, entries)
         for _ in range(2):  # what that leads to, and what the answer to it does
             output = core.take()
-            wanted += output.wanted
+            wanted += output.to_load
             for append in [each for each in output.messages if isinstance(each, Append) and each.target == 2]:
                 last = append.entries[-1].index
                 sent.append(append.entries[0].index)
                 core.step(NOW_NS, AppendAnswer(2, 1, core.term, append.sequence, True, last, 0, 0, False))
     assert loaded == sent[:-1], "all but the last"
-    assert log.last_index - loaded[-1] >= PACED_LAG_ENTRIES > log.last_index - sent[-1]
+    assert log.last_index - loaded[-1] >= THROTTLE_LAG_ENTRIES > log.last_index - sent[-1]
     core.propose(NOW_NS, [Proposal(1, 1, 1, b"new")], core.term)
     news, wanted = appends(core)
     assert (2 in news, wanted) == (True, [])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.raft.progress import Pace, Progress
+from replication.raft.progress import Progress, ReplicationMode
 
 
 def following(match: int) -> Progress:
@@ -51,11 +51,16 @@ def test_probing_starts_over_behind_the_last_match() -> None:
     progress = following(10)
     progress.sent(20, 5, 1)
     progress.probe()
-    assert (progress.pace, progress.next, len(progress.window), progress.window_bytes) == (Pace.PROBE, 11, 0, 0)
+    assert (progress.mode, progress.next, len(progress.window), progress.window_bytes) == (
+        ReplicationMode.PROBE,
+        11,
+        0,
+        0,
+    )
 
 
 def test_a_follower_that_lost_entries_has_nothing_under_way() -> None:
     progress = following(10)
     progress.sent(20, 5, 1)
-    progress.lose()
-    assert (progress.pace, len(progress.window), progress.window_bytes) == (Pace.LOST, 0, 0)
+    progress.mark_lost()
+    assert (progress.mode, len(progress.window), progress.window_bytes) == (ReplicationMode.LOST, 0, 0)

@@ -7,7 +7,7 @@ from itertools import chain
 from hypothesis import given
 from hypothesis import strategies as st
 
-from replication.raft.quorum import Ballot, agreed, ballot, has_quorum
+from replication.raft.quorum import VoteResult, has_quorum, quorum_value, tally
 
 VOTERS = st.sets(st.integers(1, 7), min_size=1, max_size=7)
 SETS = st.lists(VOTERS, min_size=1, max_size=2)
@@ -20,7 +20,7 @@ def test_the_agreed_value_is_the_highest_that_a_majority_of_every_set_has(
     def majority_has(value: int) -> bool:
         return all(2 * sum(values.get(v, 0) >= value for v in voters) > len(voters) for voters in sets)
 
-    assert agreed(sets, lambda voter: values.get(voter, 0)) == max(v for v in range(10) if majority_has(v))
+    assert quorum_value(sets, lambda voter: values.get(voter, 0)) == max(v for v in range(10) if majority_has(v))
 
 
 @given(SETS, st.dictionaries(st.integers(1, 7), st.booleans()))
@@ -30,8 +30,8 @@ def test_a_ballot_is_won_or_lost_when_no_further_vote_can_change_it(
     def wins(rest: bool) -> bool:
         return all(2 * sum(votes.get(v, rest) for v in voters) > len(voters) for voters in sets)
 
-    expected = Ballot.WON if wins(rest=False) else Ballot.OPEN if wins(rest=True) else Ballot.LOST
-    assert ballot(sets, votes) is expected
+    expected = VoteResult.WON if wins(rest=False) else VoteResult.OPEN if wins(rest=True) else VoteResult.LOST
+    assert tally(sets, votes) is expected
 
 
 @given(SETS, st.sets(st.integers(1, 7)))
@@ -47,5 +47,5 @@ def test_a_majority_of_the_union_is_no_quorum() -> None:
 
 
 def test_nobody_agrees_where_there_are_no_voters() -> None:
-    assert agreed([], lambda _: 5) == 0
-    assert agreed([{1}, set()], lambda _: 5) == 0
+    assert quorum_value([], lambda _: 5) == 0
+    assert quorum_value([{1}, set()], lambda _: 5) == 0

@@ -9,7 +9,7 @@ from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import Append, AppendAnswer, Removed
-from replication.raft.progress import Pace
+from replication.raft.progress import ReplicationMode
 from replication.raft.settings import RaftSettings
 from tests.unit.replication.raft.test_damage import THREE, leading
 from tests.unit.replication.raft.test_new_members import SECOND_NS, ListLog
@@ -65,4 +65,4 @@ def test_late_answers_of_its_former_time_are_not_taken_for_a_loss() -> None:
     change({})
     change({4: 4})
     core.step(61 * SECOND_NS, late)
-    assert core.progress[4].pace is Pace.REPLICATE
+    assert core.progress[4].mode is ReplicationMode.REPLICATE

@@ -12,7 +12,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from replication.runtime import actor as actor_module
-from replication.runtime.actor import Actor, Host, MailboxFull, OwnTasks, Promise, rejected
+from replication.runtime.actor import Actor, ActorTasks, Host, MailboxFull, Promise, rejected
 from replication.runtime.environment import TIMER_S_MAX
 from tests.sim.environment import sim_environment
 from tests.unit.replication.storage.world import new_disk
@@ -66,7 +66,7 @@ async def test_everything_that_waits_is_handled_in_one_call() -> None:
 
 
 async def test_a_full_mailbox_refuses_and_keeps_what_it_has(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(actor_module, "MAILBOX_MESSAGES", 2)
+    monkeypatch.setattr(actor_module, "MAILBOX_MESSAGES_MAX", 2)
     async with running_host() as (host, _):
         recorder = Recorder(host)
         recorder.post("a")
@@ -94,7 +94,7 @@ async def test_a_failing_task_of_an_actor_is_its_failure_and_ends_nobody_else() 
 
     async with running_host() as (host, failures), trio.open_nursery() as nursery:
         bad, good = Recorder(host, "bad"), Recorder(host, "good")
-        tasks = OwnTasks(bad, sim_environment(nursery, 1, new_disk()).environment.tasks)
+        tasks = ActorTasks(bad, sim_environment(nursery, 1, new_disk()).environment.tasks)
         tasks.spawn("bad/work", fails, 7)
         await trio.testing.wait_all_tasks_blocked()
         good.post("fine")
@@ -159,7 +159,7 @@ async def test_an_actors_new_alarm_replaces_the_last_one(autojump_clock: trio.te
 
 
 async def test_alarms_that_were_replaced_take_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(actor_module, "ALARMS_REPLACED", 10)
+    monkeypatch.setattr(actor_module, "CANCELLED_ALARMS_MAX", 10)
     async with running_host() as (host, _):
         recorder = Recorder(host)
         hours_ns = 12 * 3_600_000_000_000
@@ -169,7 +169,7 @@ async def test_alarms_that_were_replaced_take_no_memory(monkeypatch: pytest.Monk
 
 
 async def test_an_alarm_rings_though_the_mailbox_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(actor_module, "MAILBOX_MESSAGES", 1)
+    monkeypatch.setattr(actor_module, "MAILBOX_MESSAGES_MAX", 1)
     async with running_host() as (host, _):
         recorder = Recorder(host)
         host.alarm(host.clock.monotonic_ns() - 1, recorder, "alarm")

@@ -15,20 +15,20 @@ from hypothesis import strategies as st
 from trio.testing import MockClock
 
 from plait.wire.errors import NotFound, OutcomeUnknown, Overloaded, PlaitError, StorageDamaged, Unavailable
-from replication.machine.interface import Become, Entry
+from replication.machine.interface import Entry, RestoreCallback
 from replication.raft.messages import SnapshotOffer
 from replication.runtime.actor import Promise, rejected
 from replication.snapshots.protocol import (
-    Answer,
     Handler,
-    Heard,
+    ReceivedResponse,
+    Response,
     TransferSettings,
-    Turns,
+    TransferSlots,
     decode_entries,
     encode_entries,
 )
-from replication.snapshots.receiver import Transfers
-from replication.snapshots.throttle import Pacing
+from replication.snapshots.receiver import SnapshotTransfers
+from replication.snapshots.throttle import Throttle
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
 from tests.sim.disk import SimDisk
@@ -48,7 +48,7 @@ from tests.unit.replication.storage.world import (
     plain,
 )
 
-SETTINGS = TransferSettings(piece_bytes=2_000, transfers_max=2, waiting_max=3)
+SETTINGS = TransferSettings(chunk_bytes=2_000, transfers_max=2, waiting_max=3)
 
 
 class Net:
@@ -75,17 +75,17 @@ class Link:
     def serve(self, channel: str, handler: Handler) -> None:
         self.net.handlers[self.node] = handler
 
-    def ask(
+    def call(
         self, node_id: int, channel: str, head: list[Any], payload: Sequence[bytes] = (), timeout_ms: int = 0
-    ) -> Promise[Heard]:
+    ) -> Promise[ReceivedResponse]:
         self.net.asked.append(head)
         self.net.on_ask(head)
         handler = self.net.handlers.get(node_id)
         if handler is None:
             return rejected(Unavailable("no such node"))
-        heard: Promise[Heard] = Promise()
+        heard: Promise[ReceivedResponse] = Promise()
 
-        def answered(promise: Promise[Answer]) -> None:
+        def answered(promise: Promise[Response]) -> None:
             if promise.error is not None:
                 heard.reject(promise.error)
             elif self.net.loses(head):
@@ -103,7 +103,7 @@ class Link:
 class Node:
     """A node with a store and transfers."""
 
-    def __init__(self, number: int, store: Store, transfers: Transfers) -> None:
+    def __init__(self, number: int, store: Store, transfers: SnapshotTransfers) -> None:
         self.number = number
         self.store = store
         self.transfers = transfers
@@ -129,13 +129,13 @@ async def cluster(
             environment = sim_environment(nursery, number, disk).environment
             store = await Store.open(environment, TINY)
             nursery.start_soon(store.run)
-            transfers = Transfers(
+            transfers = SnapshotTransfers(
                 environment,
                 net.link(number),
                 store._logs.get,
                 group_of,
                 settings,
-                pacing=Pacing(environment.clock, lambda: rate),
+                pacing=Throttle(environment.clock, lambda: rate),
                 is_paced=is_paced,
             )
             nodes.append(Node(number, store, transfers))
@@ -169,7 +169,7 @@ async def test_a_new_replica_gets_the_state_and_all_live_entries(autojump_clock:
         log = follower.log(1)
         moments: list[tuple[int, int, int]] = []
 
-        async def prepare(index: int, state: bytes) -> Become:
+        async def prepare(index: int, state: bytes) -> RestoreCallback:
             moments.append((index, len(state), log.snapshot_index))
             return lambda: moments.append((index, len(state), log.snapshot_index))
 
@@ -229,7 +229,7 @@ async def test_lost_answers_are_asked_for_again(seed: int, autojump_clock: MockC
             except OutcomeUnknown:
                 continue
         assert await by_mark(log) == LIVE
-        assert follower.counters.asked_again > 0
+        assert follower.counters.retries > 0
         assert follower.counters.entry_bytes_received <= 2 * 3_900
 
 
@@ -343,7 +343,7 @@ async def test_the_sender_forgets_nothing_while_it_sends_and_a_moment_longer(aut
         source = log.source
         assert isinstance(source, Source)
         held: list[int] = []
-        net.on_ask = lambda head: held.append(log.held)
+        net.on_ask = lambda head: held.append(log.pins)
         await follower.transfers.fetch(follower.log(1), 1, offer(), 0)
         assert held[0] == 0
         assert set(held[4:]) == {1}
@@ -351,7 +351,7 @@ async def test_the_sender_forgets_nothing_while_it_sends_and_a_moment_longer(aut
         await log.snapshot_now()
         assert log.snapshot_index == 20
         await trio.sleep(6)
-        assert log.held == 0
+        assert log.pins == 0
         await log.snapshot_now()
         assert log.snapshot_index == 35
 
@@ -362,9 +362,9 @@ async def test_a_receiver_that_falls_silent_holds_nothing_for_long(autojump_cloc
         net.loses = lambda head: head[0] == "entries"
         with pytest.raises(OutcomeUnknown):
             await follower.transfers.fetch(follower.log(1), 1, offer(), 0)
-        assert log.held == 1
+        assert log.pins == 1
         await trio.sleep(16)
-        assert log.held == 0
+        assert log.pins == 0
 
 
 async def test_a_transfer_that_takes_too_long_holds_nothing_any_more(autojump_clock: MockClock) -> None:
@@ -375,9 +375,9 @@ async def test_a_transfer_that_takes_too_long_holds_nothing_any_more(autojump_cl
         with pytest.raises(OutcomeUnknown):
             await follower.transfers.fetch(follower.log(1), 1, offer(), 0)
         await trio.sleep(2)
-        assert log.held == 0
+        assert log.pins == 0
         await trio.sleep(20)
-        assert log.held == 0
+        assert log.pins == 0
 
 
 async def test_many_transfers_take_turns_and_all_arrive(autojump_clock: MockClock) -> None:
@@ -509,7 +509,7 @@ async def test_questions_that_make_no_sense_are_refused(autojump_clock: MockCloc
         await leading(leader)
         for head in ([], ["state"], ["state", 1, 2, -3, 4], ["entries", 1, 20, 0, 9, [[3, 1]]], ["x", 1, 2, 3, 4]):
             with pytest.raises(PlaitError) as caught:
-                await net.link(2).ask(1, "snapshot", head).wait()
+                await net.link(2).call(1, "snapshot", head).wait()
             assert caught.value.code == "bad_request"
 
 
@@ -539,18 +539,18 @@ def test_entries_arrive_as_they_were_or_not_at_all(entries: list[Entry], bit: in
 
 
 def test_turns_come_in_order_and_the_silent_lose_theirs() -> None:
-    turns = Turns(2, 3, silence_ns=100)
+    turns = TransferSlots(2, 3, idle_timeout_ns=100)
     keys = [(node, 1) for node in range(6)]
-    assert [turns.ask(key, 0) for key in keys[:5]] == [True, True, False, False, False]
+    assert [turns.try_acquire(key, 0) for key in keys[:5]] == [True, True, False, False, False]
     with pytest.raises(Overloaded):
-        turns.ask(keys[5], 0)
-    turns.end(keys[0])
-    assert not turns.ask(keys[3], 50)
-    assert turns.ask(keys[2], 60)
-    assert turns.ask(keys[2], 61)
-    turns.end(keys[1])
-    assert turns.ask(keys[3], 200), "the others before it have been silent for too long"
-    assert not turns.ask(keys[5], 200)
+        turns.try_acquire(keys[5], 0)
+    turns.release(keys[0])
+    assert not turns.try_acquire(keys[3], 50)
+    assert turns.try_acquire(keys[2], 60)
+    assert turns.try_acquire(keys[2], 61)
+    turns.release(keys[1])
+    assert turns.try_acquire(keys[3], 200), "the others before it have been silent for too long"
+    assert not turns.try_acquire(keys[5], 200)
 
 
 async def test_a_disk_that_takes_longer_than_a_silent_receiver_is_waited_for(autojump_clock: MockClock) -> None:
@@ -578,7 +578,7 @@ async def test_a_group_that_is_deleted_while_it_is_sent_slowly_harms_nobody(auto
             leader.store.delete(1, lambda error: gone.set())
             await gone.wait()
             for _ in range(3):
-                await leader.store.tidy()
+                await leader.store.clean()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(delete)

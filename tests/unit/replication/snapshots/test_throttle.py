@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from replication.snapshots.throttle import NS_PER_S, Pacing, Rate
+from replication.snapshots.throttle import NS_PER_S, RateLimiter, Throttle
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 PIECES = st.lists(st.tuples(st.integers(0, 3_000_000), st.integers(0, 2 * NS_PER_S)), min_size=1, max_size=40)
@@ -15,12 +15,12 @@ PIECES = st.lists(st.tuples(st.integers(0, 3_000_000), st.integers(0, 2 * NS_PER
 
 @given(PIECES, st.integers(65_536, 10_000_000))
 def test_no_stretch_has_more_than_the_rate_and_one_piece(pieces: list[tuple[int, int]], rate: int) -> None:
-    pace = Rate(lambda: rate)
+    pace = RateLimiter(lambda: rate)
     now_ns = 0
     sent: list[tuple[int, int]] = []
     for size_bytes, later_ns in pieces:
         now_ns += later_ns
-        at_ns = pace.at_ns(size_bytes, now_ns)
+        at_ns = pace.reserve(size_bytes, now_ns)
         assert at_ns >= now_ns
         assert not sent or at_ns >= sent[-1][0], "each behind the one before"
         sent.append((at_ns, size_bytes))
@@ -32,50 +32,53 @@ def test_no_stretch_has_more_than_the_rate_and_one_piece(pieces: list[tuple[int,
 
 
 def test_a_piece_waits_for_those_before_it_and_a_pause_saves_nothing_up() -> None:
-    pace = Rate(lambda: 1_000)
-    assert [pace.at_ns(500, 0), pace.at_ns(500, 0), pace.at_ns(500, 0)] == [0, NS_PER_S // 2, NS_PER_S]
+    pace = RateLimiter(lambda: 1_000)
+    assert [pace.reserve(500, 0), pace.reserve(500, 0), pace.reserve(500, 0)] == [0, NS_PER_S // 2, NS_PER_S]
     assert pace.wait_ns(NS_PER_S) == NS_PER_S // 2
-    assert [pace.at_ns(500, 10 * NS_PER_S), pace.at_ns(500, 10 * NS_PER_S)] == [10 * NS_PER_S, 21 * NS_PER_S // 2]
+    assert [pace.reserve(500, 10 * NS_PER_S), pace.reserve(500, 10 * NS_PER_S)] == [
+        10 * NS_PER_S,
+        21 * NS_PER_S // 2,
+    ]
 
 
 def test_a_smaller_piece_gives_its_time_back() -> None:
-    pace = Rate(lambda: 1_000)
-    pace.at_ns(1_000, 0)
-    pace.give_back(900)
-    assert pace.at_ns(1, 0) == NS_PER_S // 10
+    pace = RateLimiter(lambda: 1_000)
+    pace.reserve(1_000, 0)
+    pace.refund(900)
+    assert pace.reserve(1, 0) == NS_PER_S // 10
 
 
 def test_a_piece_is_no_larger_than_what_a_second_allows() -> None:
-    assert Rate(lambda: 1_000).piece_bytes(5_000) == 1_000
-    assert Rate(lambda: 10_000).piece_bytes(5_000) == Rate(lambda: None).piece_bytes(5_000) == 5_000
+    assert RateLimiter(lambda: 1_000).chunk_bytes(5_000) == 1_000
+    assert RateLimiter(lambda: 10_000).chunk_bytes(5_000) == RateLimiter(lambda: None).chunk_bytes(5_000) == 5_000
 
 
 def test_the_rate_is_what_it_is_at_that_moment() -> None:
     rates: list[int | None] = [1_000]
-    pace = Rate(lambda: rates[0])
-    pace.at_ns(1_000, 0)
+    pace = RateLimiter(lambda: rates[0])
+    pace.reserve(1_000, 0)
     rates[0] = 10_000
-    assert [pace.at_ns(1_000, 0), pace.at_ns(1_000, 0)] == [NS_PER_S, NS_PER_S + NS_PER_S // 10]
+    assert [pace.reserve(1_000, 0), pace.reserve(1_000, 0)] == [NS_PER_S, NS_PER_S + NS_PER_S // 10]
     rates[0] = None
-    assert (pace.wait_ns(0), pace.at_ns(1_000, 0)) == (0, 0)
+    assert (pace.wait_ns(0), pace.reserve(1_000, 0)) == (0, 0)
     rates[0] = 1_000
-    assert pace.at_ns(1_000, 5) == 5
+    assert pace.reserve(1_000, 5) == 5
 
 
 async def test_pieces_take_turns_and_one_that_is_asked_for_twice_goes_once(autojump_clock: MockClock) -> None:
     clock = TrioClock()
-    pacing = Pacing(clock, lambda: 1_000)
+    pacing = Throttle(clock, lambda: 1_000)
     ends: list[tuple[int, int]] = []
     begin_ns = clock.monotonic_ns()
 
     async def send(group: int) -> None:
-        assert await pacing.turn((group, 9), 1_000)
+        assert await pacing.acquire((group, 9), 1_000)
         ends.append((group, (clock.monotonic_ns() - begin_ns) // NS_PER_S))
 
     async with trio.open_nursery() as nursery:
         for group in (1, 2, 3):
             nursery.start_soon(send, group)
             await trio.testing.wait_all_tasks_blocked()
-        assert not await pacing.turn((3, 9), 1_000)
+        assert not await pacing.acquire((3, 9), 1_000)
     assert ends == [(1, 0), (2, 1), (3, 2)]
     assert pacing.sent_bytes == 3_000

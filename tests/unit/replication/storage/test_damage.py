@@ -83,7 +83,7 @@ async def test_a_lost_block_damages_the_groups_that_the_next_one_names(autojump_
     async with opened(disk) as store:
         assert [store.log(group).damage is None for group in (1, 2, 3)] == [True, False, True]
         with pytest.raises(StorageDamaged):
-            await store.log(2).read_marks(0, 1)
+            await store.log(2).read_from_offset(0, 1)
 
 
 async def test_where_nobody_names_what_was_lost_every_group_is_damaged(autojump_clock: MockClock) -> None:
@@ -154,12 +154,12 @@ async def test_rot_in_a_segment_is_found_when_it_is_read_and_the_rest_is_served(
         assert log.damage is None
         noticed: list[object] = []
         log.on_damage = noticed.append
-        assert [e.index for e in await log.read_marks(0, 1 << 20)] == list(range(1, 12))
+        assert [e.index for e in await log.read_from_offset(0, 1 << 20)] == list(range(1, 12))
         with pytest.raises(StorageDamaged) as caught:
-            await log.read_marks(125, 1)
+            await log.read_from_offset(125, 1)
         assert caught.value.details["file"].startswith("segments/")
         assert noticed == [log.damage]
-        assert [e.index for e in await log.read_marks(130, 1)] == [13]
+        assert [e.index for e in await log.read_from_offset(130, 1)] == [13]
         assert await replayed(store.log(2)) == plain(batches(1, 5, 77))
 
 
@@ -175,7 +175,7 @@ async def test_a_sector_of_a_segment_that_cannot_be_read_is_damage_of_what_is_in
             await replayed(log)
         assert log.damage is not None
         assert log.damage.first_index <= 12 <= log.damage.last_index
-        assert [e.index for e in await log.read_marks(10, 1)] == [1]
+        assert [e.index for e in await log.read_from_offset(10, 1)] == [1]
 
 
 async def test_a_segment_without_its_sparse_index_is_read_from_its_start(autojump_clock: MockClock) -> None:
@@ -186,7 +186,7 @@ async def test_a_segment_without_its_sparse_index_is_read_from_its_start(autojum
     disk = killed(disk)
     disk.flip(name, part.index_position)
     async with opened(disk) as store:
-        assert [e.index for e in await store.log(1).read_marks(155, 1)] == [15]
+        assert [e.index for e in await store.log(1).read_from_offset(155, 1)] == [15]
         assert store.log(1).damage is None
 
 
@@ -249,7 +249,7 @@ async def test_rot_in_what_is_cut_off_while_it_is_read_is_no_damage(autojump_clo
         found: list[list[Entry]] = []
 
         async def read(mark: int | None, index: int) -> None:
-            found.append(await (log.read(index, 1) if mark is None else log.read_marks(mark, 1)))
+            found.append(await (log.read(index, 1) if mark is None else log.read_from_offset(mark, 1)))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(read, None, 22)

@@ -64,7 +64,7 @@ async def test_a_vote_or_an_end_that_nothing_names_is_lost_for_good(
         async with opened(disk) as store:
             assert kind(store.log(1)) == "lost"
             assert kind(store.log(2)) == "none"
-            assert not store.forgot
+            assert not store.unattributed_loss
             await fill_file(store, store.log(2))
             await fill_file(store, store.log(2))
             assert kind(store.log(1)) == "lost"
@@ -92,7 +92,7 @@ async def test_what_a_later_vote_and_a_later_entry_replace_is_merely_missing(aut
         with pytest.raises(InstallRefused):
             log.begin_install(3, 1, 2)  # whether entry 4, which was acknowledged, follows it is not known
         one = log.begin_install(3, 1, 4)
-        assert one.keeps_rest
+        assert one.keeps_suffix
         assert not any(one.has(index) for index in (1, 2, 3))
         await one.add(batches(1, 3))
         await one.commit(b"state", None, 39)
@@ -131,7 +131,7 @@ async def test_a_lost_replica_becomes_another_one_by_a_snapshot_from_the_leader(
         assert log.damage is not None
         assert log.damage.last_index == INDEX_UNKNOWN
         one = log.begin_install(2, 1, 2)
-        assert (one.keeps_rest, one.present) == (False, [])
+        assert (one.keeps_suffix, one.present) == (False, [])
         await one.add(batches(1, 2))
         await one.commit(b"state", None, 29)
         assert (kind(log), log.last_index) == ("none", 2)
@@ -156,7 +156,7 @@ async def test_the_last_entrys_term_is_known_though_its_payload_has_rotted(autoj
         async with opened(disk) as store:
             log = store.log(1)
             assert kind(log) == "repairable"
-            assert (log.last_index, log.last_term, log.last_mark) == (4, 7, 49)
+            assert (log.last_index, log.last_term, log.last_offset) == (4, 7, 49)
             assert [log.term_at(index) for index in range(1, 6)] == [1, 1, 7, 7, None]
             store.create(2 + _)
             await fill_file(store, store.log(2 + _))
@@ -186,7 +186,7 @@ async def test_the_scrub_tells_of_rot_and_a_restart_knows_it_at_once(
         assert kind(log) == "repairable"
         assert log.damage is not None
         assert (log.damage.first_index, log.damage.last_index) == (12, 12)
-        assert [e.index for e in await log.read_marks(130, 1)] == [13]
+        assert [e.index for e in await log.read_from_offset(130, 1)] == [13]
         await install(log, 20, batches(1, 20, 300), term=1, agreed=20)
         assert kind(log) == "none"
     async with opened(killed(disk)) as store:
@@ -238,7 +238,7 @@ async def test_nobody_stumbles_over_rot_that_was_repaired(autojump_clock: MockCl
     async with opened(disk, replace(TINY, scrub_bytes_per_s=1 << 20)) as store:
         log = store.log(1)
         with pytest.raises(StorageDamaged):
-            await log.read_marks(120, 1)
+            await log.read_from_offset(120, 1)
         await install(log, 20, [batch(12, 300)], term=1, agreed=20)
         expected = [*batches(1, 10, 300), *batches(12, 30, 300)]
         assert await log.read(11, 1) == []
@@ -247,8 +247,8 @@ async def test_nobody_stumbles_over_rot_that_was_repaired(autojump_clock: MockCl
         await store.scrub(1)
         assert kind(log) == "none"
         log.retain([(100, 109), (120, 125)])
-        await store.tidy()
-        assert next(entry.index for entry in await log.read_marks(110, 1_000)) == 12
+        await store.clean()
+        assert next(entry.index for entry in await log.read_from_offset(110, 1_000)) == 12
         assert kind(log) == "none"
 
 

@@ -20,12 +20,12 @@ async def test_it_is_one_in_an_empty_directory_and_rises_by_one(autojump_clock: 
     disk = new_disk()
     for life in (1, 2, 3):
         async with opened(disk) as store:
-            assert (store.life, store.empty_at_open) == (life, True)
+            assert (store.incarnation, store.empty_at_open) == (life, True)
         disk = killed(disk)
     async with opened(disk) as store:
         await append(store.create(1), [batch(1)])
     async with opened(killed(disk)) as store:
-        assert (store.life, store.empty_at_open) == (5, False)
+        assert (store.incarnation, store.empty_at_open) == (5, False)
 
 
 async def test_a_deleted_group_is_something_too(autojump_clock: MockClock) -> None:
@@ -55,14 +55,14 @@ async def test_rot_does_not_let_it_fall(copies: tuple[int, ...], autojump_clock:
     disk = new_disk()
     for _ in range(4):
         async with opened(disk) as store:
-            before = store.life
+            before = store.incarnation
         disk = killed(disk)
     for position in copies:
         disk.flip("life", position + 9)
     async with opened(disk) as store:
-        assert store.life > before
+        assert store.incarnation > before
     async with opened(killed(disk)) as store:
-        assert store.life > before + 1
+        assert store.incarnation > before + 1
 
 
 async def test_a_full_disk_has_lives_too(autojump_clock: MockClock) -> None:
@@ -72,14 +72,14 @@ async def test_a_full_disk_has_lives_too(autojump_clock: MockClock) -> None:
     disk = killed(disk)
     disk.unlink("life")
     async with opened(disk) as store:
-        assert store.life > 1
+        assert store.incarnation > 1
 
 
 async def life_of(disk: SimDisk) -> int | None:
     """What the next process is told; None: it died before."""
     async with trio.open_nursery() as nursery:
         try:
-            return (await Store.open(sim_environment(nursery, 1, disk).environment, TINY)).life
+            return (await Store.open(sim_environment(nursery, 1, disk).environment, TINY)).incarnation
         except CrashHere:
             return None
 

@@ -110,7 +110,7 @@ async def test_segments_are_deleted_when_the_disk_is_too_full_for_the_manifest()
             store.delete(group, lambda _: None)
         await append(store.create(3), [batch(1)])
         disk.faults = PlannedFaults([Fault(disk.operations, FaultKind.NO_SPACE, name="manifest")])
-        await store.tidy()
+        await store.clean()
         assert disk.struck
     async with opened(disk := killed(disk)):
         assert disk.list("segments") == []

@@ -12,7 +12,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from replication.machine.interface import Range
 from replication.storage.log import GroupLog
-from replication.storage.ranges import touches
+from replication.storage.ranges import overlaps
 from replication.storage.store import Store
 from tests.sim.crash import Survival
 from tests.sim.disk import SimDisk
@@ -46,12 +46,12 @@ async def test_a_file_without_live_entries_is_unlinked(autojump_clock: MockClock
         await fill_file(store, log)
         covered = log.parts[0].last_index
         assert len(segments(disk)) == 2
-        await store.tidy()
+        await store.clean()
         assert len(segments(disk)) == 2
         log.retain([(10 * covered + 10, 10_000)])
-        await store.tidy()
+        await store.clean()
         assert len(segments(disk)) == 1
-        assert [e.index for e in await log.read_marks(0, 1)] == [covered + 1]
+        assert [e.index for e in await log.read_from_offset(0, 1)] == [covered + 1]
 
 
 async def test_what_no_snapshot_covers_stays_even_if_no_mark_is_live(autojump_clock: MockClock) -> None:
@@ -60,7 +60,7 @@ async def test_what_no_snapshot_covers_stays_even_if_no_mark_is_live(autojump_cl
         log = store.create(1)
         await fill_file(store, log)
         log.retain([])
-        await store.tidy()
+        await store.clean()
         assert len(segments(disk)) == 1
 
 
@@ -75,15 +75,15 @@ async def test_a_mostly_dead_file_is_rewritten_with_what_lives(autojump_clock: M
         await fill_file(store, log)
         before = store.statistics().segment_bytes
         log.retain([(505, 505), (2_010, 10_000)])
-        await store.tidy()
+        await store.clean()
         assert store.statistics().segment_files_rewritten > 0
         assert store.statistics().segment_bytes < before / 2
-        assert [e.index for e in await log.read_marks(0, 1)] == [50]
-        assert [e.index for e in await log.read_marks(510, 1)] == [201]
+        assert [e.index for e in await log.read_from_offset(0, 1)] == [50]
+        assert [e.index for e in await log.read_from_offset(510, 1)] == [201]
         last = log.last_index
     async with opened(killed(disk)) as store:
         log = store.log(1)
-        assert [e.index for e in await log.read_marks(0, 1)] == [50]
+        assert [e.index for e in await log.read_from_offset(0, 1)] == [50]
         assert (log.last_index, log.damage) == (last, None)
 
 
@@ -103,39 +103,39 @@ async def test_entries_with_few_live_marks_are_condensed(autojump_clock: MockClo
     disk = new_disk()
     async with opened(disk) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())
-        log.condense = condensed
+        log.compact_entry = condensed
         before = store.statistics().segment_bytes
         for _ in range(20):
-            await store.tidy()
+            await store.clean()
         assert store.statistics().segment_bytes < before / 4
-        assert [marks_left(entry) for entry in await log.read_marks(0, 1_000)][:3] == [[10], [20], [30]]
+        assert [marks_left(entry) for entry in await log.read_from_offset(0, 1_000)][:3] == [[10], [20], [30]]
         last = log.last_index
     async with opened(killed(disk)) as store:
         log = store.log(1)
         assert (log.damage, log.last_index) == (None, last)
-        assert [marks_left(entry) for entry in await log.read_marks(505, 1)] == [[500]]
+        assert [marks_left(entry) for entry in await log.read_from_offset(505, 1)] == [[500]]
 
 
 async def test_what_cannot_be_condensed_is_not_rewritten_for_ever(autojump_clock: MockClock) -> None:
     async with opened(new_disk()) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())
         for _ in range(20):
-            await store.tidy()
+            await store.clean()
         before = store.statistics().segment_files_rewritten
         log.retain(list(log.live or ()))
         for _ in range(20):
-            await store.tidy()
+            await store.clean()
         assert store.statistics().segment_files_rewritten == before
-        assert [entry.index for entry in await log.read_marks(0, 1)] == [1]
+        assert [entry.index for entry in await log.read_from_offset(0, 1)] == [1]
 
 
 async def test_compaction_reads_no_faster_than_it_may(autojump_clock: MockClock) -> None:
     async with opened(new_disk(), replace(TINY, compact_bytes_per_s=10_000)) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())
-        log.condense = condensed
+        log.compact_entry = condensed
         began = trio.current_time()
-        await store.tidy()
-        figures = store.figures(0).compaction
+        await store.clean()
+        figures = store.metrics(0).compaction
         assert figures.read_bytes > 100_000
         assert trio.current_time() - began >= figures.read_bytes / 10_000
 
@@ -147,17 +147,17 @@ async def test_compaction_takes_no_room_that_the_disk_has_not(autojump_clock: Mo
         before, plenty = segments(disk), disk.capacity_bytes
         disk.capacity_bytes += 400_000 - disk.free_bytes()
         await trio.sleep(2)
-        assert store.figures(0).compaction.rewritten == 0
+        assert store.metrics(0).compaction.rewritten == 0
         assert segments(disk) == before
-        read_bytes = store.figures(0).compaction.read_bytes
+        read_bytes = store.metrics(0).compaction.read_bytes
         assert read_bytes > 0
         log.retain(list(log.live or ()))
         await trio.sleep(2)
-        assert store.figures(0).compaction.read_bytes == read_bytes, "what was in vain is not tried again"
+        assert store.metrics(0).compaction.read_bytes == read_bytes, "what was in vain is not tried again"
         disk.capacity_bytes = plenty
         log.retain(list(log.live or ()))
         await trio.sleep(2)
-        assert store.figures(0).compaction.rewritten > 0
+        assert store.metrics(0).compaction.rewritten > 0
 
 
 async def test_a_crash_anywhere_in_compaction_loses_nothing(autojump_clock: MockClock) -> None:
@@ -179,7 +179,7 @@ async def test_a_crash_anywhere_in_compaction_loses_nothing(autojump_clock: Mock
                 moments.append(disk.copy(Random(0)))
 
         disk.before = before
-        await store.tidy()
+        await store.clean()
         disk.before = lambda operation: None
         last = log.last_index
     assert len(moments) > 5
@@ -190,9 +190,9 @@ async def test_a_crash_anywhere_in_compaction_loses_nothing(autojump_clock: Mock
                 assert (log.damage, log.last_index) == (None, last)
                 log.retain([(505, 505), (1_000, 1_009), (2_010, 10_000)])
                 for _ in range(2):
-                    assert [e.index for e in await log.read_marks(505, 1)] == [50]
-                    assert [e.index for e in await log.read_marks(1_005, 1)] == [100]
-                    await store.tidy()
+                    assert [e.index for e in await log.read_from_offset(505, 1)] == [50]
+                    assert [e.index for e in await log.read_from_offset(1_005, 1)] == [100]
+                    await store.clean()
 
 
 async def test_many_small_files_become_one(autojump_clock: MockClock) -> None:
@@ -206,8 +206,8 @@ async def test_many_small_files_become_one(autojump_clock: MockClock) -> None:
             source.index, source.live = busy.last_index, ()
             await fill_file(store, busy)
             source.index = busy.last_index
-        await store.tidy()
-        await store.tidy()
+        await store.clean()
+        await store.clean()
         assert len(segments(disk)) < 5
         assert [index for index, *_ in await replayed(log)] == list(range(1, 21))
     async with opened(killed(disk)) as store:
@@ -221,7 +221,7 @@ async def test_a_deleted_groups_files_go(autojump_clock: MockClock) -> None:
         other = store.create(2)
         await fill_file(store, log)
         await delete(store, 1)
-        await store.tidy()
+        await store.clean()
         assert segments(disk) == []
         await append(other, batches(1, 1))
         await fill_file(store, other)
@@ -238,7 +238,7 @@ async def test_files_of_a_group_stay_until_its_deletion_is_durable(autojump_cloc
         last = log.last_index
         disk.latency_ns = lambda operation: 3_600_000_000_000 if operation.kind is OperationKind.SYNC else 0
         store.delete(1, lambda error: None)
-        await store.tidy()
+        await store.clean()
         before_sync = disk.copy(Random(0))
     async with opened(before_sync.crash(Survival.NOTHING, Random(0))) as store:
         assert len(await replayed(store.log(1))) == last
@@ -256,14 +256,14 @@ async def test_a_file_that_is_being_read_is_unlinked_afterwards(autojump_clock: 
             read: list[int] = []
 
             async def reading() -> None:
-                read.extend(entry.index for entry in await log.read_marks(0, 1))
+                read.extend(entry.index for entry in await log.read_from_offset(0, 1))
 
             nursery.start_soon(reading)
             await wait_all_tasks_blocked()
             log.retain([(10_000, 10_000)])
-            await store.tidy()
+            await store.clean()
         assert read == [1]
-        await store.tidy()
+        await store.clean()
         assert len(segments(disk)) == 1
 
 
@@ -279,7 +279,7 @@ def test_touches_is_what_it_says(drawn: list[tuple[int, int]], first: int, lengt
             ranges[-1] = (ranges[-1][0], mark)
         else:
             ranges.append((mark, mark))
-    assert touches(ranges, first, first + length) == any(first <= mark <= first + length for mark in marks)
+    assert overlaps(ranges, first, first + length) == any(first <= mark <= first + length for mark in marks)
 
 
 async def test_a_round_during_a_flush_takes_nothing_that_the_flush_has_just_written(
@@ -290,7 +290,7 @@ async def test_a_round_during_a_flush_takes_nothing_that_the_flush_has_just_writ
 
         async def tidy_all_the_time() -> None:
             while True:
-                await store.tidy()
+                await store.clean()
                 await trio.sleep(0.0001)
 
         nursery.start_soon(tidy_all_the_time)
@@ -314,6 +314,6 @@ async def test_purge_during_a_flush_frees_its_segment(autojump_clock: MockClock)
         disk.before = lambda operation: log.retain(()) if operation.name.endswith(".seg") else None
         await append(log, batches(2, 2, 40_000))
         await store.flush()
-        await store.tidy()
+        await store.clean()
         assert store.statistics().segment_files_removed == 1
         assert disk.list("segments") == []

@@ -51,9 +51,9 @@ async def by_mark(log: GroupLog) -> list[tuple[int, int, int, int, int, bytes]]:
     """Everything with a span."""
     found: list[Entry] = []
     mark = 0
-    while entries := await log.read_marks(mark, 700):
+    while entries := await log.read_from_offset(mark, 700):
         found += entries
-        mark = entries[-1].mark + entries[-1].span
+        mark = entries[-1].base_offset + entries[-1].record_count
     return plain(found)
 
 
@@ -66,7 +66,7 @@ async def test_a_log_that_lags_far_behind_becomes_the_snapshot(autojump_clock: M
         await install(log, 70, brought, agreed=10)
         for _ in range(2):
             assert (log.snapshot_index, log.snapshot_term) == (70, 5)
-            assert (log.last_index, log.last_term, log.last_mark) == (70, 5, 709)
+            assert (log.last_index, log.last_term, log.last_offset) == (70, 5, 709)
             assert log.hard_state == HardState(3, 2)
             assert await log.load_snapshot() == (70, 5, b"from the leader")
             assert await by_mark(log) == plain([*batches(1, 10), *brought])
@@ -81,7 +81,7 @@ async def test_a_log_that_lags_far_behind_becomes_the_snapshot(autojump_clock: M
             assert await log.load_snapshot() == (70, 5, b"from the leader")
             assert await by_mark(log) == plain([*batches(1, 10), *brought, batch(71, term=5)])
             await fill_file(store, log)
-            await store.tidy()
+            await store.clean()
             assert await by_mark(log) != []
         disk = killed(disk)
 
@@ -94,7 +94,7 @@ async def test_what_follows_stays_where_the_log_has_the_snapshots_last_entry(aut
         await append(log, batches(log.last_index + 1, log.last_index + 5))
         last, before = log.last_index, await by_mark(log)
         one = log.begin_install(20, 1, 5)
-        assert one.keeps_rest
+        assert one.keeps_suffix
         assert [one.has(index) for index in (1, 20, 21)] == [True, True, False]
         await one.commit(b"state", None, 209)
         assert (log.snapshot_index, log.last_index) == (20, last)
@@ -123,7 +123,7 @@ async def test_entries_in_segments_that_the_leader_does_not_have_are_hidden(auto
         await append(log, batches(31, 33, term=5))
         for _ in range(3):
             await fill_file(store, log)
-            await store.tidy()
+            await store.clean()
         assert (await by_mark(log))[:32] == expected + plain(batches(31, 33, term=5))
 
 
@@ -135,7 +135,7 @@ async def test_an_install_goes_on_where_a_former_one_stopped(autojump_clock: Moc
         one = log.begin_install(50, 5, 5)
         await one.add(batches(10, 20))
         again = log.begin_install(60, 5, 5)
-        assert (again.last_staged, again.next_mark) == (20, 210)
+        assert (again.last_staged, again.next_offset) == (20, 210)
         assert again.has(15)
         with pytest.raises(InstallRefused):
             await one.add(batches(21, 22))
@@ -190,7 +190,7 @@ async def test_a_crash_leaves_no_staged_file(autojump_clock: MockClock) -> None:
 
 async def test_many_staged_files_are_one_log(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(install_module, "STAGE_FILE_BYTES", 3_000)
-    monkeypatch.setattr(install_module, "STAGE_PIECE_BYTES", 1_000)
+    monkeypatch.setattr(install_module, "STAGE_CHUNK_BYTES", 1_000)
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -231,7 +231,7 @@ async def test_an_install_repairs_what_has_rotted_and_brings_nothing_else(
         assert kind(log) == "repairable"
         assert (log.last_index, log.last_term, log.hard_state) == (last, 1, HardState(4, 3))
         one = log.begin_install(20, 1, 20)
-        assert one.keeps_rest
+        assert one.keeps_suffix
         assert [one.has(index) for index in (11, 12, 13)] == [True, False, True]
         await one.add(batches(1, 20, 300))
         assert one.staged_bytes == 300
@@ -247,7 +247,7 @@ async def test_an_install_repairs_what_has_rotted_and_brings_nothing_else(
             assert await by_mark(log) == before
             for _ in range(2):
                 await fill_file(store, log)
-                await store.tidy()
+                await store.clean()
             assert (await by_mark(log))[: len(before)] == before
             before = await by_mark(log)
 
@@ -376,7 +376,7 @@ async def test_a_group_that_is_deleted_while_entries_are_staged_leaves_no_file(
 
         async def add() -> None:
             try:
-                await one.add(batches(10, 13, install_module.STAGE_PIECE_BYTES))
+                await one.add(batches(10, 13, install_module.STAGE_CHUNK_BYTES))
             except InstallRefused as error:
                 refused.append(error)
 
@@ -465,7 +465,7 @@ async def test_an_install_that_a_full_disk_refused_is_not_refused_again_when_the
             def refuse_at_sync(operation: Operation) -> None:
                 """The disk is full while what closes the log's file behind the install is being written."""
                 if operation.kind is OperationKind.SYNC and operation.name.startswith("wal"):
-                    store._installs.no_room()
+                    store._installs.on_disk_full()
 
             disk.before = refuse_at_sync
             disk.faults = PlannedFaults([Fault(0, FaultKind.IO_ERROR, name="wal", only=OperationKind.SYNC)])
@@ -563,10 +563,10 @@ async def test_a_snapshot_can_be_asked_for(autojump_clock: MockClock) -> None:
         await log.snapshot_now()
         assert log.snapshot_index == 18
         source.index = 20
-        log.held += 1
+        log.pins += 1
         await log.snapshot_now()
         assert log.snapshot_index == 18
-        log.held -= 1
+        log.pins -= 1
         await log.snapshot_now()
         assert log.snapshot_index == 20
     async with opened(killed(disk)) as store:
@@ -579,7 +579,7 @@ async def live_below(
     """Return the first non-empty chunk of live entries, as the snapshot sender reads them."""
     entries: list[Entry] = []
     while offset is not None and not entries:
-        entries, offset = await log.live_piece(offset, max_bytes, skip or ())
+        entries, offset = await log.read_live_chunk(offset, max_bytes, skip or ())
     return entries
 
 
@@ -596,7 +596,7 @@ async def test_a_sender_reads_what_is_live_below_its_snapshot(autojump_clock: Mo
         found, mark = [], 40
         while entries := await live_below(log, mark, 1 << 20):
             found += [entry.index for entry in entries]
-            mark = entries[-1].mark + entries[-1].span
+            mark = entries[-1].base_offset + entries[-1].record_count
         assert found == [4, 5, *range(10, 21)]
         assert [e.index for e in await live_below(log, 0, 1 << 20, [(1, 12), (14, 19)])] == [13, 20]
         assert await live_below(log, 210, 1 << 20) == []

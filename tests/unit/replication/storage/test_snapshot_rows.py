@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replication.storage.damage import INDEX_UNKNOWN, Damage
-from replication.storage.snapshots import Cut, SnapshotRow, decode_rows, encode_row
+from replication.storage.snapshots import SnapshotRow, TruncatedRange, decode_rows, encode_row
 from replication.storage.wal_format import HardState
 
 NUMBER = st.integers(0, INDEX_UNKNOWN)
@@ -25,7 +25,7 @@ ROWS = st.builds(
     last_mark=NUMBER,
     last_index=NUMBER,
     last_term=NUMBER,
-    cuts=st.lists(st.builds(Cut, NUMBER, NUMBER, NUMBER), max_size=3).map(tuple),
+    cuts=st.lists(st.builds(TruncatedRange, NUMBER, NUMBER, NUMBER), max_size=3).map(tuple),
     damages=st.lists(DAMAGES, max_size=3).map(tuple),
     repaired=st.lists(NUMBER, max_size=3).map(tuple),
     number=st.just(7),
@@ -45,6 +45,6 @@ def test_rows_of_the_first_version_are_read_too() -> None:
     first, second = decode_rows(memoryview(old + encode_row(whole)), 2, 6)
     assert (first.group, first.hard_state, first.has_state) == (5, HardState(9, 3), True)
     assert (first.index, first.term) == (40, 8)
-    assert first.cuts == (Cut(4, 30, INDEX_UNKNOWN),)
-    assert [(damage.what, damage.lost) for damage in first.damages] == [("something was wrong", True)]
+    assert first.truncated_ranges == (TruncatedRange(4, 30, INDEX_UNKNOWN),)
+    assert [(damage.reason, damage.lost) for damage in first.damages] == [("something was wrong", True)]
     assert second == whole

@@ -14,7 +14,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from replication.machine.interface import KIND_MEMBERSHIP, Checkpoint, Entry, Steps
 from replication.runtime.real import real_environment
 from replication.storage.damage import Damage, StorageFailed, StorageLocked
-from replication.storage.entry_batch import Run
+from replication.storage.entry_batch import EntryBatch
 from replication.storage.store import Store
 from replication.storage.wal_format import HardState
 from tests.sim.crash import Survival
@@ -72,7 +72,7 @@ async def test_what_was_appended_last_is_given_as_it_came_until_the_writer_takes
 ) -> None:
     async with opened(new_disk()) as store:
         log = store.create(1)
-        first, second = Run(batches(1, 2)), Run(batches(3, 4))
+        first, second = EntryBatch(batches(1, 2)), EntryBatch(batches(3, 4))
         log.append(first, None, lambda error: None)
         assert log.cached(1, 10_000) is first
         log.append(second, None, lambda error: None)
@@ -82,17 +82,17 @@ async def test_what_was_appended_last_is_given_as_it_came_until_the_writer_takes
         assert plain(log.cached(3, 1)) == plain([batch(3)])
         log.append(batches(5, 5), None, lambda error: None)
         assert plain(log.cached(3, 10_000)) == plain(batches(3, 5))
-        await append(log, Run(batches(6, 6)))
+        await append(log, EntryBatch(batches(6, 6)))
         assert plain(log.cached(6, 10_000)) == plain([batch(6)])
 
 
 async def test_what_was_cut_off_is_not_given_as_what_was_appended_last(autojump_clock: MockClock) -> None:
     async with opened(new_disk()) as store:
         log = store.create(1)
-        log.append(Run(batches(1, 3)), None, lambda error: None)
+        log.append(EntryBatch(batches(1, 3)), None, lambda error: None)
         log.truncate_after(1, lambda error: None)
         assert plain(log.cached(1, 10_000)) == plain([batch(1)])
-        log.append(Run([batch(2, term=2)]), None, lambda error: None)
+        log.append(EntryBatch([batch(2, term=2)]), None, lambda error: None)
         assert plain(log.cached(1, 10_000)) == plain([batch(1), batch(2, term=2)])
 
 
@@ -116,8 +116,8 @@ async def test_what_a_checkpoint_makes_needless_is_not_written_again(autojump_cl
         source.index, source.live = 10, [(35, 35), (80, 95)]
         await fill_file(store, log)
         assert log.snapshot_index == 10
-        assert [e.index for e in await log.read_marks(0, 1)] == [3]
-        assert [e.index for e in await log.read_marks(40, 150)] == [8, 9]
+        assert [e.index for e in await log.read_from_offset(0, 1)] == [3]
+        assert [e.index for e in await log.read_from_offset(40, 150)] == [8, 9]
         assert await log.read(1, 100) == []
         last = log.last_index
     async with opened(killed(disk)) as store:
@@ -125,7 +125,7 @@ async def test_what_a_checkpoint_makes_needless_is_not_written_again(autojump_cl
         assert await log.load_snapshot() == (10, 1, b"state")
         assert (log.first_index, log.last_index) == (11, last)
         assert [row[0] for row in await replayed(log, 10)] == list(range(11, last + 1))
-        assert [e.index for e in await log.read_marks(0, 1)] == [3]
+        assert [e.index for e in await log.read_from_offset(0, 1)] == [3]
         assert log.term_at(10) == 1
         assert log.term_at(9) is None
 
@@ -188,7 +188,7 @@ async def test_a_truncated_suffix_does_not_come_back(autojump_clock: MockClock) 
         log = store.log(1)
         assert (await replayed(log))[:8] == expected
         assert log.last_index == last
-        assert plain(await log.read_marks(75, 1)) == expected[6:7]
+        assert plain(await log.read_from_offset(75, 1)) == expected[6:7]
 
 
 async def test_a_deleted_group_stays_deleted_whatever_files_still_have_of_it(autojump_clock: MockClock) -> None:
@@ -207,7 +207,7 @@ async def test_a_deleted_group_stays_deleted_whatever_files_still_have_of_it(aut
         assert store.groups() == [2]
         for _ in range(3):
             await fill_file(store, store.log(2))
-            await store.tidy()
+            await store.clean()
     async with opened(killed(disk)) as store:
         assert store.groups() == [2]
         assert store.log(2).damage is None
@@ -305,7 +305,7 @@ async def test_memberships_are_found_in_segments_and_memory(autojump_clock: Mock
         source.index, source.live = 10, [(0, 10_000)]
         await log.snapshot_now()
         assert await found() == [20, 33]
-        log.damaged(Damage("a segment", 0, "rot", 12, 33, lost=False))
+        log.record_damage(Damage("a segment", 0, "rot", 12, 33, lost=False))
         assert await found() == []
         log.damages[:] = [Damage("a segment", 0, "rot", 12, 19, lost=False)]
         assert await found() == [20, 33], "what lies behind the damage is still read"

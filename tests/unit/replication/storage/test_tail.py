@@ -31,39 +31,39 @@ def test_reads_by_index_stop_after_the_bytes_asked_for_but_give_one_entry() -> N
 def test_reads_by_mark_begin_with_the_entry_that_covers_it_or_the_next() -> None:
     tail = tail_of(3)
     tail.append([Entry(4, 1, 2, 40, 0, b"no marks"), batch(5)])
-    assert indexes(tail.from_mark(15, 1)) == [1]
-    assert indexes(tail.from_mark(30, 10_000)) == [3, 5]
-    assert indexes(tail.from_mark(0, 1)) == [1]
-    assert tail.from_mark(60, 1) == []
+    assert indexes(tail.from_offset(15, 1)) == [1]
+    assert indexes(tail.from_offset(30, 10_000)) == [3, 5]
+    assert indexes(tail.from_offset(0, 1)) == [1]
+    assert tail.from_offset(60, 1) == []
 
 
 def test_entries_of_a_file_are_released_and_later_ones_stay() -> None:
     tail = tail_of(4)
-    tail.placed(1, 4)
+    tail.assign_file(1, 4)
     tail.append(batches(5, 8))
-    tail.placed(2, 6)
-    assert indexes(tail.captured(1)) == [1, 2, 3, 4]
+    tail.assign_file(2, 6)
+    assert indexes(tail.entries_through(1)) == [1, 2, 3, 4]
     tail.release(1)
     assert tail.from_index(4, 1) is None
     assert indexes(tail.from_index(5, 10_000)) == [5, 6, 7, 8]
-    assert indexes(tail.captured(2)) == [5, 6]
+    assert indexes(tail.entries_through(2)) == [5, 6]
     tail.release(2)
     assert indexes(tail.from_index(7, 10_000)) == [7, 8]
-    tail.placed(3, 8)
-    assert indexes(tail.captured(3)) == [7, 8]
+    tail.assign_file(3, 8)
+    assert indexes(tail.entries_through(3)) == [7, 8]
 
 
 def test_truncation_goes_through_all_files() -> None:
     tail = tail_of(4)
-    tail.placed(1, 4)
+    tail.assign_file(1, 4)
     tail.append(batches(5, 8))
-    tail.placed(2, 8)
+    tail.assign_file(2, 8)
     tail.truncate_after(2)
     tail.append(batches(3, 5, term=2))
-    tail.placed(2, 5)
-    assert indexes(tail.captured(1)) == [1, 2]
+    tail.assign_file(2, 5)
+    assert indexes(tail.entries_through(1)) == [1, 2]
     assert [entry.term for entry in tail.from_index(1, 10_000) or []] == [1, 1, 2, 2, 2]
-    assert indexes(tail.captured(2)) == [1, 2, 3, 4, 5]
+    assert indexes(tail.entries_through(2)) == [1, 2, 3, 4, 5]
 
 
 STEPS = st.lists(
@@ -95,7 +95,7 @@ def test_a_tail_is_a_list_of_entries_with_a_file_each(steps: list[tuple[str, int
             for at in waiting:
                 model[at] = model[at][0], number
             if waiting:
-                tail.placed(number, model[waiting[-1]][0].index)
+                tail.assign_file(number, model[waiting[-1]][0].index)
         elif action == "rotate":
             number += 1
         elif action == "truncate":
@@ -107,7 +107,7 @@ def test_a_tail_is_a_list_of_entries_with_a_file_each(steps: list[tuple[str, int
             last, term = keep, term + 1
         else:
             through = number - 1 - count
-            assert indexes(tail.captured(through)) == [
+            assert indexes(tail.entries_through(through)) == [
                 entry.index for entry, file in model if file is not None and file <= through
             ]
             tail.release(through)
@@ -116,20 +116,20 @@ def test_a_tail_is_a_list_of_entries_with_a_file_each(steps: list[tuple[str, int
         assert tail.size_bytes == sum(len(entry.payload) for entry, _ in model)
         if model:
             assert tail.from_index(model[0][0].index, 10_000_000) == [entry for entry, _ in model]
-            assert tail.from_mark(model[-1][0].mark, 1) == [model[-1][0]]
+            assert tail.from_offset(model[-1][0].base_offset, 1) == [model[-1][0]]
 
 
 def test_memberships_are_found_without_a_search() -> None:
     tail = Tail()
     member = [Entry(index, 1, KIND_MEMBERSHIP, 0, 0, b"") for index in (2, 4, 7)]
     tail.append([batch(1), member[0], batch(3), member[1]])
-    tail.placed(1, 3)
-    tail.placed(2, 4)
+    tail.assign_file(1, 3)
+    tail.assign_file(2, 4)
     tail.append([batch(5), batch(6), member[2]])
     assert tail.memberships(1) == member
     assert tail.memberships(3) == member[1:]
     tail.truncate_after(6)
     assert tail.memberships(1) == member[:2]
-    tail.placed(2, 6)
+    tail.assign_file(2, 6)
     tail.release(1)
     assert tail.memberships(1) == member[1:2]

@@ -22,13 +22,13 @@ from replication.storage.wal_format import (
     decode_entry,
     decode_file_header,
     decode_rows,
-    decode_rows_left,
     encode_block,
+    encode_control_record,
     encode_echo,
     encode_entries,
     encode_entry,
     encode_file_header,
-    encode_note,
+    salvage_rows,
     table_of,
 )
 
@@ -76,8 +76,10 @@ def test_a_block_gives_back_its_entries(entries: list[Entry]) -> None:
     assert table is not None
     assert decode_echo(table, header) == ((1, 2),)
     rows = decode_rows(table, header.records)
-    assert [row[4:8] for row in rows] == [(9, e.index, e.term, e.mark) for e in entries]
-    assert [(row[1], row[3], row[8]) for row in rows] == [(e.kind, e.span, len(e.payload)) for e in entries]
+    assert [row[4:8] for row in rows] == [(9, e.index, e.term, e.base_offset) for e in entries]
+    assert [(row[1], row[3], row[8]) for row in rows] == [
+        (e.kind, e.record_count, len(e.payload)) for e in entries
+    ]
 
 
 def test_a_block_is_none_under_another_salt_or_at_another_place() -> None:
@@ -102,7 +104,7 @@ def test_a_damaged_record_spares_the_others() -> None:
     header = decode_block_header(bytes(FIRST_BLOCK) + block, FIRST_BLOCK, HEADER.seed)
     assert header is not None
     block[BLOCK_HEADER_BYTES + RECORD_BYTES + 10] ^= 1
-    left = decode_rows_left(memoryview(bytes(FIRST_BLOCK) + block), header)
+    left = salvage_rows(memoryview(bytes(FIRST_BLOCK) + block), header)
     assert [row and row[5] for row in left] == [1, None, 3]
 
 
@@ -119,7 +121,7 @@ def test_an_echo_that_cannot_name_the_last_block_names_nothing(blocks: tuple[tup
 
 
 def test_notes_carry_group_index_and_term() -> None:
-    (row,) = decode_rows(memoryview(encode_note(HARD_STATE, 5, 3, 9)), 1)
+    (row,) = decode_rows(memoryview(encode_control_record(HARD_STATE, 5, 3, 9)), 1)
     assert (row[0], row[4], row[5], row[6]) == (HARD_STATE, 5, 3, 9)
 
 
@@ -129,6 +131,14 @@ def test_a_segment_entry_is_none_under_another_seed(entries: list[Entry]) -> Non
         record = memoryview(encode_entry(9, entry, seed=5))
         row = decode_entry(record, 0, seed=5)
         assert row is not None
-        assert row[:7] == (entry.kind, entry.span, 9, entry.index, entry.term, entry.mark, len(entry.payload))
+        assert row[:7] == (
+            entry.kind,
+            entry.record_count,
+            9,
+            entry.index,
+            entry.term,
+            entry.base_offset,
+            len(entry.payload),
+        )
         assert decode_entry(record, 0, seed=6) is None
         assert decode_entry(record[:-1], 0, seed=5) is None

@@ -118,7 +118,7 @@ def test_damage_before_a_later_block_is_a_hole_and_never_cut(offset: int) -> Non
     scan = builder.scan()
     assert (scan.end, scan.last_seq, scan.torn) == (len(builder.data), 14, False)
     second = scan.items[1]
-    assert isinstance(second, Hole) or not second.whole
+    assert isinstance(second, Hole) or not second.intact
     assert [item.seq for item in (scan.items[0], *scan.items[2:]) if isinstance(item, Block)] == [11, 13, 14]
 
 

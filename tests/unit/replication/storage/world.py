@@ -110,7 +110,7 @@ async def fill_file(store: Store, log: GroupLog) -> None:
 def plain(entries: Sequence[Entry] | None) -> list[tuple[int, int, int, int, int, bytes]]:
     """Entries as values that compare."""
     assert entries is not None
-    return [(e.index, e.term, e.kind, e.mark, e.span, bytes(e.payload)) for e in entries]
+    return [(e.index, e.term, e.kind, e.base_offset, e.record_count, bytes(e.payload)) for e in entries]
 
 
 async def replayed(log: GroupLog, after_index: int = 0) -> list[tuple[int, int, int, int, int, bytes]]:

@@ -13,11 +13,11 @@ from cluster.model.commands import (
     Bootstrap,
     ChangeNode,
     Command,
+    CompleteReassignment,
     CreateTopic,
-    Declare,
     Reassign,
     RegisterNode,
-    WentOver,
+    SetLiveness,
 )
 from replication.raft.membership import Membership
 from tests.sim.cluster.brokers.placement_checker import Standing, unrest
@@ -40,7 +40,7 @@ class Scene:
         for group, assignment in self.catalogue.assignments.items():
             members = Membership(assignment.voters, assignment.learners)
             self.leaders[group] = Standing(assignment.preferred, members, certain=True)
-            for each in assignment.wanted:
+            for each in assignment.target:
                 self.disks.setdefault(each.node, []).append((group, 0))
 
     @property
@@ -62,7 +62,7 @@ class Scene:
         assert assignment is not None
         self.do(Reassign(group, assignment.epoch, [list(place) for place in places], [], 4))
         if settled:
-            self.do(WentOver(group, assignment.epoch + 1, 5))
+            self.do(CompleteReassignment(group, assignment.epoch + 1, 5))
         return group
 
     def said(self) -> str:
@@ -81,7 +81,7 @@ def test_nothing_is_said_of_what_is_at_rest(scene: Scene) -> None:
 
 def test_nodes_that_are_not_what_they_should_be(scene: Scene) -> None:
     scene.do(ChangeNode(2, "leaving", 4))
-    scene.do(Declare(3, 1, True, 5))
+    scene.do(SetLiveness(3, 1, True, 5))
     del scene.disks[4]
     said = scene.said()
     assert "node 2 has not left" in said
@@ -141,7 +141,7 @@ def test_leaders_and_replicas_that_could_be_more_even(scene: Scene) -> None:
         assignment = scene.catalogue.assignment(group)
         assert assignment is not None
         scene.do(Reassign(group, assignment.epoch, [[1, 1], [2, 1], [3, 1]], [], 4))
-        scene.do(WentOver(group, assignment.epoch + 1, 5))
+        scene.do(CompleteReassignment(group, assignment.epoch + 1, 5))
     said = scene.said()
     assert "could be on 4 for 1" in said
     assert "is to be led by node 1: {1: 4}" in said
@@ -168,7 +168,7 @@ def test_racks_come_before_evenness_and_evenness_is_asked_for_within_them(scene:
         assignment = scene.catalogue.assignment(group)
         assert assignment is not None
         scene.do(Reassign(group, assignment.epoch, [[1, 1], [2, 1], [3, 1]], [], 4))
-        scene.do(WentOver(group, assignment.epoch + 1, 5))
+        scene.do(CompleteReassignment(group, assignment.epoch + 1, 5))
     said = scene.said()
     assert "could be on 4 for 2" in said
     assert "could be on 4 for 1" not in said, "two of them would be in rack b"

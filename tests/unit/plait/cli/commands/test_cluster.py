@@ -8,42 +8,42 @@ import pytest
 
 from cluster.catalogue.cluster_settings import SharedSettings
 from plait import SettingInvalid
-from plait.cli.commands.cluster import parse, row, split
+from plait.cli.commands.cluster import parse_settings, setting_row, split_settings
 
 KNOWN = SharedSettings().describe()
 PAGE = Path(__file__).resolve().parents[5] / "docs/reference/settings.md"
 
 
 def test_values_have_units_or_none() -> None:
-    texts = split(
+    texts = split_settings(
         ["moves=4", "min-free-bytes=1GiB", "dead_after_s = 5m", "max_backlog_bytes=none", "memory_percent="]
     )
-    assert parse(texts, KNOWN) == (
+    assert parse_settings(texts, KNOWN) == (
         {"moves": 4, "min_free_bytes": 1 << 30, "dead_after_s": 300, "max_backlog_bytes": None},
         ["memory_percent"],
     )
 
 
 def test_a_name_that_nobody_knows_is_left_to_the_broker() -> None:
-    assert parse(split(["movs=4"]), KNOWN) == ({"movs": 4}, [])
+    assert parse_settings(split_settings(["movs=4"]), KNOWN) == ({"movs": 4}, [])
 
 
 @pytest.mark.parametrize("texts", [["moves"], ["=4"], ["moves=4", "moves=5"]])
 def test_what_is_no_setting_is_refused_before_anybody_is_asked(texts: list[str]) -> None:
     with pytest.raises(ValueError, match=r"NAME=VALUE|given twice"):
-        split(texts)
+        split_settings(texts)
 
 
 @pytest.mark.parametrize("text", ["moves=many", "min_free_bytes=1 furlong", "dead_after_s=5x"])
 def test_what_is_no_number_is_refused(text: str) -> None:
     with pytest.raises(SettingInvalid, match="nothing was changed"):
-        parse(split([text]), KNOWN)
+        parse_settings(split_settings([text]), KNOWN)
 
 
 def test_what_was_changed_has_a_star() -> None:
     shared = SharedSettings()
     shared.change({"min_free_bytes": 1 << 30, "moves": 4}, [])
-    shown = {each["name"]: row(each) for each in shared.describe()}
+    shown = {each["name"]: setting_row(each) for each in shared.describe()}
     assert (shown["min_free_bytes"]["value"], shown["min_free_bytes"]["default"]) == ("1GiB *", "256MiB")
     assert "unless overridden by --storage-min-free-bytes" in shown["min_free_bytes"]["description"]
     assert (shown["moves"]["value"], shown["max_backlog_bytes"]["value"]) == ("4 *", "none")
@@ -51,6 +51,6 @@ def test_what_was_changed_has_a_star() -> None:
 
 def test_the_page_has_them_all_as_they_are() -> None:
     text = PAGE.read_text()
-    for each in map(row, KNOWN):
+    for each in map(setting_row, KNOWN):
         line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['description']}. |"
         assert line in text, f"docs/reference/settings.md must have: {line}"

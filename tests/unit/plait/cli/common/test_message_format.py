@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from plait import Message, Received
-from plait.cli.common.message_format import LineInvalid, Lines, json_of, parse_line
+from plait.cli.common.message_format import LineInvalid, LineReader, parse_line, to_json_line
 from plait.wire.batch import BatchBuilder, encode_batch, iterate
 
 VALUES = st.one_of(st.binary(max_size=40), st.text(max_size=20).map(str.encode))
@@ -32,7 +32,7 @@ def received(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> Rece
 
 @given(VALUES, st.none() | VALUES, HEADERS)
 def test_what_consume_prints_publish_takes(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> None:
-    message = message_of(json_of(received(value, key, headers)), 1)
+    message = message_of(to_json_line(received(value, key, headers)), 1)
     assert (message.value, message.key, message.timestamp_ms) == (value, key, 1_000)
     assert dict(message.headers or ()) == headers
 
@@ -83,13 +83,13 @@ def test_a_line_that_is_no_message_is_named_by_its_number(line: bytes) -> None:
 def test_a_message_needs_no_key_and_no_headers() -> None:
     batch = encode_batch([b"one"], 1_000)
     (record,) = iterate(batch)
-    assert json_of(Received(record, 0)) == b'{"partition":0,"offset":0,"timestamp_ms":1000,"value":"one"}'
+    assert to_json_line(Received(record, 0)) == b'{"partition":0,"offset":0,"timestamp_ms":1000,"value":"one"}'
     assert isinstance(message_of(b'{"value":"one"}', 1), Message)
 
 
 async def test_lines_come_whole_however_they_are_written() -> None:
     reading, writing = os.pipe()
-    lines = Lines(reading)
+    lines = LineReader(reading)
     os.write(writing, b"one\ntw")
     assert await lines.next() == [b"one"]
     os.write(writing, b"o\r\n\nthree")
@@ -108,7 +108,7 @@ async def test_overlong_line_is_refused_by_number(
     monkeypatch.setattr("plait.cli.common.message_format.LINE_BYTES_MAX", 10)
     (tmp_path / "lines").write_bytes(b"0123456789\n0123456789a" + end)
     with (tmp_path / "lines").open("rb") as file:
-        lines = Lines(file.fileno())
+        lines = LineReader(file.fileno())
         assert await lines.next() == [b"0123456789"]
         with pytest.raises(LineInvalid, match="line 2 is longer than 10 bytes"):
             await lines.next()
