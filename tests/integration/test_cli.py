@@ -74,8 +74,8 @@ def shown_first(page: str, heading: str) -> list[list[str]]:
     ("page", "heading", "last"),
     [
         ("README.md", "# Plait\n", "hello\n"),
-        ("docs/reference/cli.md", "## A queue from beginning to end\n", "one order\n"),
-        ("docs/reference/cli.md", "## A topic from beginning to end\n", "alarms"),
+        ("docs/reference/cli.md", "## Queue example\n", "one order\n"),
+        ("docs/reference/cli.md", "## Topic example\n", "alarms"),
     ],
 )
 def test_what_a_page_shows_first_works_as_it_stands_there(
