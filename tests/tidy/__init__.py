@@ -1,1 +1,1 @@
-"""The style guide as tests: what can be checked by a machine is not left to people."""
+"""Automated style and documentation checks."""

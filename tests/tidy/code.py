@@ -1,80 +1,80 @@
-"""Rules about Python code. Each takes a file's name and text and returns complaints, ready to be read."""
+"""Lint rules for Python source. Each takes a file's name and text and yields violations."""
 
 from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
 
-WORLD = "replication/runtime/real.py"
-"""The one module of the server's packages that touches the machine."""
+REAL_ENVIRONMENT = "replication/runtime/real.py"
+"""The only server module that may use the operating system directly."""
 
 BANNED_IMPORTS = {
-    "time": "take Environment.clock",
-    "datetime": "take Environment.clock; stamps are milliseconds",
-    "random": "take Environment.random (the type is `from random import Random`)",
-    "secrets": "take Environment.random",
-    "uuid": "take Environment.random",
-    "os": "take Environment.disk",
-    "io": "take Environment.disk",
-    "pathlib": "take Environment.disk",
-    "shutil": "take Environment.disk",
-    "tempfile": "take Environment.disk",
-    "mmap": "take Environment.disk",
-    "fcntl": "take Environment.disk",
-    "socket": "take Environment.network",
-    "select": "take Environment.network",
-    "ssl": "take Environment.network",
-    "threading": "take Environment.tasks.offload",
-    "_thread": "take Environment.tasks.offload",
-    "concurrent": "take Environment.tasks.offload",
-    "multiprocessing": "take Environment.tasks",
+    "time": "use Environment.clock",
+    "datetime": "use Environment.clock; timestamps are milliseconds",
+    "random": "use Environment.random (the type is `from random import Random`)",
+    "secrets": "use Environment.random",
+    "uuid": "use Environment.random",
+    "os": "use Environment.disk",
+    "io": "use Environment.disk",
+    "pathlib": "use Environment.disk",
+    "shutil": "use Environment.disk",
+    "tempfile": "use Environment.disk",
+    "mmap": "use Environment.disk",
+    "fcntl": "use Environment.disk",
+    "socket": "use Environment.network",
+    "select": "use Environment.network",
+    "ssl": "use Environment.network",
+    "threading": "use Environment.tasks.offload",
+    "_thread": "use Environment.tasks.offload",
+    "concurrent": "use Environment.tasks.offload",
+    "multiprocessing": "use Environment.tasks",
     "subprocess": "the server starts no processes",
     "signal": "plait/serve.py handles signals",
     "asyncio": "the server runs on trio",
-    "pickle": "it runs what it reads; use cbor2",
+    "pickle": "unpickling can execute code; use cbor2",
 }
 """Modules that the server's packages must not import, and what to do instead."""
 
 ALLOWED_NAMES = {"random": {"Random"}}
-"""What may be imported from a banned module after all: types."""
+"""Types that may be imported from banned modules."""
 
 BANNED_CALLS = {
-    "open": "take Environment.disk",
-    "input": "nobody sits at a broker",
+    "open": "use Environment.disk",
+    "input": "the server is not interactive",
     "print": "log it (structlog), or return it",
-    "eval": "write what you mean",
-    "exec": "write what you mean",
-    "hash": "its order differs from run to run: sort by something that means something",
-    "id": "its order differs from run to run: give things numbers",
+    "eval": "call the code directly",
+    "exec": "call the code directly",
+    "hash": "it varies between runs; use a stable key",
+    "id": "it varies between runs; assign explicit ids",
     "trio.run": "only plait/serve.py starts a loop",
-    "trio.current_time": "take Environment.clock",
-    "trio.sleep": "take Environment.clock.sleep_until",
-    "trio.sleep_until": "take Environment.clock.sleep_until",
-    "trio.sleep_forever": "wait for an event that somebody sets",
-    "trio.open_file": "take Environment.disk",
+    "trio.current_time": "use Environment.clock",
+    "trio.sleep": "use Environment.clock.sleep_until",
+    "trio.sleep_until": "use Environment.clock.sleep_until",
+    "trio.sleep_forever": "wait for a trio.Event",
+    "trio.open_file": "use Environment.disk",
     "trio.open_process": "the server starts no processes",
     "trio.run_process": "the server starts no processes",
-    "trio.open_tcp_stream": "take Environment.network",
-    "trio.open_tcp_listeners": "take Environment.network",
-    "trio.serve_tcp": "take Environment.network",
-    "trio.to_thread.run_sync": "take Environment.tasks.offload",
-    "trio.from_thread.run": "take Environment.tasks.offload",
-    "trio.from_thread.run_sync": "take Environment.tasks.offload",
+    "trio.open_tcp_stream": "use Environment.network",
+    "trio.open_tcp_listeners": "use Environment.network",
+    "trio.serve_tcp": "use Environment.network",
+    "trio.to_thread.run_sync": "use Environment.tasks.offload",
+    "trio.from_thread.run": "use Environment.tasks.offload",
+    "trio.from_thread.run_sync": "use Environment.tasks.offload",
 }
 """Calls that the server's packages must not make, and what to do instead."""
 
-BANNED_ATTRIBUTES = {"trio.socket": "take Environment.network", "trio.Path": "take Environment.disk"}
+BANNED_ATTRIBUTES = {"trio.socket": "use Environment.network", "trio.Path": "use Environment.disk"}
 
 
-def without_purpose(name: str, text: str) -> Iterator[str]:
-    """Complaints about a module that does not say what it is for."""
+def missing_docstring(name: str, text: str) -> Iterator[str]:
+    """Report a non-empty module without a docstring."""
     tree = ast.parse(text)
     if tree.body and ast.get_docstring(tree) is None:
-        yield f"{name}:1: the module does not say what it is for: open it with a docstring"
+        yield f"{name}:1: missing module docstring"
 
 
-def reaching_out(name: str, text: str) -> Iterator[str]:
-    """Complaints about server code that goes past replication/runtime/environment.py."""
+def environment_bypasses(name: str, text: str) -> Iterator[str]:
+    """Report server code that bypasses `Environment`."""
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -83,13 +83,13 @@ def reaching_out(name: str, text: str) -> Iterator[str]:
             for alias in node.names:
                 yield from _banned_import(name, node.lineno, node.module, alias.name)
         elif isinstance(node, ast.Call) and (called := _dotted(node.func)) in BANNED_CALLS:
-            yield f"{name}:{node.lineno}: {called}() is not for server code: {BANNED_CALLS[called]}"
+            yield f"{name}:{node.lineno}: {called}() is banned in server code: {BANNED_CALLS[called]}"
         elif isinstance(node, ast.Attribute) and (used := _dotted(node)) in BANNED_ATTRIBUTES:
-            yield f"{name}:{node.lineno}: {used} is not for server code: {BANNED_ATTRIBUTES[used]}"
+            yield f"{name}:{node.lineno}: {used} is banned in server code: {BANNED_ATTRIBUTES[used]}"
 
 
-def swallowing(name: str, text: str) -> Iterator[str]:
-    """Complaints about `except Exception` (or wider) without a sentence beside it that says why."""
+def unexplained_broad_excepts(name: str, text: str) -> Iterator[str]:
+    """Report `except Exception` or broader without a comment or re-raise."""
     lines = text.splitlines()
     for node in ast.walk(ast.parse(text)):
         if not isinstance(node, ast.ExceptHandler):
@@ -98,28 +98,28 @@ def swallowing(name: str, text: str) -> Iterator[str]:
         reraises = isinstance(node.body[-1], ast.Raise) and node.body[-1].exc is None
         beside = lines[node.lineno - 2 : node.body[0].lineno]
         if wide and not reraises and not any("# " in line for line in beside):
-            yield f"{name}:{node.lineno}: catches everything: say why in a comment beside it, or catch less"
+            yield f"{name}:{node.lineno}: broad except: explain it in a comment or catch a specific exception"
 
 
-def unreasoned_ignores(name: str, text: str) -> Iterator[str]:
-    """Complaints about `type: ignore` without its code or without a reason."""
+def unexplained_type_ignores(name: str, text: str) -> Iterator[str]:
+    """Report `type: ignore` without its code or without a reason."""
     marker = "# type: " + "ignore"
     for number, line in enumerate(text.splitlines(), start=1):
         if marker in line:
             rest = line.split(marker, 1)[1]
             code, _, reason = rest.partition("]")
             if not code.startswith("[") or "#" not in reason:
-                yield f"{name}:{number}: write `{marker}[code]  # and why it is right`"
+                yield f"{name}:{number}: write `{marker}[code]  # reason`"
 
 
 def _banned_import(name: str, line: int, module: str, member: str | None) -> Iterator[str]:
     top = module.split(".", 1)[0]
     if top in BANNED_IMPORTS and member not in ALLOWED_NAMES.get(module, set()):
-        yield f"{name}:{line}: imports {module}, which is not for server code: {BANNED_IMPORTS[top]}"
+        yield f"{name}:{line}: imports {module}, which is banned in server code: {BANNED_IMPORTS[top]}"
 
 
 def _dotted(node: ast.expr) -> str:
-    """ "a.b.c" of an attribute chain; "" if it is something else."""
+    """Return the dotted name of an attribute chain, or "" for other expressions."""
     parts: list[str] = []
     while isinstance(node, ast.Attribute):
         parts.append(node.attr)

@@ -1,6 +1,6 @@
-"""Every metric of the broker is in docs/reference/metrics.md as it is: the tables are made from the code.
+"""Generate the table in docs/reference/metrics.md from the code.
 
-Run as a module, it writes the page anew (scripts/metrics).
+Run it with scripts/metrics.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ END = "<!-- end of metrics -->"
 
 
 def all_metrics() -> list[Metric]:
-    """Those of the node and of every gateway, by name."""
+    """Return the node and gateway metrics, sorted by name."""
     gateways = sorted({name.split("/")[1] for name in repository.python_files("gateways") if name.count("/") > 1})
     modules = ["node.monitoring.metrics"]
     for gateway in gateways:
@@ -25,21 +25,21 @@ def all_metrics() -> list[Metric]:
     found = [
         value for module in modules for value in vars(import_module(module)).values() if isinstance(value, Metric)
     ]
-    assert len({metric.name for metric in found}) == len(found), "a metric's name is given once"
+    assert len({metric.name for metric in found}) == len(found), "duplicate metric name"
     return sorted(found, key=lambda metric: metric.name)
 
 
 def row(metric: Metric) -> str:
-    """Its row in the table."""
+    """Format a metric as a table row."""
     labels = ", ".join(f"`{label}`" for label in metric.labels)
     return f"| `{PREFIX}{metric.name}` | {metric.kind} | {labels} | {metric.help} |"
 
 
 def updated(page: str) -> str:
-    """The page with a table of all metrics in its place."""
+    """Return the page with its table regenerated."""
     before, _, rest = page.partition(BEGIN)
     after = rest.partition(END)[2]
-    head = ["| metric | kind | labels | what it says |", "| --- | --- | --- | --- |"]
+    head = ["| Metric | Type | Labels | Description |", "| --- | --- | --- | --- |"]
     return "\n".join([before.rstrip(), "", BEGIN, *head, *map(row, all_metrics()), END]) + (after or "\n")
 
 

@@ -1,4 +1,4 @@
-"""What the tidy tests look at: the files of this repository, as git knows them."""
+"""Repository file access and failure reporting for the tidy tests."""
 
 from __future__ import annotations
 
@@ -6,16 +6,18 @@ import subprocess
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[2]
 
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
-"""Packages whose code sees the world through replication/runtime/environment.py only."""
+"""Packages that must do all I/O through `Environment`."""
 PACKAGES = (*SERVER_PACKAGES, "plait")
 
 
 @cache
 def files() -> tuple[str, ...]:
-    """Paths of all files that are, or are about to be, under version control, sorted."""
+    """Return the sorted paths of tracked files and of untracked files that are not ignored."""
     listed = subprocess.run(
         ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"],
         cwd=ROOT,
@@ -27,19 +29,25 @@ def files() -> tuple[str, ...]:
 
 
 def python_files(*folders: str) -> list[str]:
-    """Python files below these folders of the repository; all of them without."""
+    """Return the Python files in these top-level directories, or in all by default."""
     return [name for name in files() if name.endswith(".py") and (not folders or name.split("/", 1)[0] in folders)]
 
 
 def pages() -> list[str]:
-    """The documentation: every Markdown page."""
+    """Return all Markdown files."""
     return [name for name in files() if name.endswith(".md")]
 
 
 @cache
 def text_of(name: str) -> str:
-    """A file's text; "" if it is not text, or not there."""
+    """Return a file's text, or "" if it is binary or missing."""
     try:
         return (ROOT / name).read_text(encoding="utf-8")
     except (UnicodeDecodeError, FileNotFoundError):
         return ""
+
+
+def fail_on(violations: list[str]) -> None:
+    """Fail the test if there are violations, listing one per line."""
+    if violations:
+        pytest.fail("\n".join(violations), pytrace=False)

@@ -1,14 +1,12 @@
-"""Documentation, scripts and everything else that is not code (rules in prose.py)."""
+"""Check documentation, scripts and file sizes."""
 
 from __future__ import annotations
 
 import os
 
-import pytest
-
 from plait.cli.app import build
 from tests.tidy import prose, repository
-from tests.tidy.repository import ROOT, text_of
+from tests.tidy.repository import ROOT, fail_on, text_of
 
 PAGES_REQUIRED = (
     "README.md",
@@ -18,77 +16,73 @@ PAGES_REQUIRED = (
     "docs/internals/architecture.md",
     "docs/reference/limits.md",
 )
-BLOB_BYTES_MAX = 4 * 1_048_576
-"""Bytes of one file under version control."""
-
-
-def complain(complaints: list[str]) -> None:
-    """Fail with all complaints, each on a line of its own."""
-    if complaints:
-        pytest.fail("\n".join(complaints), pytrace=False)
+FILE_BYTES_MAX = 4 * 1_048_576
+"""Maximum size of a tracked file."""
 
 
 def exists(path: str) -> bool:
-    """Whether the repository has the path; a module may be named without its ending."""
+    """Return whether a path or glob exists. Modules may omit the .py suffix."""
     if "*" in path:
         return next(ROOT.glob(path), None) is not None
     return (ROOT / path).exists() or (ROOT / f"{path}.py").exists()
 
 
 def commands() -> dict[str, tuple[str, ...]]:
-    """The verbs of the command line, and those below each."""
+    """Map each CLI command to its subcommands."""
     app = build()
     verbs = [verb for verb in app if not verb.startswith("-")]
     return {verb: tuple(more for more in app[verb] if not more.startswith("-")) for verb in verbs}
 
 
-def test_the_pages_that_everybody_looks_for_are_there():
-    complain([f"{name} is missing" for name in PAGES_REQUIRED if not (ROOT / name).is_file()])
+def test_required_pages_exist():
+    fail_on([f"{name} is missing" for name in PAGES_REQUIRED if not (ROOT / name).is_file()])
 
 
-def test_pages_mention_only_paths_that_exist():
-    complain([each for name in repository.pages() for each in prose.missing_paths(name, text_of(name), exists)])
+def test_documented_paths_exist():
+    fail_on([each for name in repository.pages() for each in prose.missing_paths(name, text_of(name), exists)])
 
 
-def test_pages_link_only_to_pages_that_exist():
-    complain([each for name in repository.pages() for each in prose.broken_links(name, text_of(name), exists)])
+def test_links_and_anchors_resolve():
+    fail_on(
+        [each for name in repository.pages() for each in prose.broken_links(name, text_of(name), exists, text_of)]
+    )
 
 
-def test_pages_mention_only_commands_that_exist():
+def test_documented_commands_exist():
     known = commands()
-    complain([each for name in repository.pages() for each in prose.unknown_commands(name, text_of(name), known)])
+    fail_on([each for name in repository.pages() for each in prose.unknown_commands(name, text_of(name), known)])
 
 
-def test_the_changelog_reads_like_one():
-    complain(list(prose.untidy_changelog("CHANGELOG.md", text_of("CHANGELOG.md"))))
+def test_changelog_format():
+    fail_on(list(prose.changelog_errors("CHANGELOG.md", text_of("CHANGELOG.md"))))
 
 
-def test_nothing_names_a_machine_or_a_registry():
-    complain([each for name in repository.files() for each in prose.machine_words(name, text_of(name))])
+def test_no_local_paths_or_registry_hosts():
+    fail_on([each for name in repository.files() for each in prose.nonportable_references(name, text_of(name))])
 
 
-def test_scripts_can_be_run():
+def test_scripts_are_executable_and_have_shebangs():
     scripts = [name for name in repository.files() if name.startswith(("scripts/", ".ci/"))]
-    complain(
+    fail_on(
         [
-            f"{name}: has no run bit: chmod +x {name}"
+            f"{name}: not executable: chmod +x {name}"
             for name in scripts
             if text_of(name).startswith("#!") and not os.access(ROOT / name, os.X_OK)
         ]
         + [
-            f"{name}: can be run, but its first line does not say by what (#!)"
+            f"{name}: executable without a shebang line"
             for name in scripts
             if os.access(ROOT / name, os.X_OK) and not text_of(name).startswith("#!")
         ]
     )
 
 
-def test_no_file_is_a_blob():
+def test_no_oversized_files():
     sizes = {name: (ROOT / name).stat().st_size for name in repository.files()}
-    complain(
+    fail_on(
         [
-            f"{name}: {size:,} bytes, at most {BLOB_BYTES_MAX:,}"
+            f"{name}: {size:,} bytes exceeds the limit of {FILE_BYTES_MAX:,}"
             for name, size in sizes.items()
-            if size > BLOB_BYTES_MAX
+            if size > FILE_BYTES_MAX
         ]
     )
