@@ -48,4 +48,4 @@ class LogClock:
 
     def reset(self) -> None:
         """Restart from wall time, at the beginning of a term."""
-        self.__init__()  # type: ignore[misc]
+        self.__init__()  # type: ignore[misc]  # this class has no subclasses

@@ -99,7 +99,7 @@ class ProposalQueue:
         for waiter, result in results:
             try:
                 waiter(result)
-            except Exception as error:
+            except Exception as error:  # one failing callback must not block the others
                 _logger.error("answer failed", partition=self._name, exc_info=error)
 
     def fail(self, error: PlaitError) -> None:
