@@ -57,21 +57,21 @@ class MemoryLog:
         self.hot_from = 0  # what lies below this offset must be read
         self.reads = 0
         self.damaged = False
-        self.truncations = 0
+        self.truncation_count = 0
 
-    def cached_marks(self, mark: int, max_bytes: int) -> list[Entry] | None:
-        return None if mark < self.hot_from else self._from(mark, max_bytes)
+    def cached_from_offset(self, offset: int, max_bytes: int) -> list[Entry] | None:
+        return None if offset < self.hot_from else self._from(offset, max_bytes)
 
-    async def read_marks(self, mark: int, max_bytes: int) -> list[Entry]:
+    async def read_from_offset(self, offset: int, max_bytes: int) -> list[Entry]:
         self.reads += 1
         if self.damaged:
             raise StorageDamaged("the disk has lost it")
-        return self._from(mark, max_bytes)
+        return self._from(offset, max_bytes)
 
-    def _from(self, mark: int, max_bytes: int) -> list[Entry]:
+    def _from(self, offset: int, max_bytes: int) -> list[Entry]:
         found: list[Entry] = []
         for entry in self.entries:
-            if entry.record_count and entry.base_offset + entry.record_count > mark:
+            if entry.record_count and entry.base_offset + entry.record_count > offset:
                 found.append(entry)
                 max_bytes -= len(entry.payload)
                 if max_bytes <= 0:

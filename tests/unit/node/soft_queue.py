@@ -370,7 +370,7 @@ class Queue:
         assert self.partition.state.backlog_records() == 0
         gone = {**self.done, **self.doubtful}
         assert [at for at in range(len(self.wishes)) if at not in gone] == [], "lost"
-        assert (self.shared.window.promised.count, self.soft.records(QUEUE_SUBSCRIPTION)) == (0, 0)
+        assert (self.shared.window.reserved.count, self.soft.records(QUEUE_SUBSCRIPTION)) == (0, 0)
         assert [client.consumer.reserved for client in self.clients.values()] == [0]
 
 

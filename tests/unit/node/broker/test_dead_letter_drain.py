@@ -38,8 +38,10 @@ async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_alo
         return answered(house.value(command))
 
     figures = PartitionStats({}, {"passing": (1, leased, attached)})
-    metadata: Any = SimpleNamespace(catalogue=house.catalogue, ask=overtaken, confirm=answered(None).wait)
-    routes: Any = SimpleNamespace(stopped=False, ask=lambda group, question: answered(figures))
+    metadata: Any = SimpleNamespace(
+        catalogue=house.catalogue, submit_nowait=overtaken, read_barrier=answered(None).wait
+    )
+    routes: Any = SimpleNamespace(stopped=False, call=lambda group, question: answered(figures))
     unused: Any = None
     await TopicSubscriptions(metadata, unused, routes, unused, unused)._submit_with_retry(
         UnregisterConsumer(number, "1.1.1", True, 6)

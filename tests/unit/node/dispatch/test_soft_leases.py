@@ -223,7 +223,7 @@ def test_what_waits_for_the_word_of_a_majority_is_not_given_to_who_has_left() ->
     assert (
         queue.shared.window.leased_count,
         queue.soft.records(QUEUE_SUBSCRIPTION),
-        queue.shared.window.promised.count,
+        queue.shared.window.reserved.count,
     ) == (
         0,
         0,

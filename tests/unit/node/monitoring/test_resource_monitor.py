@@ -27,7 +27,7 @@ class Disk:
     pressure = "none"
     wanted = (0, 0)
 
-    def want_space(self, low_bytes: int, critical_bytes: int) -> None:
+    def set_space_thresholds(self, low_bytes: int, critical_bytes: int) -> None:
         self.wanted = (low_bytes, critical_bytes)
 
 

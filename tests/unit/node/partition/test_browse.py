@@ -131,8 +131,9 @@ def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
     """With bounds that are never met, or always."""
     if request.param == "narrow":
         for name, value in {"SCAN_RECORDS_MAX": 4, "STEP_RECORDS": 2, "STEP_RUNS": 2, "SCAN_RUNS_MAX": 3}.items():
-            for module in (looking_module, browse_cursor):
-                monkeypatch.setattr(module, name, value, raising=False)
+            monkeypatch.setattr(browse_cursor, name, value)
+        for name in ("STEP_RECORDS", "STEP_RUNS"):
+            monkeypatch.setattr(looking_module, name, 2)
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9), cold=st.integers(0, 60), first=st.integers(0, 20))
@@ -245,15 +246,15 @@ def test_a_large_message_fills_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_record_that_is_done_while_it_is_read_is_left_out_and_a_lost_one_is_told() -> None:
     place = published(6)
     place.log.hot_from = 6
-    reading = place.log.read_marks
+    reading = place.log.read_from_offset
 
-    async def gone_meanwhile(mark: int, max_bytes: int) -> Any:
-        if mark == 0:
+    async def gone_meanwhile(offset: int, max_bytes: int) -> Any:
+        if offset == 0:
             place.history.steady.drop(0, 2)
             del place.log.entries[0]
-        return await reading(mark, max_bytes)
+        return await reading(offset, max_bytes)
 
-    place.log.read_marks = gone_meanwhile  # type: ignore[method-assign]  # what another task would do
+    place.log.read_from_offset = gone_meanwhile  # type: ignore[method-assign]  # what another task would do
     assert offsets(place, ALL) == [3, 4, 5]
     place.log.damaged = True
     with pytest.raises(StorageDamaged):

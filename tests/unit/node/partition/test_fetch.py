@@ -82,11 +82,11 @@ async def test_what_was_given_up_is_not_given_though_compaction_takes_it_while_i
 ) -> None:
     readers, state, log = readers_of(nursery)
     state.transactions.aborted.add(2, 3)
-    read_marks = log.read_marks
+    read_from_offset = log.read_from_offset
 
-    async def read_slowly(mark: int, max_bytes: int) -> list[Entry]:
+    async def read_slowly(offset: int, max_bytes: int) -> list[Entry]:
         state.apply(command_entry(4, 1, [Command.COMPACT, pack_ranges([(2, 3)])]))
-        return await read_marks(mark, max_bytes)
+        return await read_from_offset(offset, max_bytes)
 
     monkeypatch.setattr(log, "read_from_offset", read_slowly)
     request = Fetch(0, 1 << 20, 0)
@@ -184,14 +184,14 @@ async def test_what_was_given_up_is_not_given_though_compaction_takes_it_meanwhi
         state.apply(entry)
     state.apply(command_entry(7, 1, [Command.END_TRANSACTION, 7, 0, False, 1_000]))
     log.hot_from = 8
-    read = log.read_marks
+    read = log.read_from_offset
 
-    async def read_slowly(mark: int, max_bytes: int) -> list[Entry]:
-        entries = await read(mark, max_bytes)
+    async def read_slowly(offset: int, max_bytes: int) -> list[Entry]:
+        entries = await read(offset, max_bytes)
         state.apply(command_entry(8, 1, [Command.COMPACT, pack_ranges([(6, 6)])]))
         return entries
 
-    log.read_marks = read_slowly  # type: ignore[method-assign]
+    log.read_from_offset = read_slowly  # type: ignore[method-assign]
     request = Fetch(4, 1 << 20, 0)
     readers.fetch(request, 0)
     fetched = await request.promise.wait()

@@ -39,7 +39,7 @@ class Context:
 
     tasks: Tasks
     clock: Clock
-    cleaning: trio.Lock = field(default_factory=trio.Lock)
+    compaction_lock: trio.Lock = field(default_factory=trio.Lock)
 
 
 class World:
@@ -122,7 +122,7 @@ async def test_a_pass_under_way_takes_nothing_that_is_to_stay_longer(
         await world.compact()
         world.stamp_ms += 2 * TOMBSTONE_MS
         world.publish(("b", b"2"))
-        read = world.log.read_marks
+        read = world.log.read_from_offset
 
         async def changed_meanwhile(*where: int) -> Any:
             values: dict[str, Any] = {longer: 100 * TOMBSTONE_MS}

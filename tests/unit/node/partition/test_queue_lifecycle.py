@@ -43,7 +43,7 @@ class Queue:
         self._index = 0
         self.lead()
 
-    async def letters_wait(self, _: Topic) -> bool:
+    async def has_pending_dead_letters(self, _: Topic) -> bool:
         self.asked += 1
         return self.asked < 3
 
@@ -58,7 +58,7 @@ class Queue:
         context = SimpleNamespace(
             clock=Patient(),
             tasks=SimpleNamespace(spawn=lambda name, run, *args: self.tasks.append(partial(run, *args))),
-            letters_wait=self.letters_wait,
+            has_pending_dead_letters=self.has_pending_dead_letters,
         )
         self.tenure = QueueLifecycle(self.topic, 0, self.state, cast(PartitionContext, context), lambda: None)
         self.tenure.set_term(1, self.now_ms, alone=True)
@@ -175,7 +175,7 @@ async def test_a_queue_is_not_over_before_its_dead_letters_are_out() -> None:
             queue.is_over_after(0)
 
 
-async def test_who_comes_while_dead_letters_wait_keeps_the_queue() -> None:
+async def test_who_comes_while_dead_has_pending_dead_letters_keeps_the_queue() -> None:
     queue = Queue(auto_delete=True, dead_letter="failed")
     queue.apply(Command.ATTACH, "1.1.1", False)
     queue.go("1.1.1", cancelled=True)

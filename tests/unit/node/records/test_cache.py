@@ -55,7 +55,7 @@ async def test_what_was_read_ahead_and_cut_off_since_is_not_given_in_the_place_o
     source = RecordCache(cast(GroupLog, log))
     await source.load(0)
     log.entries[1:] = [batch_entry(4, 3, b"new", b"newer", b"newest")]  # another leader's
-    log.truncations += 1
+    log.truncation_count += 1
     assert values(source, 3, 3) == ([], 3)
     await source.load(3)
     assert values(source, 3, 5) == ([b"new", b"newer", b"newest"], 6)

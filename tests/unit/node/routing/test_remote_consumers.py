@@ -23,7 +23,7 @@ class Partition:
 
     def __init__(self) -> None:
         self.asked: list[Attach] = []
-        self.consumers = self
+        self.dispatcher = self
         self.there: list[Consumer] = []
         self.stopped = False
 

@@ -45,11 +45,11 @@ class Elsewhere:
     def replicas(self, group: int) -> list[int]:
         return [2]
 
-    def refused(self, group: int, node: int, error: NotLeader) -> None: ...
+    def on_not_leader(self, group: int, node: int, error: NotLeader) -> None: ...
 
-    def failed(self, group: int, node: int) -> None: ...
+    def invalidate(self, group: int, node: int) -> None: ...
 
-    def ask(
+    def call(
         self, node: int, channel: str, head: list[Any], payload: Sequence[Buffer], timeout_ms: int
     ) -> Promise[Any]:
         return rejected(self._answers.pop(0) if len(self._answers) > 1 else self._answers[0])
