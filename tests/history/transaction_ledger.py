@@ -3,7 +3,7 @@
     begun ──> published, acknowledged ──> asked to be committed ──> committed | given up | nobody knows
       └ whoever had the name before and did not ask for the commit yet cannot have it any more
 
-Clients tell what they do and what they are told (tests/history/transaction_clients.py); nothing here knows a broker.
+Clients tell what they do and what they are told (transaction_clients.py); nothing here knows a broker.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import logging
 from collections import Counter
 from collections.abc import MutableMapping
 from contextlib import contextmanager
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 import trio
 
+from plait.client import dead_letter
 from tests.sim.pauses import NODE
 
 if TYPE_CHECKING:
@@ -62,7 +64,7 @@ class Events:
 
 @contextmanager
 def logs_to(events: Events) -> Iterator[None]:
-    """What the code under test logs becomes events meanwhile."""
+    """Record server logs as events, and silence the SDK's warning about a missing dead-letter queue."""
 
     def take(_: object, level: str, line: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
         failure = line.pop("exc_info", None)
@@ -77,9 +79,12 @@ def logs_to(events: Events) -> Iterator[None]:
 
     before = structlog.get_config()
     structlog.configure(processors=[take], wrapper_class=structlog.make_filtering_bound_logger(0))
+    sdk_level = dead_letter.logger.level
+    dead_letter.logger.setLevel(logging.ERROR)
     try:
         yield
     finally:
+        dead_letter.logger.setLevel(sdk_level)
         structlog.configure(**before)
 
 

@@ -60,8 +60,7 @@ class GroupBox(Box):
         self.lives_seen: dict[int, incarnations.Incarnation] = {}
         """Lives of other nodes that this one has seen; it does not forget them."""
         self.past: dict[int, int] = {}
-        """The marks of the lives that its disk has had (replication/peers/incarnations.py); a disk of its own would keep
-        them, as a node's does."""
+        """The incarnation marks of this disk (replication/peers/incarnations.py). A real node stores them."""
         self._pasts: list[dict[int, int]] = []
         """Those of the disks in `images`."""
         self.must_go = False

@@ -190,7 +190,7 @@ def _tell_deals(deals: Deals, partition: str, entry: Entry) -> None:
 
 
 def _thinned(entry: Entry, live: Sequence[Range]) -> Entry:
-    """Stands in for `condensed`."""
+    """Stands in for `shrink_entry`."""
     left = shrink_entry(entry, live)
     if left is not entry:
         LIFE.get().world.events.reached("batch thinned out")
@@ -407,7 +407,7 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
         (node.delivery.overflow, dead_letter_oldest.__name__): partial(_watched_overflow, dead=True),
-        (node.partition.retention, "condensed"): _thinned,
+        (node.partition.retention, shrink_entry.__name__): _thinned,
         (node.partition.log_cleaner, "KEYS_MAX"): 8,
         (node.partition.log_cleaner, "CHUNK_BYTES"): 2_000,
         (node.partition.log_cleaner, "PASS_INTERVAL_MS"): 200,

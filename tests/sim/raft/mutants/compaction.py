@@ -46,7 +46,7 @@ MUTANTS = (
         "what is not decided replaces others",
         (),
         "Compaction goes by records of a transaction that may be given up.",
-        (edit(LogCleaner._cleanable_end, (NO_LAG + "state.readable_next", NO_LAG + "state.next_offset")),),
+        (edit(LogCleaner._cleanable_end, (NO_LAG + "state.last_stable_offset", NO_LAG + "state.next_offset")),),
         Layer.QUEUES,
         workload="compaction",
     ),

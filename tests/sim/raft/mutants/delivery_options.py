@@ -90,11 +90,7 @@ MUTANTS = (
         "no end of deliveries",
         (),
         "A message comes back however often it was delivered.",
-        (
-            edit(
-                SharedSubscription.requeue, ("if max_deliveries and count_delivery", "if False and count_delivery")
-            ),
-        ),
+        (edit(SharedSubscription.requeue, ("and count_delivery", "and False")),),
         Layer.QUEUES,
         workload="wishes",
     ),

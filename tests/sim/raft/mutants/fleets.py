@@ -109,8 +109,8 @@ MUTANTS = (
             edit(
                 rebalance._leader,
                 (
-                    "if current in candidates and _preferred(cluster, current) - _preferred(cluster, least_loaded) < IMBALANCE_THRESHOLD:",
-                    "if current in candidates:",
+                    "_preferred(cluster, current) - _preferred(cluster, least_loaded) < IMBALANCE_THRESHOLD",
+                    "True",
                 ),
             ),
         ),

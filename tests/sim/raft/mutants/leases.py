@@ -69,7 +69,8 @@ MUTANTS = (
                 LeaseSelector.choose,
                 (
                     "chosen = shared.window.ready.take(limit, ranges_max)",
-                    "chosen = [] if plain and shared.window.end < next_offset else shared.window.ready.take(limit, ranges_max)",
+                    "chosen = [] if plain and shared.window.end < next_offset "
+                    "else shared.window.ready.take(limit, ranges_max)",
                 ),
             ),
         ),

@@ -34,7 +34,8 @@ MUTANTS = (
                 GroupMembership._grant,
                 (
                     "if topic_partition not in group.owners and topic_partition in group.targets",
-                    "if topic_partition in group.targets and group.owners.get(topic_partition) != group.targets[topic_partition]",
+                    "if topic_partition in group.targets "
+                    "and group.owners.get(topic_partition) != group.targets[topic_partition]",
                 ),
             ),
         ),
