@@ -71,7 +71,7 @@ def test_a_removed_node_never_comes_back(house):
     house.value(ChangeNode(4, "leaving", 6))
     house.refused(RemoveNode(4, 7), errors.Unavailable)
     assignment = house.catalogue.assignment(c.METADATA_GROUP)
-    places = [[each.node, int(each.votes)] for each in assignment.wanted if each.node != 4]
+    places = [[each.node, int(each.votes)] for each in assignment.target if each.node != 4]
     house.value(Reassign(c.METADATA_GROUP, assignment.epoch, places, [], 8))
     house.refused(RemoveNode(4, 9), errors.Unavailable)  # it is still on its way out
     house.value(CompleteReassignment(c.METADATA_GROUP, assignment.epoch + 1, 10))

@@ -32,7 +32,7 @@ def head_of(frame: bytes) -> list[object]:
 
 @pytest.mark.parametrize("join", [ASKED, Join(1, "n", "p", "", "", 0, "cluster", 7)])
 def test_a_join_survives_its_encoding(join):
-    head = head_of(encode_handshake(join.word()))
+    head = head_of(encode_handshake(join.to_header()))
     assert is_join(head)
     assert read_join(head) == join
 
