@@ -1,4 +1,4 @@
-"""Whatever is sent to the HTTP port, it is a request or it is refused; nothing is raised, nothing grows."""
+"""Fuzz the HTTP parser: any input is parsed or rejected, with bounded memory."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ PIECES = st.lists(st.one_of(LINES, LINES, LINES, st.binary(max_size=40)), max_si
 
 
 @given(PIECES, st.integers(1, 64))
-def test_any_bytes(pieces: list[bytes], size: int) -> None:
+def test_arbitrary_bytes_are_parsed_or_rejected(pieces: list[bytes], size: int) -> None:
     data = b"".join(pieces)
     reader = RequestReader(LIMITS)
     found: list[Request] = []

@@ -1,4 +1,4 @@
-"""Whatever a client sends, a session answers it or ends with an ERROR; it never raises, and has no defect."""
+"""Fuzz the native session: any input gets a response or an ERROR frame, never an internal error."""
 
 from __future__ import annotations
 
@@ -77,8 +77,8 @@ SMALL = {
 }
 
 
-class Careless(ScriptedBroker):
-    """A broker that answers what a test draws, now or later, and delivers to whoever is attached."""
+class RandomBroker(ScriptedBroker):
+    """A broker whose responses, their timing and its deliveries are drawn by Hypothesis."""
 
     def __init__(self, data: st.DataObject) -> None:
         super().__init__()
@@ -135,7 +135,7 @@ class Careless(ScriptedBroker):
             give(asked.promise, values[asked.method])
 
     def interrupt(self) -> None:
-        """Deliver to, or end, somebody."""
+        """Deliver to a random consumer, or cancel it."""
         if self.callbacks:
             deliver, gone = self._data.draw(st.sampled_from(self.callbacks), label="consumer")
             if self._data.draw(st.booleans(), label="deliver"):
@@ -144,7 +144,7 @@ class Careless(ScriptedBroker):
                 gone(Overloaded("moved"))
 
 
-def converse(talk: Talk, broker: Careless, sent: bytes, data: st.DataObject) -> list[messages.Response]:
+def converse(talk: Talk, broker: RandomBroker, sent: bytes, data: st.DataObject) -> list[messages.Response]:
     """Send bytes in pieces, while the broker answers and delivers as it likes; all that is said back."""
     heard: list[messages.Response] = []
     at = 0
@@ -167,7 +167,7 @@ def converse(talk: Talk, broker: Careless, sent: bytes, data: st.DataObject) -> 
     return heard
 
 
-def check(talk: Talk, broker: Careless, heard: list[messages.Response]) -> None:
+def check(talk: Talk, broker: RandomBroker, heard: list[messages.Response]) -> None:
     """What must hold in the end."""
     assert talk.defects == []
     ends = [number for number, each in enumerate(heard) if isinstance(each, Failed) and each.correlation == 0]
@@ -185,16 +185,16 @@ def check(talk: Talk, broker: Careless, heard: list[messages.Response]) -> None:
 
 @given(st.binary(max_size=200), st.booleans(), st.data())
 @settings(max_examples=150)
-def test_arbitrary_bytes(sent: bytes, after_hello: bool, data: st.DataObject) -> None:
-    broker = Careless(data)
+def test_session_survives_arbitrary_bytes(sent: bytes, after_hello: bool, data: st.DataObject) -> None:
+    broker = RandomBroker(data)
     talk = Talk(broker, hello=after_hello)
     check(talk, broker, converse(talk, broker, sent, data))
 
 
 @given(st.lists(HEADS, max_size=5), st.binary(max_size=10), st.data())
 @settings(max_examples=150)
-def test_heads_of_any_shape(heads: list[list[Any]], payload: bytes, data: st.DataObject) -> None:
-    broker = Careless(data)
+def test_session_survives_malformed_heads(heads: list[list[Any]], payload: bytes, data: st.DataObject) -> None:
+    broker = RandomBroker(data)
     talk = Talk(broker)
     sent = b"".join(b"".join(encode_frame(head, [payload])) for head in heads)
     check(talk, broker, converse(talk, broker, sent, data))
@@ -209,7 +209,7 @@ def conversation(requests: list[messages.Request]) -> bytes:
 def test_every_valid_request_is_answered_exactly_once(
     requests: list[messages.Request], data: st.DataObject
 ) -> None:
-    broker = Careless(data)
+    broker = RandomBroker(data)
     talk = Talk(broker, **SMALL)
     heard = converse(talk, broker, conversation(requests), data)
     answered = [each.correlation for each in heard if isinstance(each, Ok | Failed)]
@@ -220,8 +220,8 @@ def test_every_valid_request_is_answered_exactly_once(
 
 @given(st.lists(REQUESTS, min_size=1, max_size=10), st.data())
 @settings(max_examples=200)
-def test_a_valid_conversation_that_was_damaged(requests: list[messages.Request], data: st.DataObject) -> None:
-    broker = Careless(data)
+def test_session_survives_corrupted_requests(requests: list[messages.Request], data: st.DataObject) -> None:
+    broker = RandomBroker(data)
     talk = Talk(broker, **SMALL)
     sent = bytearray(conversation(requests))
     for _ in range(data.draw(st.integers(1, 3), label="damages")):

@@ -1,4 +1,4 @@
-"""Whatever a node or a stranger sends: its connection ends with a sentence, and nothing else happens."""
+"""Fuzz the peer protocol: bad input only closes its own connection, with an error message."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ FRAMES = [
 KEY = ClusterKey(b"a secret of the fuzzed cluster")
 
 
-def refused_or_read(hearing: HandshakeReader) -> None:
-    """All that may happen to a stranger's bytes."""
+def parse_or_reject(reader: HandshakeReader) -> None:
+    """Untrusted bytes must be either parsed or rejected."""
     try:
-        head = hearing.next_message()
+        head = reader.next_message()
         if head is not None:
             check_hello(read_hello(head), MINE, Incarnation(3))
     except Refusal as refusal:
@@ -75,19 +75,19 @@ def refused_or_read(hearing: HandshakeReader) -> None:
 
 
 @given(st.lists(st.binary(max_size=60), max_size=8))
-def test_any_bytes_at_the_door(pieces: list[bytes]) -> None:
-    hearing = HandshakeReader()
+def test_handshake_survives_arbitrary_bytes(pieces: list[bytes]) -> None:
+    reader = HandshakeReader()
     for piece in pieces:
-        hearing.feed(piece)
-        refused_or_read(hearing)
+        reader.feed(piece)
+        parse_or_reject(reader)
 
 
 @given(HEADS, st.binary(max_size=5))
 @settings(max_examples=300)
-def test_any_frame_at_the_door(head: list[Any], payload: bytes) -> None:
-    hearing = HandshakeReader()
-    hearing.feed(b"".join(encode_frame(head, [payload])))
-    refused_or_read(hearing)
+def test_handshake_survives_arbitrary_frames(head: list[Any], payload: bytes) -> None:
+    reader = HandshakeReader()
+    reader.feed(b"".join(encode_frame(head, [payload])))
+    parse_or_reject(reader)
     for read in (read_hello, read_welcome, read_confirm):
         with suppress(Refusal):
             read(head)
@@ -95,19 +95,19 @@ def test_any_frame_at_the_door(head: list[Any], payload: bytes) -> None:
 
 @given(st.sampled_from(FRAMES), st.data())
 @settings(max_examples=300)
-def test_a_handshake_with_bytes_changed_cut_and_put_in(frame: bytes, data: st.DataObject) -> None:
+def test_handshake_survives_mutated_bytes(frame: bytes, data: st.DataObject) -> None:
     changed = bytearray(frame)
     for _ in range(data.draw(st.integers(1, 4))):
         at = data.draw(st.integers(0, len(changed)))
         changed[at : at + data.draw(st.integers(0, 2))] = data.draw(st.binary(max_size=2))
-    hearing = HandshakeReader()
-    hearing.feed(bytes(changed))
-    refused_or_read(hearing)
+    reader = HandshakeReader()
+    reader.feed(bytes(changed))
+    parse_or_reject(reader)
 
 
 @given(HEADS)
 @settings(max_examples=300)
-def test_no_word_that_was_made_up_is_let_in_where_there_is_a_secret(head: list[Any]) -> None:
+def test_forged_handshake_fails_authentication(head: list[Any]) -> None:
     for role in (DIALER, ACCEPTOR):
         proofs = Authenticator(KEY, role, Random(1))
         with pytest.raises(Refusal) as found:
@@ -122,7 +122,7 @@ def test_no_word_that_was_made_up_is_let_in_where_there_is_a_secret(head: list[A
 
 @given(st.sampled_from(["hello", "welcome", "confirm", "refused"]), st.data())
 @settings(max_examples=400)
-def test_a_proven_word_with_anything_changed_is_not_let_in(name: str, data: st.DataObject) -> None:
+def test_tampered_handshake_fails_authentication(name: str, data: st.DataObject) -> None:
     dialler, acceptor = Authenticator(KEY, DIALER, Random(1)), Authenticator(KEY, ACCEPTOR, Random(2))
     word = dialler.sign(HELLO.to_header())
     hears = acceptor
@@ -139,10 +139,10 @@ def test_a_proven_word_with_anything_changed_is_not_let_in(name: str, data: st.D
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(changed)))
         changed[at : at + data.draw(st.integers(0, 2))] = data.draw(st.binary(max_size=2))
-    hearing = HandshakeReader()
-    hearing.feed(bytes(changed))
+    reader = HandshakeReader()
+    reader.feed(bytes(changed))
     with suppress(Refusal):
-        found = hearing.next_message()
+        found = reader.next_message()
         if found is not None:
             assert hears.is_authentic(found) == (encode_plain(found) == encode_plain(word))
 
@@ -194,7 +194,7 @@ def survive(node: Node, data: bytes) -> bool:
 
 
 @given(st.lists(st.binary(max_size=80), max_size=6))
-def test_any_bytes_behind_the_handshake(pieces: list[bytes]) -> None:
+def test_node_survives_arbitrary_bytes_after_handshake(pieces: list[bytes]) -> None:
     node = Node()
     for piece in pieces:
         if not survive(node, piece):
@@ -207,7 +207,7 @@ def test_any_bytes_behind_the_handshake(pieces: list[bytes]) -> None:
     st.binary(max_size=40),
 )
 @settings(max_examples=400)
-def test_any_sealed_frame(kind: int, batches: list[list[Any]], raw: bytes) -> None:
+def test_node_survives_arbitrary_sealed_frames(kind: int, batches: list[list[Any]], raw: bytes) -> None:
     node = Node()
     for words in batches:
         if not survive(node, bytes(seal(kind, words, [raw]))):
@@ -225,7 +225,7 @@ ITEMS = st.one_of(
 
 @given(st.lists(st.tuples(st.lists(ITEMS.map(list), max_size=6), st.binary(max_size=8)), max_size=6))
 @settings(max_examples=400)
-def test_questions_that_nearly_make_sense(frames: list[tuple[list[Any], bytes]]) -> None:
+def test_node_survives_malformed_rpcs(frames: list[tuple[list[Any], bytes]]) -> None:
     node = Node()
     for words, raw in frames:
         try:
@@ -235,7 +235,7 @@ def test_questions_that_nearly_make_sense(frames: list[tuple[list[Any], bytes]])
 
 
 @given(st.integers(1, 9), st.booleans(), st.booleans(), st.lists(st.integers(0, BUCKETS)), st.lists(NUMBERS))
-def test_beats_that_nearly_make_sense(
+def test_node_survives_malformed_heartbeats(
     sequence: int, whole: bool, again: bool, wake: list[int], slept: list[int]
 ) -> None:
     survive(Node(), bytes(seal(CONTROL_FRAME, [[sequence, whole, again, wake, slept]])))
@@ -243,7 +243,7 @@ def test_beats_that_nearly_make_sense(
 
 @given(st.data())
 @settings(max_examples=300)
-def test_frames_with_bytes_changed_hand_nothing_on(data: st.DataObject) -> None:
+def test_corrupt_frames_deliver_no_messages(data: st.DataObject) -> None:
     parts: list[Buffer] = []
     append = Append(1, 2, 3, 4, 3, [Entry(5, 3, 1, 9, 1, b"payload"), Entry(6, 3, 1, 10, 1, b"more")], 4, 1)
     words = [None, encode_message(1, append, parts), encode_message(2, Beat(1, 2, 3, 4, 5), parts)]
@@ -259,7 +259,7 @@ def test_frames_with_bytes_changed_hand_nothing_on(data: st.DataObject) -> None:
 
 
 @given(st.integers(0, 2**63), st.integers(-1, 9), st.binary(max_size=240))
-def test_any_records_of_entries(previous_index: int, count: int, raw: bytes) -> None:
+def test_decoder_survives_arbitrary_entry_records(previous_index: int, count: int, raw: bytes) -> None:
     try:
         entries = decode_entries(7, previous_index, count, memoryview(raw))
     except BadRequest:

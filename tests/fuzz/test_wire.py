@@ -1,4 +1,4 @@
-"""Anything may arrive: no bytes make the wire's code raise another error than its own, or take memory for ever."""
+"""Fuzz the wire decoders: any input raises only protocol errors and uses bounded memory."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def mutations(draw: Callable[..., object], originals: list[bytes]) -> bytes:
 
 
 def sealed(batch: bytes) -> bytes:
-    """With the length and CRC that the bytes have, so that what lies behind those checks is reached."""
+    """Fix up the length and CRC so that the later checks are reached."""
     changed = bytearray(batch)
     if len(changed) >= CRC_START:
         changed[8:12] = (len(changed) - 12).to_bytes(4, "big")
@@ -65,7 +65,7 @@ def sealed(batch: bytes) -> bytes:
 
 
 def take(batch: bytes) -> None:
-    """All that a broker or client does with a batch from a stranger."""
+    """Run everything that a broker or client does with an untrusted batch."""
     with contextlib.suppress(*REFUSALS):
         header = validate(batch, LIMITS)
         body = decompress_body(batch, header, MAX_BYTES)
@@ -82,19 +82,19 @@ def take(batch: bytes) -> None:
 
 @given(mutations(BATCHES) | SMALL)
 @settings(max_examples=300)
-def test_any_bytes_as_a_batch(data):
+def test_batch_decoder_survives_arbitrary_bytes(data):
     take(data)
 
 
 @given(mutations(BATCHES))
 @settings(max_examples=600)
-def test_changed_batches_with_a_right_checksum(data):
+def test_batch_decoder_survives_mutations_with_valid_crc(data):
     take(sealed(data))
 
 
 @given(mutations([sound_batch()[61:]]) | SMALL, st.integers(-2, 20))
 @settings(max_examples=400)
-def test_any_bytes_as_records_agree_on_what_is_sound(body, count):
+def test_record_decoders_agree_on_validity(body, count):
     """What the strict check lets through can be cut into runs, and every record be read."""
     header = read_header(BATCHES[0])
     header.count = count
@@ -108,7 +108,7 @@ def test_any_bytes_as_records_agree_on_what_is_sound(body, count):
 
 
 @given(SMALL)
-def test_any_bytes_as_headers(data):
+def test_header_decoder_survives_arbitrary_bytes(data):
     with contextlib.suppress(BatchInvalid):
         read_headers(data)
 
@@ -118,7 +118,7 @@ PACKED = {codec: [compress(codec, b"some text that repeats " * 20), compress(cod
 
 @given(st.data(), st.sampled_from(CODECS))
 @settings(max_examples=600)
-def test_any_bytes_as_compressed_data(data, codec):
+def test_decompression_survives_arbitrary_bytes(data, codec):
     packed = data.draw(mutations(PACKED[codec]) | SMALL)
     with contextlib.suppress(BatchInvalid):
         assert len(decompress(codec, packed, 1000)) <= 1000
@@ -137,7 +137,7 @@ STREAM = b"".join(
 
 @given(mutations([STREAM]) | SMALL, st.integers(1, 64))
 @settings(max_examples=400)
-def test_any_bytes_as_a_stream_of_frames(data, size):
+def test_frame_decoder_survives_arbitrary_bytes(data, size):
     reader = FrameReader(4096)
     with contextlib.suppress(BadRequest):
         for at in range(0, len(data), size):
@@ -159,7 +159,7 @@ ANYTHING = st.recursive(
 
 @given(st.sampled_from([*REQUESTS, 2, 3, 4, 6, 31, 34]), st.lists(ANYTHING, max_size=8), SMALL)
 @settings(max_examples=500)
-def test_any_head_of_a_known_kind(kind, fields, payload):
+def test_message_decoder_survives_arbitrary_heads(kind, fields, payload):
     for head in ([kind, 1, *fields], [kind, *fields]):
         with contextlib.suppress(BadRequest):
             assert parse_request(head).head() == head or head[0] in REQUESTS

@@ -1,4 +1,4 @@
-"""A wall clock can be set wrong while a process runs; the monotonic one stays as it is."""
+"""Clock fault injection skews a process's wall clock but not its monotonic clock."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ASK = "import time; print(time.time(), time.time_ns(), time.monotonic())"
 HOUR_S = 3_600
 
 
-def test_a_process_has_the_wrong_time_of_day_that_it_is_told(tmp_path: Path) -> None:
+def test_process_sees_injected_clock_skew(tmp_path: Path) -> None:
     clock = tmp_path / "clock"
     clock.write_bytes(OFFSET.pack(HOUR_S * 10**9))
     variables = {**os.environ, "PYTHONPATH": str(CLOCKS), "CHAOS_CLOCK": str(clock)}

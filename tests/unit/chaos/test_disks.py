@@ -1,4 +1,4 @@
-"""The disks of the chaos suite are full, broken and mended as they are told, and leave nothing behind."""
+"""Disk fault injection: full disks, failed disks, repair and cleanup."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def disk(shelf: Shelf) -> Disk:
     return shelf.new_disk("n1")
 
 
-def test_a_shelf_without_real_disks_has_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_falls_back_to_directories_without_real_disks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1_000)
     shelf = Shelf(tmp_path, 1)
     assert shelf.why_not == shelf.why_not_slow == "only root can mount disks"
@@ -46,7 +46,7 @@ def test_a_full_disk_has_room_again_when_it_is_freed(disk: Disk) -> None:
     assert disk.free_bytes() == pytest.approx(before, rel=0.05)
 
 
-def test_a_broken_disk_takes_nothing_and_keeps_what_was_synced(disk: Disk) -> None:
+def test_failed_disk_rejects_writes_and_keeps_synced_data(disk: Disk) -> None:
     with (disk.folder / "file").open("wb", buffering=0) as file:
         file.write(b"before")
         os.fsync(file.fileno())

@@ -1,4 +1,4 @@
-"""How long there was no service is measured by the worst partition, from the fault until everything is served."""
+"""Outage measurement: the time from a fault until the slowest partition recovers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_partition_that_was_never_served_counts_until_the_end() -> None:
     assert outages.over(fault, 9.0) == 8.0
 
 
-def test_faults_of_one_kind_are_told_together() -> None:
+def test_faults_are_summarized_by_kind() -> None:
     outages = Outages()
     outages.begin(["a"], 0.0)
     for length_s in (1.0, 5.0, 2.0):

@@ -1,4 +1,4 @@
-"""The wires of the chaos suite do what they are told, each way by itself, and know who dials."""
+"""Network fault injection: holding, cutting and healing each direction of a link."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def wired() -> AsyncIterator[tuple[Wires, trio.SocketStream, trio.SocketSt
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, accept, listeners)
         own = listeners[0].socket.getsockname()
-        port = await wires.serve(nursery, "n2", own, lambda node, door: f"n{node}")
+        port = await wires.serve(nursery, "n2", own, lambda node, listener: f"n{node}")
         near = await trio.open_tcp_stream("127.0.0.1", port)
         hello = encode_handshake(Hello(Identity("cluster", 1, 1), 5, CONTROL, 2).to_header())
         await near.send_all(hello)
@@ -46,7 +46,7 @@ async def test_bytes_pass_in_both_directions() -> None:
         assert await near.receive_some(10) == b"back"
 
 
-async def test_what_is_held_one_way_comes_when_it_is_healed_and_the_other_way_is_free() -> None:
+async def test_one_way_partition_delays_only_that_direction() -> None:
     async with wired() as (wires, near, far):
         wires.set([("n1", "n2")], held=True)
         await near.send_all(b"there")
@@ -64,7 +64,7 @@ async def test_a_wire_that_is_cut_resets_its_connections() -> None:
                 await stream.receive_some(10)
 
 
-async def test_an_end_passes_a_wire_when_it_is_healed() -> None:
+async def test_eof_is_delivered_after_healing() -> None:
     async with wired() as (wires, near, far):
         wires.set(both([("n1", "n2")]), held=True)
         await far.aclose()

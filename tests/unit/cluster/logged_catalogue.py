@@ -1,4 +1,4 @@
-"""A catalogue with its log, for the tests of what commands do to it."""
+"""Test harness that applies commands to a catalogue as log entries."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from plait.wire.errors import PlaitError
 
 
 class House:
-    """Commands go in as they go through a log; `refused` also sees to it that nothing was changed."""
+    """Applies encoded commands in log order. `refused` also asserts that nothing changed."""
 
     def __init__(self, founded: bool = True) -> None:
         self.catalogue = Catalogue()
@@ -29,7 +29,7 @@ class House:
         return result.value
 
     def changes(self, command: Command) -> bool:
-        """Whether the command, which is carried out, changes anything."""
+        """Apply a valid command and return whether it changed anything."""
         result = self.do(command)
         assert result.error is None, result.error
         return result.changed
@@ -42,7 +42,7 @@ class House:
         return result.error
 
     def restored(self) -> Catalogue:
-        """Another catalogue, that this one's snapshot was given to."""
+        """Return a new catalogue restored from a snapshot of this one."""
         other = Catalogue()
         other.restore(self.catalogue.snapshot())
         assert other.snapshot() == self.catalogue.snapshot()
@@ -50,7 +50,7 @@ class House:
 
 
 def modern() -> House:
-    """A cluster whose nodes know all that this version does."""
-    house = House()
-    house.do(RegisterNode(1, "n1", 2, 1, "n1:1", "n1:2", "", FEATURES))
-    return house
+    """A cluster whose nodes support the current feature level."""
+    harness = House()
+    harness.do(RegisterNode(1, "n1", 2, 1, "n1:1", "n1:2", "", FEATURES))
+    return harness

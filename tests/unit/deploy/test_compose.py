@@ -1,4 +1,4 @@
-"""docker-compose.yml, the Dockerfile and the unit of systemd tell Plait only what it knows, and fit together."""
+"""docker-compose.yml, the Dockerfile and the systemd unit use valid, consistent settings."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_every_variable_is_a_setting(node: str) -> None:
 
 
 @pytest.mark.parametrize(("number", "node"), list(enumerate(NODES, 1)))
-def test_a_node_is_one_of_the_founders_and_is_reached_where_it_says(number: int, node: str) -> None:
+def test_each_node_is_an_initial_member_at_its_advertised_address(number: int, node: str) -> None:
     plan = plan_startup(load([], variables(node)))
     found = plan.addresses
     assert found.node_id == number
@@ -62,7 +62,7 @@ def test_a_node_is_one_of_the_founders_and_is_reached_where_it_says(number: int,
     assert variables(node)["PLAIT_SERVER"] == f"127.0.0.1:{found.native[1]}"
 
 
-def test_all_have_the_same_secret_and_another_can_be_said() -> None:
+def test_nodes_share_an_overridable_secret() -> None:
     secrets = {cluster_secret(load([], variables(node))) for node in NODES}
     assert len(secrets) == 1
     assert all(
@@ -71,7 +71,7 @@ def test_all_have_the_same_secret_and_another_can_be_said() -> None:
     )
 
 
-def test_a_node_may_do_little_and_its_health_is_watched() -> None:
+def test_nodes_are_unprivileged_and_have_health_checks() -> None:
     for node in NODES:
         service = COMPOSE["services"][node]
         assert service["read_only"]
@@ -80,7 +80,7 @@ def test_a_node_may_do_little_and_its_health_is_watched() -> None:
         assert "http://127.0.0.1:4152/readyz" in service["healthcheck"]["test"][-1]
 
 
-def test_the_image_has_what_it_copies_and_is_not_roots() -> None:
+def test_image_copies_existing_files_and_runs_as_non_root() -> None:
     for source in re.findall(r"^COPY (?!--from)(.+) \S+$", DOCKERFILE, re.M):
         for name in source.split():
             assert (ROOT / name).exists()
@@ -92,7 +92,7 @@ def test_the_image_has_what_it_copies_and_is_not_roots() -> None:
     assert "\nVOLUME /data\n" in DOCKERFILE
 
 
-def test_the_unit_of_systemd_and_its_settings_are_right(tmp_path: Path) -> None:
+def test_systemd_unit_has_valid_settings(tmp_path: Path) -> None:
     unit = ConfigParser(strict=False, interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]  # keys of units have capitals
     unit.read(ROOT / "deploy/systemd/plait.service")

@@ -1,4 +1,4 @@
-"""The manifests of deploy/kubernetes are what Kubernetes' own schemas allow, and tell Plait only what it knows."""
+"""The Kubernetes manifests match the official schemas and use valid Plait settings."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def arguments(pod: int) -> list[str]:
 
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("manifest", MANIFESTS, ids=lambda each: f"{each['kind']}-{each['metadata']['name']}")
-def test_a_manifest_is_what_the_schema_allows(manifest: dict[str, Any], version: str) -> None:
+def test_manifest_matches_schema(manifest: dict[str, Any], version: str) -> None:
     assert kubernetes_validate.validate(manifest, version, strict=True) == version
 
 
@@ -59,7 +59,7 @@ def test_a_manifest_is_what_the_schema_allows(manifest: dict[str, Any], version:
         (("spec", "template", "spec", "securityContext", "runAsUsr"), 1),
     ],
 )
-def test_a_mistake_would_be_found(path: tuple[str, ...], value: Any) -> None:
+def test_schema_check_detects_an_invalid_manifest(path: tuple[str, ...], value: Any) -> None:
     broken = deepcopy(named("StatefulSet"))
     at = broken
     for name in path[:-1]:
@@ -77,7 +77,7 @@ def test_every_argument_is_a_setting() -> None:
         assert not variable["name"].startswith("PLAIT_")
 
 
-def test_each_pod_is_one_of_the_founders_and_later_ones_join() -> None:
+def test_initial_pods_bootstrap_and_later_pods_join() -> None:
     for pod in range(3):
         found = plan_startup(load(arguments(pod), {})).addresses
         assert found.node_id == pod + 1
@@ -88,7 +88,7 @@ def test_each_pod_is_one_of_the_founders_and_later_ones_join() -> None:
     assert len(later.join) == 3
 
 
-def test_ports_are_those_that_plait_listens_on_and_services_and_probes_use() -> None:
+def test_listener_service_and_probe_ports_match() -> None:
     ports = {port["name"]: port["containerPort"] for port in CONTAINER["ports"]}
     assert ports == {"native": 4150, "peer": 4151, "http": 4152}
     told = dict(argument.removeprefix("--").split("=", 1) for argument in CONTAINER["args"] if "=" in argument)
@@ -104,7 +104,7 @@ def test_ports_are_those_that_plait_listens_on_and_services_and_probes_use() -> 
     assert probes["liveness"]["path"] == probes["startup"]["path"] == "/healthz"
 
 
-def test_everything_is_about_the_same_pods() -> None:
+def test_selectors_match_the_same_pods() -> None:
     assert named("StatefulSet")["spec"]["template"]["metadata"]["labels"] == LABELS
     assert named("StatefulSet")["spec"]["selector"]["matchLabels"] == LABELS
     assert named("PodDisruptionBudget")["spec"]["selector"]["matchLabels"] == LABELS
@@ -114,14 +114,14 @@ def test_everything_is_about_the_same_pods() -> None:
     assert named("Service", "plait-nodes")["spec"]["clusterIP"] == "None"
 
 
-def test_only_pods_of_the_set_reach_the_nodes_port() -> None:
+def test_peer_port_is_restricted_to_cluster_pods() -> None:
     anyone, nodes = named("NetworkPolicy")["spec"]["ingress"]
     assert [port["port"] for port in anyone["ports"]] == ["native", "http"]
     assert [port["port"] for port in nodes["ports"]] == ["peer"]
     assert nodes["from"] == [{"podSelector": {"matchLabels": LABELS}}]
 
 
-def test_a_pod_may_do_little_and_runs_as_the_images_user() -> None:
+def test_pod_is_unprivileged_and_runs_as_the_image_user() -> None:
     assert POD["securityContext"]["runAsNonRoot"]
     assert f"USER {POD['securityContext']['runAsUser']}:" in (ROOT / "Dockerfile").read_text()
     assert CONTAINER["securityContext"] == {

@@ -1,4 +1,4 @@
-"""When a node counts as short of disk space, and when it does not any more."""
+"""Disk pressure levels and their hysteresis."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def degrees(*looks: tuple[int, Storage]) -> list[str]:
     return found
 
 
-def test_it_is_short_at_once_and_for_a_while_after_it_was() -> None:
+def test_pressure_starts_immediately_and_clears_after_a_delay() -> None:
     assert degrees((0, "none"), (1, "low"), (2, "none"), (RECOVERY_MS, "none"), (RECOVERY_MS + 2, "none")) == [
         "none",
         "low",
@@ -27,12 +27,12 @@ def test_it_is_short_at_once_and_for_a_while_after_it_was() -> None:
     ]
 
 
-def test_what_goes_to_and_fro_counts_as_short() -> None:
+def test_flapping_counts_as_pressure() -> None:
     looks: list[tuple[int, Storage]] = [(at, "low" if at % 1_000 else "none") for at in range(0, 30_000, 500)]
     assert set(degrees((0, "low"), *looks)) == {"low"}
 
 
-def test_it_gets_worse_at_once_and_better_by_the_worst_that_was_seen_meanwhile() -> None:
+def test_pressure_drops_only_to_the_worst_recent_level() -> None:
     assert degrees((0, "low"), (1, "critical"), (2, "low"), (3, "none"), (RECOVERY_MS + 2, "none")) == [
         "low",
         "critical",
@@ -42,11 +42,11 @@ def test_it_gets_worse_at_once_and_better_by_the_worst_that_was_seen_meanwhile()
     ]
 
 
-def test_a_disk_that_is_behind_with_writing_is_not_short() -> None:
+def test_write_backlog_is_not_disk_pressure() -> None:
     assert degrees((0, "busy")) == ["none"]
 
 
-def test_degrees_are_compared() -> None:
+def test_pressure_levels_are_ordered() -> None:
     assert [at_least("critical", "low"), at_least("low", "low"), at_least("low", "critical")] == [
         True,
         True,

@@ -1,4 +1,4 @@
-"""Fair turns among producers that wait, and the lines they wait in."""
+"""Fair queueing of waiting publishes across producers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_each_producers_publishes_are_served_in_order_and_all_of_them(sizes):
 
 @given(st.dictionaries(st.sampled_from("abcd"), SIZES, min_size=2))
 @settings(deadline=None)
-def test_while_two_wait_they_are_given_the_same_but_for_a_quantum_and_a_publish_each(sizes):
+def test_shares_differ_by_at_most_a_quantum_and_a_publish(sizes):
     line = FairQueue()
     ticket = 0
     left = Counter({producer: len(of_one) for producer, of_one in sizes.items()})
@@ -71,7 +71,7 @@ def test_many_small_publishes_of_one_do_not_starve_a_large_one_of_another():
     assert 1_000 in order
 
 
-def test_what_was_saved_up_for_a_cancelled_publish_is_not_kept():
+def test_cancelled_publish_forfeits_its_deficit():
     line = FairQueue()
     line.add(waiter(1, "a", CAP_BYTES))
     line.add(waiter(2, "b", CAP_BYTES))
@@ -83,7 +83,7 @@ def test_what_was_saved_up_for_a_cancelled_publish_is_not_kept():
     assert first_of_b <= 1
 
 
-def test_who_left_is_not_found_again():
+def test_removed_waiter_is_not_found():
     line = FairQueue()
     line.add(waiter(1, "a"))
     assert line.remove(1) is not None
@@ -92,7 +92,7 @@ def test_who_left_is_not_found_again():
     assert line.next_deadline_ns() is None
 
 
-def test_deadlines_are_kept_in_order_and_only_for_those_who_wait():
+def test_deadlines_are_ordered_and_cover_only_current_waiters():
     line = FairQueue()
     for ticket, deadline_ns in [(1, 30), (2, 10), (3, 20)]:
         line.add(waiter(ticket, "a", deadline_ns=deadline_ns))
@@ -103,7 +103,7 @@ def test_deadlines_are_kept_in_order_and_only_for_those_who_wait():
     assert line.next_deadline_ns() == 30
 
 
-def test_a_busy_line_does_not_remember_all_who_ever_stood_in_it():
+def test_busy_queue_frees_past_waiters():
     line = FairQueue()
     for ticket in range(10 * WAITING_PUBLISHES_MAX):
         line.add(waiter(ticket, "a", deadline_ns=10**12 + ticket))

@@ -1,4 +1,4 @@
-"""Admission under random histories: nothing leaks, nothing is answered twice, every wait ends."""
+"""Admission under random histories: no leaked permits, no duplicate outcomes, and every wait ends."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Histories(RuleBasedStateMachine):
         return Backlog(sum(records for records, _ in self.stored), sum(size for _, size in self.stored))
 
     def take(self, outcome) -> None:
-        """The final word about a publish."""
+        """Record the final outcome of a publish."""
         if isinstance(outcome, Refuse):
             assert outcome.retry_after_ms > 0
             return

@@ -1,4 +1,4 @@
-"""Admission of one partition: what is let in, what waits, what is refused, and in whose favour."""
+"""Per-partition admission control: limits, waiting, rejection and fairness."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_publishes_in_flight_are_limited():
     assert isinstance(partition.publish(), Admit)
 
 
-def test_a_publish_larger_than_the_limit_is_let_in_alone():
+def test_oversized_publish_is_admitted_alone():
     partition = Partition(in_flight_bytes=100)
     small = partition.publish(1)
     assert reason_of(partition.publish(1_000)) == "in_flight"
@@ -99,7 +99,7 @@ def test_a_publish_larger_than_the_limit_is_let_in_alone():
     assert partition.admission.in_flight_bytes == 0
 
 
-def test_who_waits_is_admitted_when_something_is_released():
+def test_release_admits_a_waiter():
     partition = Partition(in_flight_bytes=100)
     first = partition.publish(100)
     wait = partition.publish(50, wait_ms=1_000)
@@ -110,7 +110,7 @@ def test_who_waits_is_admitted_when_something_is_released():
     assert partition.admission.permits_held == 1
 
 
-def test_permits_given_back_one_by_one_serve_nobody_before_the_next_tick():
+def test_single_releases_admit_waiters_on_the_next_tick():
     partition = Partition(backlog_records=10, overflow="drop-oldest", in_flight_publishes=2)
     partition.backlog = Backlog(4, 4)
     first, second = partition.publish(records=3), partition.publish(records=3)
@@ -124,7 +124,7 @@ def test_permits_given_back_one_by_one_serve_nobody_before_the_next_tick():
     assert answer.outcome.records == 1  # not 4: neither of them counts twice
 
 
-def test_nobody_overtakes_who_waits():
+def test_new_publish_does_not_overtake_waiters():
     partition = Partition(in_flight_bytes=100)
     first = partition.publish(60)
     large = partition.publish(100, wait_ms=1_000)
@@ -136,7 +136,7 @@ def test_nobody_overtakes_who_waits():
     assert tickets(partition.release(answer.outcome)) == [small.ticket]
 
 
-def test_who_waits_too_long_is_refused():
+def test_waiter_times_out():
     partition = Partition(in_flight_bytes=100)
     partition.publish(100)
     wait = partition.publish(wait_ms=20)
@@ -148,13 +148,13 @@ def test_who_waits_too_long_is_refused():
     assert partition.admission.next_deadline_ns() is None
 
 
-def test_nobody_waits_longer_than_the_broker_allows():
+def test_wait_is_capped_by_broker_limit():
     partition = Partition(in_flight_bytes=100)
     partition.publish(100)
     assert partition.publish(wait_ms=10**9).deadline_ns == admission.WAIT_MS_MAX * MS
 
 
-def test_who_would_wait_too_long_is_refused_at_once():
+def test_long_estimated_wait_is_rejected_immediately():
     partition = Partition(in_flight_bytes=1_000)
     first = partition.publish(1_000)
     partition.now_ns = 1 * S
@@ -169,7 +169,7 @@ def test_who_would_wait_too_long_is_refused_at_once():
 # owners and cancellation
 
 
-def test_a_cancelled_publish_gets_no_answer_and_makes_way():
+def test_cancelled_publish_gets_no_outcome_and_frees_its_slot():
     partition = Partition(in_flight_bytes=100)
     first = partition.publish(50)
     large = partition.publish(90, wait_ms=1_000)
@@ -190,7 +190,7 @@ def test_cancelling_an_owners_waits_keeps_its_permits():
     assert (partition.admission.waiting, partition.admission.permits_held) == (0, 1)
 
 
-def test_the_end_of_leadership_frees_everything_and_names_who_waited():
+def test_leadership_loss_frees_permits_and_returns_waiters():
     partition = Partition(in_flight_bytes=100)
     partition.publish(100)
     wait = partition.publish(wait_ms=1_000)
@@ -216,7 +216,7 @@ def test_a_rate_lets_a_burst_through_and_then_throttles():
     assert isinstance(partition.publish(), Admit)
 
 
-def test_records_have_a_rate_too():
+def test_record_rate_is_limited():
     partition = Partition(records_per_s=10)
     assert isinstance(partition.publish(records=10), Admit)
     assert reason_of(partition.publish()) == "rate"
@@ -224,7 +224,7 @@ def test_records_have_a_rate_too():
     assert isinstance(partition.publish(), Admit)
 
 
-def test_who_waits_for_the_rate_is_woken_when_it_allows():
+def test_throttled_publish_wakes_when_rate_allows():
     partition = Partition(bytes_per_s=1_000)
     partition.publish(1_100)
     wait = partition.publish(wait_ms=5_000)
@@ -235,7 +235,7 @@ def test_who_waits_for_the_rate_is_woken_when_it_allows():
     assert tickets(partition.tick(1)) == [wait.ticket]
 
 
-def test_who_would_wait_too_long_for_the_rate_is_refused_at_once():
+def test_long_throttle_wait_is_rejected_immediately():
     partition = Partition(bytes_per_s=1_000)
     partition.publish(3_000)
     assert reason_of(partition.publish(wait_ms=1_900)) == "rate"
@@ -286,7 +286,7 @@ def test_block_waits_until_the_backlog_shrinks():
     assert tickets(partition.tick(5)) == [wait.ticket]
 
 
-def test_block_refuses_in_the_end():
+def test_block_policy_times_out():
     partition = Partition(backlog_records=10, overflow="block")
     partition.backlog = Backlog(10, 10)
     assert reason_of(partition.publish()) == "backlog"
@@ -296,7 +296,7 @@ def test_block_refuses_in_the_end():
 
 
 @pytest.mark.parametrize("overflow", ["drop-oldest", "dead-letter"])
-def test_the_oldest_make_room(overflow):
+def test_drop_oldest_evicts_to_make_room(overflow):
     partition = Partition(backlog_records=10, backlog_bytes=1_000, overflow=overflow)
     partition.backlog = Backlog(10, 500)
     outcome = partition.publish(600, records=2)
@@ -310,7 +310,7 @@ def test_the_oldest_make_room(overflow):
     assert partition.admission.permits_held == 0
 
 
-def test_a_batch_larger_than_the_limit_makes_all_others_go():
+def test_oversized_batch_evicts_the_whole_backlog():
     partition = Partition(backlog_records=10, overflow="drop-oldest")
     partition.backlog = Backlog(7, 70)
     outcome = partition.publish(records=50)
@@ -341,7 +341,7 @@ def test_a_light_producer_is_not_held_up_by_a_heavy_one():
     assert len(served) <= 3
 
 
-def test_a_producer_may_have_so_many_waiting_and_no_more():
+def test_waiters_per_producer_are_limited():
     partition = Partition(in_flight_publishes=1)
     partition.publish()
     for _ in range(waiting.WAITING_PUBLISHES_PER_PRODUCER_MAX):
@@ -350,7 +350,7 @@ def test_a_producer_may_have_so_many_waiting_and_no_more():
     assert isinstance(partition.publish(producer="q", wait_ms=100), Wait)
 
 
-def test_in_a_full_line_the_heaviest_producer_makes_way_for_a_lighter_one(monkeypatch):
+def test_full_wait_queue_sheds_the_heaviest_producer(monkeypatch):
     monkeypatch.setattr(waiting, "WAITING_BYTES_MAX", 1_000)
     partition = Partition(in_flight_publishes=1)
     partition.publish(owner="first")
@@ -385,7 +385,7 @@ def test_a_full_disk_refuses_at_once(storage):
     assert isinstance(refusal.error("q", 0), StorageFull)
 
 
-def test_a_disk_that_is_nearly_full_takes_from_a_dropping_queue_as_much_as_comes():
+def test_low_disk_makes_drop_oldest_queue_evict_as_much_as_it_admits():
     partition = Partition(overflow="drop-oldest")
     partition.node.storage = "low"
     assert reason_of(partition.publish()) == "storage_full"
@@ -396,7 +396,7 @@ def test_a_disk_that_is_nearly_full_takes_from_a_dropping_queue_as_much_as_comes
     assert reason_of(partition.publish()) == "storage_full"
 
 
-def test_a_disk_that_is_behind_makes_publishes_wait_and_look_again():
+def test_busy_disk_makes_publishes_wait_and_retry():
     partition = Partition()
     partition.node.storage = "busy"
     assert reason_of(partition.publish()) == "storage_busy"
@@ -408,7 +408,7 @@ def test_a_disk_that_is_behind_makes_publishes_wait_and_look_again():
     assert tickets(partition.tick(admission.NODE_RETRY_MS * MS)) == [wait.ticket]
 
 
-def test_who_waits_is_refused_when_the_disk_is_full():
+def test_full_disk_rejects_waiters():
     partition = Partition(in_flight_publishes=1)
     first = partition.publish()
     wait = partition.publish(wait_ms=1_000)
@@ -417,7 +417,7 @@ def test_who_waits_is_refused_when_the_disk_is_full():
     assert (answer.ticket, reason_of(answer.outcome)) == (wait.ticket, "storage_full")
 
 
-def test_memory_tightens_the_limits_and_then_shuts_the_door():
+def test_memory_pressure_tightens_limits_then_stops_admission():
     partition = Partition(in_flight_bytes=1_000)
     partition.node.memory_percent = limits.MEMORY_TIGHT_PERCENT
     outcome = partition.publish(1_000)
@@ -430,7 +430,7 @@ def test_memory_tightens_the_limits_and_then_shuts_the_door():
 
 
 @pytest.mark.parametrize("percent", [0, 80, 81, 90, 99, 100, 200])
-def test_a_tightened_limit_is_never_nothing_and_never_more(percent):
+def test_tightened_limit_is_positive_and_at_most_the_original(percent):
     node = NodePressure()
     node.memory_percent = percent
     for cap in (1, 7, 8, 10_000):
@@ -447,7 +447,7 @@ def test_partitions_share_the_nodes_limit():
     assert tickets(other.tick(admission.NODE_RETRY_MS * MS)) == [wait.ticket]
 
 
-def test_partitions_share_the_nodes_waiting_room():
+def test_partitions_share_the_node_wait_budget():
     node = NodePressure(waiting_bytes_max=100)
     one, other = Partition(node, in_flight_publishes=1), Partition(node, in_flight_publishes=1)
     one.publish()
@@ -463,7 +463,7 @@ def full_partitions(node: NodePressure, count: int) -> list[Partition]:
     return found
 
 
-def test_publishes_that_wait_for_consumers_leave_half_of_the_waiting_room_to_others():
+def test_backlog_waiters_use_at_most_half_the_wait_budget():
     node = NodePressure(waiting_bytes_max=100)
     full, other = full_partitions(node, 2)
     assert isinstance(full.publish(50, wait_ms=1_000), Wait)
@@ -473,7 +473,7 @@ def test_publishes_that_wait_for_consumers_leave_half_of_the_waiting_room_to_oth
     assert isinstance(busy.publish(50, wait_ms=1_000), Wait)
 
 
-def test_publishes_by_way_of_one_node_have_a_share_of_what_waits(monkeypatch):
+def test_forwarded_waiters_are_limited_per_peer(monkeypatch):
     monkeypatch.setattr(wait_budget, "PEER_WAITING_PUBLISHES_MAX", 4)
     node = NodePressure()
     full, other = full_partitions(node, 2)
@@ -496,7 +496,7 @@ def test_publishes_by_way_of_one_node_have_a_share_of_what_waits(monkeypatch):
     assert (node.wait_budget.nodes, node.wait_budget.size_bytes) == ({}, 0)
 
 
-def test_a_client_has_a_share_of_what_waits_for_consumers(monkeypatch):
+def test_backlog_waiters_are_limited_per_client(monkeypatch):
     monkeypatch.setattr(wait_budget, "CLIENT_PUBLISHES_MAX", 2)
     node = NodePressure()
     full, other = full_partitions(node, 2)
@@ -511,7 +511,7 @@ def test_a_client_has_a_share_of_what_waits_for_consumers(monkeypatch):
     assert (node.wait_budget.clients, node.wait_budget.size_bytes) == ({}, 0)
 
 
-def test_what_waits_for_memory_is_as_long_as_what_waits_for_consumers(monkeypatch):
+def test_memory_waiters_are_budgeted_like_backlog_waiters(monkeypatch):
     monkeypatch.setattr(wait_budget, "CLIENT_PUBLISHES_MAX", 1)
     partition = Partition()
     partition.node.memory_percent = 100
@@ -520,14 +520,14 @@ def test_what_waits_for_memory_is_as_long_as_what_waits_for_consumers(monkeypatc
     assert (reason_of(refused), refused.retry_after_ms) == ("client_queue", admission.BACKLOG_RETRY_MS)
 
 
-def test_a_clients_share_is_of_bytes_too_and_a_large_publish_may_wait_alone(monkeypatch):
+def test_client_byte_budget_allows_one_oversized_waiter(monkeypatch):
     monkeypatch.setattr(wait_budget, "CLIENT_BYTES_MAX", 100)
     (full,) = full_partitions(NodePressure(), 1)
     assert isinstance(full.publish(200, wait_ms=1_000), Wait)
     assert reason_of(full.publish(1, wait_ms=1_000)) == "client_queue"
 
 
-def test_their_bytes_have_a_share_too(monkeypatch):
+def test_forwarded_waiting_bytes_are_limited_per_peer(monkeypatch):
     monkeypatch.setattr(wait_budget, "PEER_WAITING_BYTES_MAX", 100)
     (full,) = full_partitions(NodePressure(), 1)
     assert isinstance(full.publish(60, wait_ms=1_000, through=2), Wait)
@@ -549,7 +549,7 @@ def test_a_majority_without_space_refuses_at_once():
     assert error.details["reason"] == "replicas_full"
 
 
-def test_a_queue_that_drops_its_oldest_goes_on_where_a_majority_is_low_and_drops_as_much_as_comes():
+def test_drop_oldest_queue_admits_by_evicting_when_majority_is_low_on_disk():
     partition = Partition(overflow="drop-oldest")
     partition.node.peer_disk_pressure[2], partition.replicas_storage = "low", "low"
     assert reason_of(partition.publish()) == "replicas_full"
@@ -561,7 +561,7 @@ def test_a_queue_that_drops_its_oldest_goes_on_where_a_majority_is_low_and_drops
     assert reason_of(partition.publish()) == "replicas_full"
 
 
-def test_on_a_full_disk_a_publish_waits_while_its_partition_is_about_to_be_led_elsewhere():
+def test_publish_waits_on_full_disk_during_leadership_transfer():
     partition = Partition()
     partition.node.storage = "critical"
     assert reason_of(partition.publish(wait_ms=1_000)) == "storage_full"
@@ -570,7 +570,7 @@ def test_on_a_full_disk_a_publish_waits_while_its_partition_is_about_to_be_led_e
     waits = [partition.publish(wait_ms=1_000) for _ in range(2)]
     assert all(isinstance(each, Wait) for each in waits)
     assert partition.tick(admission.NODE_RETRY_MS * MS) == []
-    partition.node.transferring.clear()  # nobody can lead it after all
+    partition.node.transferring.clear()  # no other node can take over
     answers = partition.tick(admission.NODE_RETRY_MS * MS)
     assert tickets(answers, Refuse) == [each.ticket for each in waits]
     assert {reason_of(answer.outcome) for answer in answers} == {"storage_full"}
@@ -591,7 +591,7 @@ def test_limits_come_from_settings():
     assert limits_of(topic, shared) == PartitionLimits(records_per_s=4)
 
 
-def test_what_a_topic_or_queue_does_not_say_the_cluster_does():
+def test_unset_limits_default_to_cluster_settings():
     shared = ClusterSettings(
         partition_in_flight_bytes=1_000_000,
         partition_in_flight_publishes=9,
@@ -617,7 +617,7 @@ def test_what_a_topic_or_queue_does_not_say_the_cluster_does():
 # limits that change
 
 
-def test_whoever_waits_for_room_goes_ahead_when_there_is_more():
+def test_raising_a_limit_admits_waiters():
     partition = Partition(in_flight_publishes=1)
     partition.publish()
     waiting = partition.publish(wait_ms=1_000)
@@ -627,7 +627,7 @@ def test_whoever_waits_for_room_goes_ahead_when_there_is_more():
     assert tickets(partition.tick()) == [waiting.ticket]
 
 
-def test_what_is_in_flight_stays_when_there_is_less_room_and_the_next_ones_wait():
+def test_lowering_a_limit_keeps_in_flight_publishes_and_delays_new_ones():
     partition = Partition(in_flight_bytes=1_000)
     first, second = partition.publish(400), partition.publish(400)
     partition.admission.set_limits(PartitionLimits(in_flight_bytes=500), partition.now_ns)
@@ -637,7 +637,7 @@ def test_what_is_in_flight_stays_when_there_is_less_room_and_the_next_ones_wait(
     partition.release(second)
 
 
-def test_a_rate_comes_goes_and_changes_while_publishes_wait_for_it():
+def test_rate_changes_apply_to_waiting_publishes():
     partition = Partition()
     partition.admission.set_limits(PartitionLimits(records_per_s=10), partition.now_ns)
     partition.publish(records=30)
@@ -649,14 +649,14 @@ def test_a_rate_comes_goes_and_changes_while_publishes_wait_for_it():
     assert tickets(partition.tick()) == [waiting.ticket]
 
 
-def test_a_rate_that_is_not_changed_forgets_no_debt():
+def test_unchanged_rate_keeps_its_debt():
     partition = Partition(records_per_s=10)
     partition.publish(records=30)
     partition.admission.set_limits(PartitionLimits(records_per_s=10, in_flight_publishes=3), partition.now_ns)
     assert reason_of(partition.publish()) == "rate"
 
 
-def test_a_backlog_that_may_be_larger_takes_more_and_one_that_must_be_smaller_none():
+def test_backlog_limit_changes_apply_to_new_publishes():
     partition = Partition(backlog_records=10)
     partition.backlog = Backlog(10, 10)
     assert reason_of(partition.publish()) == "backlog"
@@ -666,7 +666,7 @@ def test_a_backlog_that_may_be_larger_takes_more_and_one_that_must_be_smaller_no
     assert reason_of(partition.publish()) == "backlog"
 
 
-def test_a_refusal_is_an_error_with_a_reason_and_a_time():
+def test_rejection_has_reason_and_retry_delay():
     error = Refuse("rate", 250).error("orders", 3)
     assert isinstance(error, Overloaded)
     assert error.details == {"reason": "rate", "retry_after_ms": 250}

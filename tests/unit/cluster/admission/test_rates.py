@@ -1,4 +1,4 @@
-"""Rates in whole numbers."""
+"""Token buckets and drain rate estimates, in integer arithmetic."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ RATES = st.integers(1, 10**10)
 
 
 @given(RATES, st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(1, 10**7)), max_size=30))
-def test_no_more_than_a_burst_one_publish_and_the_rate_gets_through(rate, arrivals):
+def test_throughput_is_bounded_by_rate_plus_burst_plus_one_publish(rate, arrivals):
     bucket = TokenBucket(rate, 0)
     now_ns = taken = largest = 0
     for pause_ns, size in arrivals:
@@ -24,7 +24,7 @@ def test_no_more_than_a_burst_one_publish_and_the_rate_gets_through(rate, arriva
 
 
 @given(RATES, st.integers(1, 10**9))
-def test_after_the_wait_there_is_something_to_take_and_not_before(rate, size):
+def test_tokens_are_available_exactly_after_the_wait(rate, size):
     bucket = TokenBucket(rate, 0)
     bucket.take(size, 0)
     wait_ns = bucket.wait_ns(0)
@@ -34,7 +34,7 @@ def test_after_the_wait_there_is_something_to_take_and_not_before(rate, size):
 
 
 @given(RATES, st.integers(1, 10**9))
-def test_a_debt_is_paid_when_it_says(rate, size):
+def test_debt_clears_at_the_predicted_time(rate, size):
     bucket = TokenBucket(rate, 0)
     debt_ns = bucket.take(size, 0)
     assert bucket.wait_ns(debt_ns + 1) == 0
@@ -47,13 +47,13 @@ def test_unused_rate_is_saved_for_a_second_only():
     assert bucket.take(101, 3600 * NS_PER_S) == NS_PER_S // 100
 
 
-def test_a_clock_that_stands_still_gives_nothing():
+def test_no_tokens_accrue_without_elapsed_time():
     bucket = TokenBucket(1, 5)
     bucket.take(2, 5)
     assert bucket.wait_ns(5) == bucket.wait_ns(4) > 0
 
 
-def test_a_drain_meter_says_nothing_before_it_has_seen_something():
+def test_drain_meter_has_no_estimate_without_samples():
     meter = DrainMeter()
     assert meter.estimate_ns(1_000, 0) == 0
     meter.admitted(0)
@@ -77,7 +77,7 @@ def test_a_stall_that_goes_on_makes_the_estimate_longer():
     assert meter.estimate_ns(1_000, 10 * NS_PER_S) == 10 * NS_PER_S
 
 
-def test_what_was_long_ago_counts_for_less():
+def test_old_samples_weigh_less():
     meter = DrainMeter()
     meter.admitted(0)
     for second in range(1, 20):

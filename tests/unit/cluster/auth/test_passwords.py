@@ -1,4 +1,4 @@
-"""Hashes of passwords: the form that others know, and what is no hash."""
+"""Password hashing, SCRAM compatibility and hash validation."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_the_same_password_with_another_salt_is_another_hash():
     assert hash_password("a", b"1" * SALT_BYTES, 1_000) != hash_password("a", b"2" * SALT_BYTES, 1_000)
 
 
-def test_what_is_kept_checks_a_client_of_scram():
+def test_stored_hash_verifies_a_scram_client():
     """The example of RFC 7677, 3."""
     salt = b64decode("W22ZaJ0SNY7soEsUEjb6gQ==")
     kept = hash_password("pencil", salt, 4_096)
@@ -55,7 +55,7 @@ def test_what_is_kept_checks_a_client_of_scram():
 
 
 @pytest.mark.parametrize("password", ["", "x" * 1_025, "\ud800"])
-def test_some_texts_are_no_passwords(password):
+def test_invalid_passwords_are_rejected(password):
     with pytest.raises(errors.BadRequest):
         hash_password(password, b"salt")
 
@@ -72,7 +72,7 @@ def test_some_texts_are_no_passwords(password):
         "SCRAM-SHA-256$4096:" + "A" * HASH_CHARACTERS_MAX + "$AA==:AA==",
     ],
 )
-def test_what_is_no_hash_is_refused_and_not_shown(kept):
+def test_invalid_hash_is_rejected_and_not_echoed(kept):
     with pytest.raises(errors.BadRequest) as caught:
         check_hash(kept)
     assert kept not in str(caught.value)

@@ -1,4 +1,4 @@
-"""Users and permissions: what is kept of them, and that a password's hash is seen nowhere."""
+"""Users and permissions in the catalogue. Password hashes are never displayed."""
 
 from __future__ import annotations
 
@@ -26,27 +26,27 @@ def user(name: str = "kim", password: str = SECRET, *tags: str, keep: bool = Fal
 
 
 @pytest.fixture
-def house() -> House:
+def harness() -> House:
     return modern()
 
 
-def test_a_user_has_a_password_and_tags(house):
-    assert house.changes(user("kim", SECRET, "monitoring", "administrator", "monitoring"))
-    kept = house.catalogue.definitions.users.get("kim")
+def test_a_user_has_a_password_and_tags(harness):
+    assert harness.changes(user("kim", SECRET, "monitoring", "administrator", "monitoring"))
+    kept = harness.catalogue.definitions.users.get("kim")
     assert kept == User("kim", SECRET, ("administrator", "monitoring"))
-    assert not house.changes(user("kim", SECRET, "administrator", "monitoring"))
-    assert house.restored().definitions.users.all() == [kept]
+    assert not harness.changes(user("kim", SECRET, "administrator", "monitoring"))
+    assert harness.restored().definitions.users.all() == [kept]
 
 
-def test_a_password_may_be_kept_changed_and_taken_away(house):
-    house.value(user())
-    assert house.changes(user("kim", "", "management", keep=True))
-    assert house.catalogue.definitions.users.get("kim") == User("kim", SECRET, ("management",))
-    house.value(user("kim", hash_password("another", b"salt", 1_000)))
-    house.value(user("kim", ""))
-    assert house.catalogue.definitions.users.get("kim") == User("kim", "")
-    house.value(user("new", "", keep=True))
-    assert house.catalogue.definitions.users.get("new") == User("new", "")
+def test_a_password_may_be_kept_changed_and_taken_away(harness):
+    harness.value(user())
+    assert harness.changes(user("kim", "", "management", keep=True))
+    assert harness.catalogue.definitions.users.get("kim") == User("kim", SECRET, ("management",))
+    harness.value(user("kim", hash_password("another", b"salt", 1_000)))
+    harness.value(user("kim", ""))
+    assert harness.catalogue.definitions.users.get("kim") == User("kim", "")
+    harness.value(user("new", "", keep=True))
+    assert harness.catalogue.definitions.users.get("new") == User("new", "")
 
 
 @pytest.mark.parametrize(
@@ -63,58 +63,58 @@ def test_a_password_may_be_kept_changed_and_taken_away(house):
         (ClearPermissions("/", "nobody", 5), errors.NotFound),
     ],
 )
-def test_what_cannot_be_is_refused_and_changes_nothing(house, command, error):
-    house.refused(command, error)
+def test_invalid_command_changes_nothing(harness, command, error):
+    harness.refused(command, error)
 
 
-def test_permissions_are_kept_by_user_and_virtual_host(house):
-    house.value(user())
-    house.value(CreateVirtualHost("shop", "shop", 5))
-    users = house.catalogue.definitions.users
+def test_permissions_are_kept_by_user_and_virtual_host(harness):
+    harness.value(user())
+    harness.value(CreateVirtualHost("shop", "shop", 5))
+    users = harness.catalogue.definitions.users
     assert users.permissions("kim", "/") is None
-    assert house.changes(SetPermissions("/", "kim", "", "orders", ".*", 6))
-    assert not house.changes(SetPermissions("/", "kim", "", "orders", ".*", 6))
-    house.value(SetPermissions("shop", "kim", ".*", ".*", ".*", 6))
+    assert harness.changes(SetPermissions("/", "kim", "", "orders", ".*", 6))
+    assert not harness.changes(SetPermissions("/", "kim", "", "orders", ".*", 6))
+    harness.value(SetPermissions("shop", "kim", ".*", ".*", ".*", 6))
     assert users.permissions("kim", "/") == Permissions("", "orders", ".*")
     assert list(users.permissions_of("kim")) == ["/", "shop"]
-    assert house.changes(ClearPermissions("/", "kim", 7))
-    assert not house.changes(ClearPermissions("/", "kim", 7))
-    house.refused(SetPermissions("nowhere", "kim", "", "", "", 7), errors.NotFound)
-    house.refused(SetPermissions("/", "kim", "x" * (PATTERN_CHARACTERS_MAX + 1), "", "", 7), errors.BadRequest)
-    house.restored()
+    assert harness.changes(ClearPermissions("/", "kim", 7))
+    assert not harness.changes(ClearPermissions("/", "kim", 7))
+    harness.refused(SetPermissions("nowhere", "kim", "", "", "", 7), errors.NotFound)
+    harness.refused(SetPermissions("/", "kim", "x" * (PATTERN_CHARACTERS_MAX + 1), "", "", 7), errors.BadRequest)
+    harness.restored()
 
 
-def test_a_user_that_is_deleted_takes_its_permissions_along(house):
-    house.value(user())
-    house.value(SetPermissions("/", "kim", "", "", "", 6))
-    house.value(DeleteUser("kim", 7))
-    house.value(user())
-    assert house.catalogue.definitions.users.permissions("kim", "/") is None
+def test_deleting_a_user_deletes_its_permissions(harness):
+    harness.value(user())
+    harness.value(SetPermissions("/", "kim", "", "", "", 6))
+    harness.value(DeleteUser("kim", 7))
+    harness.value(user())
+    assert harness.catalogue.definitions.users.permissions("kim", "/") is None
 
 
-def test_there_are_at_most_so_many(house, monkeypatch):
+def test_user_and_permission_counts_are_limited(harness, monkeypatch):
     monkeypatch.setattr("cluster.auth.users.USERS_MAX", 2)
     monkeypatch.setattr("cluster.auth.users.PERMISSIONS_MAX", 1)
-    house.value(user("a"))
-    house.value(user("b"))
-    house.refused(user("c"), errors.LimitReached)
-    house.value(user("a", ""))
-    house.value(SetPermissions("/", "a", "", "", "", 6))
-    house.refused(SetPermissions("/", "b", "", "", "", 6), errors.LimitReached)
-    house.value(SetPermissions("/", "a", ".*", "", "", 6))
+    harness.value(user("a"))
+    harness.value(user("b"))
+    harness.refused(user("c"), errors.LimitReached)
+    harness.value(user("a", ""))
+    harness.value(SetPermissions("/", "a", "", "", "", 6))
+    harness.refused(SetPermissions("/", "b", "", "", "", 6), errors.LimitReached)
+    harness.value(SetPermissions("/", "a", ".*", "", "", 6))
 
 
-def test_a_pattern_is_looked_at_before_it_is_sent():
+def test_permission_pattern_is_validated_before_proposal():
     assert check_pattern("^(orders|audit)$") == "^(orders|audit)$"
     with pytest.raises(errors.BadRequest, match="not a valid regular expression"):
         check_pattern("(")
 
 
-def test_no_hash_is_shown(house):
+def test_no_hash_is_shown(harness):
     command = user()
-    result = house.do(command)
-    seen = [repr(command), str(command), repr(result), repr(house.catalogue.definitions.users.all())]
-    seen.append(str(house.refused(user("kim", SECRET + "!"), errors.BadRequest)))
+    result = harness.do(command)
+    seen = [repr(command), str(command), repr(result), repr(harness.catalogue.definitions.users.all())]
+    seen.append(str(harness.refused(user("kim", SECRET + "!"), errors.BadRequest)))
     for payload in (
         cbor2.dumps([1, 19, "kim", SECRET, "no", [], 5]),
         cbor2.dumps([2, 19, "kim", SECRET, False, [], 5]),

@@ -1,4 +1,4 @@
-"""The cluster's own settings: what they may be, and that only what was changed is kept."""
+"""Cluster settings: validation, defaults and stored overrides."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from plait.wire import errors
 from tests.unit.cluster.logged_catalogue import modern
 
 
-def test_every_default_is_allowed_and_every_setting_says_what_it_does():
+def test_every_setting_has_a_valid_default_and_a_description():
     shared = SharedSettings()
     for row in shared.describe():
         assert not shared.change({}, [row["name"]])
@@ -52,34 +52,34 @@ def test_values_are_changed_together_and_go_back_to_their_defaults():
         ({5: 4}, [], "must be a string"),
     ],
 )
-def test_what_cannot_be_is_refused_and_nothing_of_it_is_done(values, reset, says):
-    house = modern()
-    error = house.refused(ChangeClusterSettings(values, reset, 5), errors.SettingInvalid)
+def test_invalid_change_is_rejected_atomically(values, reset, says):
+    harness = modern()
+    error = harness.refused(ChangeClusterSettings(values, reset, 5), errors.SettingInvalid)
     assert says in error.message
-    assert house.catalogue.settings == ClusterSettings()
+    assert harness.catalogue.settings == ClusterSettings()
 
 
-def test_the_catalogue_keeps_them():
-    house = modern()
-    assert house.changes(ChangeClusterSettings({"moves": 4, "move_bytes_per_s": None}, [], 5))
-    assert not house.changes(ChangeClusterSettings({"moves": 4}, [], 6))
-    assert house.restored().settings == ClusterSettings(moves=4, move_bytes_per_s=None)
-    house.value(ChangeClusterSettings({}, ["moves", "move_bytes_per_s"], 7))
-    assert house.restored().settings == ClusterSettings()
+def test_catalogue_stores_cluster_settings():
+    harness = modern()
+    assert harness.changes(ChangeClusterSettings({"moves": 4, "move_bytes_per_s": None}, [], 5))
+    assert not harness.changes(ChangeClusterSettings({"moves": 4}, [], 6))
+    assert harness.restored().settings == ClusterSettings(moves=4, move_bytes_per_s=None)
+    harness.value(ChangeClusterSettings({}, ["moves", "move_bytes_per_s"], 7))
+    assert harness.restored().settings == ClusterSettings()
 
 
-def test_new_topics_have_as_many_replicas_as_the_cluster_says():
-    house = modern()
+def test_new_topics_use_the_cluster_replication_factor():
+    harness = modern()
     for node in (2, 3, 4, 5):
-        house.value(RegisterNode(node, f"n{node}", 2, 1, features=FEATURES))
+        harness.value(RegisterNode(node, f"n{node}", 2, 1, features=FEATURES))
 
     def replicas(name: str, **settings: int) -> int:
-        topic = house.value(CreateTopic("queue", name, settings, 5))
-        return len(house.catalogue.assignment(topic.groups[0]).target)
+        topic = harness.value(CreateTopic("queue", name, settings, 5))
+        return len(harness.catalogue.assignment(topic.groups[0]).target)
 
     assert replicas("before") == 3
-    house.value(ChangeClusterSettings({"default_replicas": 5}, [], 5))
+    harness.value(ChangeClusterSettings({"default_replicas": 5}, [], 5))
     assert replicas("after") == 5
     assert replicas("other", replicas=2) == 2
-    house.value(ChangeClusterSettings({"default_replicas": 1}, [], 5))
+    harness.value(ChangeClusterSettings({"default_replicas": 1}, [], 5))
     assert replicas("single") == 1

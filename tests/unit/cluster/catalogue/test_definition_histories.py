@@ -1,4 +1,4 @@
-"""Random definitions: no command leaves anything inconsistent, and a snapshot taken anywhere goes on the same."""
+"""Random definition commands keep the catalogue consistent, including across snapshots."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def check_consistent(catalogue: Catalogue) -> None:
 
 @given(st.lists(ANY_COMMAND, max_size=60), st.integers(0, 60))
 @settings(max_examples=200, deadline=None)
-def test_no_command_leaves_loose_ends_and_a_restored_catalogue_goes_on_as_if_nothing_had_happened(commands, cut):
+def test_random_commands_keep_catalogue_consistent_across_restore(commands, cut):
     one, other = Catalogue(), Catalogue()
     begin = [Bootstrap("x", 0), RegisterNode(1, "n", 1, 1, features=FEATURES)]
     for index, command in enumerate([*begin, *commands], start=1):

@@ -1,4 +1,4 @@
-"""The catalogue: what commands do to it, and that it comes back from its snapshot the same."""
+"""The catalogue state machine: commands and snapshots."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from tests.unit.cluster.logged_catalogue import House
 
 
 @pytest.fixture
-def house() -> House:
+def harness() -> House:
     return House()
 
 
-def test_bootstrap_gives_the_cluster_its_id_and_its_own_topic(house):
-    catalogue = house.catalogue
+def test_bootstrap_gives_the_cluster_its_id_and_its_own_topic(harness):
+    catalogue = harness.catalogue
     assert (catalogue.cluster_id, catalogue.version) == ("here", 1)
     own = catalogue.topic(c.COORDINATOR_TOPIC)
     assert own is not None
@@ -39,18 +39,18 @@ def test_bootstrap_gives_the_cluster_its_id_and_its_own_topic(house):
     assert catalogue.partition_of(c.METADATA_GROUP) is None
 
 
-def test_a_cluster_has_as_many_coordinators_as_it_was_founded_with():
-    house = House(founded=False)
-    house.refused(Bootstrap("here", 1, {1: 0}, 0), errors.BadRequest)
-    house.refused(Bootstrap("here", 1, {1: 0}, c.COORDINATORS_MAX + 1), errors.BadRequest)
-    house.do(Bootstrap("here", 1, {1: 0}, 8))
-    house.do(Bootstrap("here", 2, {1: 0}, 4))
-    own = house.catalogue.topic(c.COORDINATOR_TOPIC)
+def test_bootstrap_sets_the_coordinator_count():
+    harness = House(founded=False)
+    harness.refused(Bootstrap("here", 1, {1: 0}, 0), errors.BadRequest)
+    harness.refused(Bootstrap("here", 1, {1: 0}, c.COORDINATORS_MAX + 1), errors.BadRequest)
+    harness.do(Bootstrap("here", 1, {1: 0}, 8))
+    harness.do(Bootstrap("here", 2, {1: 0}, 4))
+    own = harness.catalogue.topic(c.COORDINATOR_TOPIC)
     assert own is not None
     assert own.groups == tuple(range(1, 9))
 
 
-def test_a_bootstrap_of_before_there_were_several_coordinators_makes_one():
+def test_legacy_bootstrap_creates_one_coordinator():
     catalogue = c.Catalogue()
     catalogue.apply_command(1, cbor2.dumps([1, 1, "here", 1]))
     own = catalogue.topic(c.COORDINATOR_TOPIC)
@@ -58,49 +58,49 @@ def test_a_bootstrap_of_before_there_were_several_coordinators_makes_one():
     assert own.groups == (1,)
 
 
-def test_a_second_bootstrap_founds_nothing(house):
-    result = house.do(Bootstrap("here", 2))
+def test_second_bootstrap_has_no_effect(harness):
+    result = harness.do(Bootstrap("here", 2))
     assert (result.value, result.changed) == ("here", False)
-    house.refused(Bootstrap("there", 3), errors.AlreadyExists)
-    assert house.catalogue.cluster_id == "here"
+    harness.refused(Bootstrap("there", 3), errors.AlreadyExists)
+    assert harness.catalogue.cluster_id == "here"
 
 
 def test_nothing_works_before_bootstrap():
-    house = House(founded=False)
-    house.refused(CreateTopic("queue", "q", {}, 1), errors.Unavailable)
-    house.refused(RegisterNode(1, "n", 1), errors.Unavailable)
+    harness = House(founded=False)
+    harness.refused(CreateTopic("queue", "q", {}, 1), errors.Unavailable)
+    harness.refused(RegisterNode(1, "n", 1), errors.Unavailable)
 
 
-def test_a_nodes_incarnation_rises_with_each_start(house):
-    assert house.value(RegisterNode(7, "a", 10)).incarnation == 1
-    assert house.value(RegisterNode(8, "b", 11)).incarnation == 1
-    assert house.value(RegisterNode(7, "renamed", 12)) == Node(7, "renamed", 2, 12)
-    assert [node.node_id for node in house.catalogue.nodes()] == [1, 7, 8]
+def test_a_nodes_incarnation_rises_with_each_start(harness):
+    assert harness.value(RegisterNode(7, "a", 10)).incarnation == 1
+    assert harness.value(RegisterNode(8, "b", 11)).incarnation == 1
+    assert harness.value(RegisterNode(7, "renamed", 12)) == Node(7, "renamed", 2, 12)
+    assert [node.node_id for node in harness.catalogue.nodes()] == [1, 7, 8]
 
 
 @pytest.mark.parametrize("node_id", [0, -1, 2**31])
-def test_node_ids_have_bounds(house, node_id):
-    house.refused(RegisterNode(node_id, "a", 1), errors.BadRequest)
+def test_node_ids_have_bounds(harness, node_id):
+    harness.refused(RegisterNode(node_id, "a", 1), errors.BadRequest)
 
 
-def test_a_topic_gets_an_id_and_a_group_per_partition(house):
-    topic = house.value(CreateTopic("topic", "t", {"partitions": 3}, 50))
+def test_a_topic_gets_an_id_and_a_group_per_partition(harness):
+    topic = harness.value(CreateTopic("topic", "t", {"partitions": 3}, 50))
     assert (topic.kind, topic.groups, topic.created_ms) == ("topic", (2, 3, 4), 50)
-    assert house.catalogue.topic("t") is house.catalogue.topic_by_id(topic.topic_id) is topic
-    assert house.catalogue.partition_of(3) == (topic, 1)
+    assert harness.catalogue.topic("t") is harness.catalogue.topic_by_id(topic.topic_id) is topic
+    assert harness.catalogue.partition_of(3) == (topic, 1)
 
 
-def test_creating_the_same_again_is_the_same(house):
-    first = house.value(CreateTopic("queue", "q", {}, 1))
-    again = house.do(CreateTopic("queue", "q", {"overflow": "refuse"}, 2))
+def test_create_is_idempotent(harness):
+    first = harness.value(CreateTopic("queue", "q", {}, 1))
+    again = harness.do(CreateTopic("queue", "q", {"overflow": "refuse"}, 2))
     assert (again.value, again.changed) == (first, False)
 
 
-def test_creating_something_else_of_that_name_says_what_differs(house):
-    house.value(CreateTopic("queue", "q", {}, 1))
-    error = house.refused(CreateTopic("queue", "q", {"lease_ms": 99}, 2), errors.AlreadyExists)
+def test_conflicting_create_reports_the_difference(harness):
+    harness.value(CreateTopic("queue", "q", {}, 1))
+    error = harness.refused(CreateTopic("queue", "q", {"lease_ms": 99}, 2), errors.AlreadyExists)
     assert "lease_ms is 30000, not 99" in error.message
-    error = house.refused(CreateTopic("topic", "q", {}, 3), errors.AlreadyExists)
+    error = harness.refused(CreateTopic("topic", "q", {}, 3), errors.AlreadyExists)
     assert "q is a queue" in error.message
 
 
@@ -117,18 +117,18 @@ def test_creating_something_else_of_that_name_says_what_differs(house):
         (AllocateProducers(1, 1, 1), errors.NotFound),
     ],
 )
-def test_what_cannot_be_done_is_refused_and_changes_nothing(house, command, error):
-    house.refused(command, error)
+def test_invalid_command_changes_nothing(harness, command, error):
+    harness.refused(command, error)
 
 
-def test_a_deleted_topics_groups_are_deleted_and_never_come_back(house):
-    first = house.value(CreateTopic("queue", "q", {"partitions": 2}, 1))
-    assert house.value(DeleteTopic("q", 0, 2)) == first
-    assert house.catalogue.topic("q") is house.catalogue.topic_by_id(first.topic_id) is None
-    second = house.value(CreateTopic("queue", "q", {"partitions": 2}, 3))
+def test_a_deleted_topics_groups_are_deleted_and_never_come_back(harness):
+    first = harness.value(CreateTopic("queue", "q", {"partitions": 2}, 1))
+    assert harness.value(DeleteTopic("q", 0, 2)) == first
+    assert harness.catalogue.topic("q") is harness.catalogue.topic_by_id(first.topic_id) is None
+    second = harness.value(CreateTopic("queue", "q", {"partitions": 2}, 3))
     assert second.topic_id > first.topic_id
     assert min(second.groups) > max(first.groups)
-    assert [house.catalogue.group_is_deleted(group) for group in (0, 1, *first.groups, *second.groups, 99)] == [
+    assert [harness.catalogue.group_is_deleted(group) for group in (0, 1, *first.groups, *second.groups, 99)] == [
         *(False, False),
         *(True, True),
         *(False, False),
@@ -136,84 +136,84 @@ def test_a_deleted_topics_groups_are_deleted_and_never_come_back(house):
     ]
 
 
-def test_deleting_by_id_spares_a_later_topic_of_that_name(house):
-    first = house.value(CreateTopic("queue", "q", {}, 1))
-    house.value(DeleteTopic("q", first.topic_id, 2))
-    house.value(CreateTopic("queue", "q", {}, 3))
-    house.refused(DeleteTopic("q", first.topic_id, 4), errors.NotFound)
+def test_deleting_by_id_spares_a_later_topic_of_that_name(harness):
+    first = harness.value(CreateTopic("queue", "q", {}, 1))
+    harness.value(DeleteTopic("q", first.topic_id, 2))
+    harness.value(CreateTopic("queue", "q", {}, 3))
+    harness.refused(DeleteTopic("q", first.topic_id, 4), errors.NotFound)
 
 
-def test_producer_ids_come_in_blocks_that_do_not_overlap(house):
-    house.value(RegisterNode(1, "a", 1))
-    first = house.value(AllocateProducers(1, 1, 2))
-    second = house.value(AllocateProducers(1, 1, 3))
+def test_producer_ids_come_in_blocks_that_do_not_overlap(harness):
+    harness.value(RegisterNode(1, "a", 1))
+    first = harness.value(AllocateProducers(1, 1, 2))
+    second = harness.value(AllocateProducers(1, 1, 3))
     assert first.last - first.first + 1 == c.PRODUCER_BLOCK_IDS
     assert second.first == first.last + 1
 
 
-def test_an_earlier_incarnation_gets_no_producer_ids(house):
-    house.value(RegisterNode(1, "a", 1))
-    house.value(RegisterNode(1, "a", 2))
-    house.refused(AllocateProducers(1, 1, 3), errors.NotFound)
+def test_an_earlier_incarnation_gets_no_producer_ids(harness):
+    harness.value(RegisterNode(1, "a", 1))
+    harness.value(RegisterNode(1, "a", 2))
+    harness.refused(AllocateProducers(1, 1, 3), errors.NotFound)
 
 
-def test_time_never_goes_back(house):
-    house.value(CreateTopic("queue", "a", {}, 1_000))
-    assert house.value(CreateTopic("queue", "b", {}, 10)).created_ms == 1_000
+def test_time_never_goes_back(harness):
+    harness.value(CreateTopic("queue", "a", {}, 1_000))
+    assert harness.value(CreateTopic("queue", "b", {}, 10)).created_ms == 1_000
 
 
-def test_a_cluster_has_at_most_so_many_partitions(house, monkeypatch):
+def test_total_partition_count_is_limited(harness, monkeypatch):
     monkeypatch.setattr("cluster.catalogue.topics.PARTITIONS_TOTAL_MAX", 4)
-    house.value(CreateTopic("topic", "fits", {"partitions": 3}, 1))  # with the coordinator's: 4
-    house.refused(CreateTopic("topic", "more", {}, 2), errors.LimitReached)
-    house.value(DeleteTopic("fits", 0, 3))
-    house.value(CreateTopic("topic", "more", {}, 4))
+    harness.value(CreateTopic("topic", "fits", {"partitions": 3}, 1))  # with the coordinator's: 4
+    harness.refused(CreateTopic("topic", "more", {}, 2), errors.LimitReached)
+    harness.value(DeleteTopic("fits", 0, 3))
+    harness.value(CreateTopic("topic", "more", {}, 4))
 
 
-def test_a_cluster_has_at_most_so_many_topics_and_nodes(house, monkeypatch):
+def test_topic_and_node_counts_are_limited(harness, monkeypatch):
     monkeypatch.setattr("cluster.catalogue.topics.TOPICS_MAX", 2)
     monkeypatch.setattr("cluster.model.nodes.NODES_MAX", 1)
-    house.value(CreateTopic("topic", "a", {}, 1))
-    house.refused(CreateTopic("topic", "b", {}, 2), errors.LimitReached)
-    house.value(RegisterNode(1, "a", 3))
-    house.refused(RegisterNode(2, "b", 4), errors.LimitReached)
-    house.value(RegisterNode(1, "a", 5))
+    harness.value(CreateTopic("topic", "a", {}, 1))
+    harness.refused(CreateTopic("topic", "b", {}, 2), errors.LimitReached)
+    harness.value(RegisterNode(1, "a", 3))
+    harness.refused(RegisterNode(2, "b", 4), errors.LimitReached)
+    harness.value(RegisterNode(1, "a", 5))
 
 
-def test_listing_knows_kinds(house):
-    house.value(CreateTopic("topic", "t", {}, 1))
-    house.value(CreateTopic("queue", "q", {}, 1))
-    assert [topic.name for topic in house.catalogue.topics()] == [c.COORDINATOR_TOPIC, "t", "q"]
-    assert [topic.name for topic in house.catalogue.topics("queue")] == ["q"]
+def test_listing_filters_by_kind(harness):
+    harness.value(CreateTopic("topic", "t", {}, 1))
+    harness.value(CreateTopic("queue", "q", {}, 1))
+    assert [topic.name for topic in harness.catalogue.topics()] == [c.COORDINATOR_TOPIC, "t", "q"]
+    assert [topic.name for topic in harness.catalogue.topics("queue")] == ["q"]
 
 
-def test_a_start_that_is_registered_twice_changes_nothing_and_an_older_one_is_refused(house):
-    first = house.value(RegisterNode(7, "a", 10, 3, "a:4150"))
+def test_registration_is_idempotent_and_rejects_older_incarnations(harness):
+    first = harness.value(RegisterNode(7, "a", 10, 3, "a:4150"))
     assert first == Node(7, "a", 3, 10, "a:4150")
-    again = house.do(RegisterNode(7, "a", 11, 3, "a:4150"))
+    again = harness.do(RegisterNode(7, "a", 11, 3, "a:4150"))
     assert (again.value, again.changed) == (first, False)
-    assert house.value(RegisterNode(7, "a", 12, 4, "b:4150")).native == "b:4150"
-    house.refused(RegisterNode(7, "a", 13, 3, "a:4150"), errors.AlreadyExists)
-    assert house.value(RegisterNode(7, "a", 14)).incarnation == 5
+    assert harness.value(RegisterNode(7, "a", 12, 4, "b:4150")).native == "b:4150"
+    harness.refused(RegisterNode(7, "a", 13, 3, "a:4150"), errors.AlreadyExists)
+    assert harness.value(RegisterNode(7, "a", 14)).incarnation == 5
 
 
-def test_a_registration_of_the_first_form_can_be_read():
+def test_legacy_registration_decodes():
     payload = cbor2.dumps([1, 2, 7, "a", 10])
     assert decode_command(payload) == RegisterNode(7, "a", 10)
 
 
-def test_a_topic_is_deleted_only_if_it_was_there(house):
-    topic = house.value(CreateTopic("topic", "t", {}, 1))
-    assert not house.catalogue.topic_is_deleted(topic.topic_id)
-    assert not house.catalogue.topic_is_deleted(topic.topic_id + 1)
-    house.value(DeleteTopic("t", 0, 2))
-    assert house.catalogue.topic_is_deleted(topic.topic_id)
+def test_a_topic_is_deleted_only_if_it_was_there(harness):
+    topic = harness.value(CreateTopic("topic", "t", {}, 1))
+    assert not harness.catalogue.topic_is_deleted(topic.topic_id)
+    assert not harness.catalogue.topic_is_deleted(topic.topic_id + 1)
+    harness.value(DeleteTopic("t", 0, 2))
+    assert harness.catalogue.topic_is_deleted(topic.topic_id)
 
 
-def test_a_snapshot_replaces_whatever_was_there(house):
-    house.value(CreateTopic("topic", "t", {}, 1))
-    house.value(RegisterNode(7, "a", 10))
-    ahead = house.catalogue.snapshot()
+def test_restore_replaces_existing_state(harness):
+    harness.value(CreateTopic("topic", "t", {}, 1))
+    harness.value(RegisterNode(7, "a", 10))
+    ahead = harness.catalogue.snapshot()
     other = House()
     other.value(CreateTopic("queue", "q", {"partitions": 3}, 1))
     other.value(RegisterNode(8, "b", 10))
@@ -235,7 +235,7 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_commands_survive_their_encoding(command):
+def test_commands_round_trip(command):
     assert decode_command(encode_command(command)) == command
 
 
@@ -264,13 +264,13 @@ def test_a_command_that_cannot_be_read_stops_the_replica_and_changes_nothing(pay
     assert catalogue.snapshot() == before
 
 
-def test_no_index_is_applied_twice(house):
+def test_no_index_is_applied_twice(harness):
     with pytest.raises(AssertionError):
-        house.catalogue.apply_command(1, encode_command(COMMANDS[0]))
+        harness.catalogue.apply_command(1, encode_command(COMMANDS[0]))
 
 
-def test_a_snapshot_of_another_format_is_refused(house):
-    state = cbor2.loads(house.catalogue.snapshot())
+def test_a_snapshot_of_another_format_is_refused(harness):
+    state = cbor2.loads(harness.catalogue.snapshot())
     with pytest.raises(ValueError, match="format 99"):
         c.Catalogue().restore(cbor2.dumps([99, *state[1:]]))
 
@@ -306,7 +306,7 @@ def check_indexes(catalogue: c.Catalogue) -> None:
 
 @given(st.lists(ANY_COMMAND, max_size=40), st.integers(0, 40))
 @settings(max_examples=150, deadline=None)
-def test_ids_are_never_used_again_and_a_restored_catalogue_goes_on_as_if_nothing_had_happened(commands, cut):
+def test_ids_are_never_reused_and_restore_preserves_behaviour(commands, cut):
     one, other = c.Catalogue(), c.Catalogue()
     topic_ids: set[int] = set()
     groups: set[int] = set()

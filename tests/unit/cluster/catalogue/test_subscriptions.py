@@ -1,4 +1,4 @@
-"""The catalogue's shared subscriptions: which there are, and when those that are not durable go."""
+"""Shared subscriptions in the catalogue, including auto-deletion of ephemeral ones."""
 
 from __future__ import annotations
 
@@ -22,39 +22,39 @@ from tests.unit.cluster.logged_catalogue import House, modern
 
 
 @pytest.fixture
-def house() -> House:
-    house = modern()
-    house.value(CreateTopic("topic", "events", {"partitions": 3}, 3))
-    house.value(CreateTopic("queue", "jobs", {}, 3))
-    return house
+def harness() -> House:
+    harness = modern()
+    harness.value(CreateTopic("topic", "events", {"partitions": 3}, 3))
+    harness.value(CreateTopic("queue", "jobs", {}, 3))
+    return harness
 
 
-def found(house: House, name: str = "billing") -> Subscription | None:
-    topic = house.catalogue.topic("events")
-    return house.catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
+def found(harness: House, name: str = "billing") -> Subscription | None:
+    topic = harness.catalogue.topic("events")
+    return harness.catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
 
 
-def test_a_subscription_has_an_id_of_its_own_and_knows_how_many_partitions_there_were(house: House) -> None:
-    assert house.changes(Subscribe("events", "billing", {"max_deliveries": 3}, 5))
-    first = found(house)
+def test_subscription_records_its_id_and_initial_partition_count(harness: House) -> None:
+    assert harness.changes(Subscribe("events", "billing", {"max_deliveries": 3}, 5))
+    first = found(harness)
     assert first is not None
     assert (first.partitions, first.settings.max_deliveries, first.settings.durable) == (3, 3, True)
-    house.value(ResizeTopic("events", 5, 0, 6))
-    assert house.changes(Unsubscribe("events", "billing", 7))
-    assert found(house) is None
-    assert house.changes(Subscribe("events", "billing", {}, 8))
-    second = found(house)
+    harness.value(ResizeTopic("events", 5, 0, 6))
+    assert harness.changes(Unsubscribe("events", "billing", 7))
+    assert found(harness) is None
+    assert harness.changes(Subscribe("events", "billing", {}, 8))
+    second = found(harness)
     assert second is not None
     assert second.subscription_id > first.subscription_id
     assert second.partitions == 5
-    house.restored()
+    harness.restored()
 
 
-def test_the_same_again_is_the_same_and_other_settings_are_refused(house: House) -> None:
-    assert house.changes(Subscribe("events", "billing", {"max_deliveries": 3, "start": "end"}, 5))
+def test_create_is_idempotent_and_rejects_different_settings(harness: House) -> None:
+    assert harness.changes(Subscribe("events", "billing", {"max_deliveries": 3, "start": "end"}, 5))
     for same in ({}, {"max_deliveries": 3}, {"start": 17}, {"start_ms": 5}):
-        assert not house.changes(Subscribe("events", "billing", same, 6))
-    refused = house.refused(Subscribe("events", "billing", {"dead_letter": "jobs"}, 6), errors.AlreadyExists)
+        assert not harness.changes(Subscribe("events", "billing", same, 6))
+    refused = harness.refused(Subscribe("events", "billing", {"dead_letter": "jobs"}, 6), errors.AlreadyExists)
     assert "dead_letter is None, not 'jobs'" in refused.message
 
 
@@ -78,77 +78,77 @@ def test_the_same_again_is_the_same_and_other_settings_are_refused(house: House)
         (RegisterConsumer(99, "1.1.1", 5), errors.NotFound),
     ],
 )
-def test_what_cannot_be_is_refused_and_changes_nothing(
-    house: House, command: c.Command, error: type[errors.PlaitError]
+def test_invalid_command_changes_nothing(
+    harness: House, command: c.Command, error: type[errors.PlaitError]
 ) -> None:
-    house.refused(command, error)
+    harness.refused(command, error)
 
 
-def test_they_go_with_their_topic(house: House) -> None:
-    house.value(Subscribe("events", "billing", {}, 5))
-    house.value(Subscribe("events", "passing", {"durable": False}, 5))
-    house.value(DeleteTopic("events", 0, 6))
-    assert not house.catalogue.subscriptions
-    assert list(house.catalogue.subscriptions.unused(lambda consumer: False)) == []
+def test_deleting_a_topic_deletes_its_subscriptions(harness: House) -> None:
+    harness.value(Subscribe("events", "billing", {}, 5))
+    harness.value(Subscribe("events", "passing", {"durable": False}, 5))
+    harness.value(DeleteTopic("events", 0, 6))
+    assert not harness.catalogue.subscriptions
+    assert list(harness.catalogue.subscriptions.unused(lambda consumer: False)) == []
 
 
-def test_one_that_is_not_durable_goes_with_the_last_consumer_that_cancels(house: House) -> None:
-    house.value(Subscribe("events", "billing", {"durable": False}, 5))
-    number = house.catalogue.version
-    assert house.changes(RegisterConsumer(number, "1.1.1", 6))
-    assert not house.changes(RegisterConsumer(number, "1.1.1", 6)), "it was sent again"
-    assert house.changes(RegisterConsumer(number, "1.1.2", 6))
-    assert house.changes(UnregisterConsumer(number, "1.1.1", True, 7))
-    assert not house.changes(UnregisterConsumer(number, "1.1.1", True, 7))
-    assert found(house) is not None
-    assert house.restored().subscriptions.by_id(number) == found(house)
-    assert house.changes(UnregisterConsumer(number, "1.1.2", True, 8))
-    assert found(house) is None
+def test_ephemeral_subscription_is_deleted_when_last_consumer_cancels(harness: House) -> None:
+    harness.value(Subscribe("events", "billing", {"durable": False}, 5))
+    number = harness.catalogue.version
+    assert harness.changes(RegisterConsumer(number, "1.1.1", 6))
+    assert not harness.changes(RegisterConsumer(number, "1.1.1", 6)), "it was sent again"
+    assert harness.changes(RegisterConsumer(number, "1.1.2", 6))
+    assert harness.changes(UnregisterConsumer(number, "1.1.1", True, 7))
+    assert not harness.changes(UnregisterConsumer(number, "1.1.1", True, 7))
+    assert found(harness) is not None
+    assert harness.restored().subscriptions.by_id(number) == found(harness)
+    assert harness.changes(UnregisterConsumer(number, "1.1.2", True, 8))
+    assert found(harness) is None
 
 
-def test_one_whose_last_consumer_is_cut_off_stays_until_it_has_been_alone_for_long(house: House) -> None:
-    house.value(Subscribe("events", "billing", {"durable": False}, 5))
-    number = house.catalogue.version
-    catalogue = house.catalogue
-    house.value(RegisterConsumer(number, "1.1.1", 6))
-    house.value(UnregisterConsumer(number, "1.1.1", False, 7))
+def test_ephemeral_subscription_has_a_grace_period_after_disconnect(harness: House) -> None:
+    harness.value(Subscribe("events", "billing", {"durable": False}, 5))
+    number = harness.catalogue.version
+    catalogue = harness.catalogue
+    harness.value(RegisterConsumer(number, "1.1.1", 6))
+    harness.value(UnregisterConsumer(number, "1.1.1", False, 7))
     assert [each.registrations for each in catalogue.subscriptions.unused(catalogue.consumer_is_live)] == [1]
-    house.value(RegisterConsumer(number, "1.1.2", 8))
-    house.value(UnregisterConsumer(number, "1.1.2", False, 9))
-    assert not house.changes(ExpireSubscription(number, 1, 10)), "somebody was there since"
-    assert found(house) is not None
-    assert house.changes(ExpireSubscription(number, 2, 10))
-    assert found(house) is None
+    harness.value(RegisterConsumer(number, "1.1.2", 8))
+    harness.value(UnregisterConsumer(number, "1.1.2", False, 9))
+    assert not harness.changes(ExpireSubscription(number, 1, 10)), "somebody was there since"
+    assert found(harness) is not None
+    assert harness.changes(ExpireSubscription(number, 2, 10))
+    assert found(harness) is None
 
 
-def test_consumers_of_dead_nodes_and_of_earlier_lives_do_not_keep_it(house: House) -> None:
-    house.value(Subscribe("events", "billing", {"durable": False}, 5))
-    number = house.catalogue.version
-    catalogue = house.catalogue
-    house.value(RegisterConsumer(number, "1.1.1", 6))
-    assert not house.changes(ExpireSubscription(number, 1, 7))
-    house.value(SetLiveness(1, 1, True, 8))
+def test_consumers_of_dead_or_restarted_nodes_do_not_keep_a_subscription(harness: House) -> None:
+    harness.value(Subscribe("events", "billing", {"durable": False}, 5))
+    number = harness.catalogue.version
+    catalogue = harness.catalogue
+    harness.value(RegisterConsumer(number, "1.1.1", 6))
+    assert not harness.changes(ExpireSubscription(number, 1, 7))
+    harness.value(SetLiveness(1, 1, True, 8))
     assert len(list(catalogue.subscriptions.unused(catalogue.consumer_is_live))) == 1
-    house.value(SetLiveness(1, 1, False, 9))
+    harness.value(SetLiveness(1, 1, False, 9))
     assert list(catalogue.subscriptions.unused(catalogue.consumer_is_live)) == [], "it was only cut off"
-    house.value(RegisterNode(1, "n1", 10, 2, features=FEATURES))
-    assert house.changes(ExpireSubscription(number, 1, 11))
+    harness.value(RegisterNode(1, "n1", 10, 2, features=FEATURES))
+    assert harness.changes(ExpireSubscription(number, 1, 11))
 
 
-def test_there_are_bounds(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subscription_limits_are_enforced(harness: House, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscriptions, "SUBSCRIPTIONS_TOPIC_MAX", 1)
-    house.value(Subscribe("events", "one", {}, 5))
-    house.refused(Subscribe("events", "two", {}, 5), errors.LimitReached)
+    harness.value(Subscribe("events", "one", {}, 5))
+    harness.refused(Subscribe("events", "two", {}, 5), errors.LimitReached)
 
 
-def test_older_nodes_can_read_snapshots_while_there_are_none(house: House) -> None:
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
+def test_snapshot_keeps_old_format_without_subscriptions(harness: House) -> None:
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
     command = Subscribe("events", "one", {}, 5)
     assert feature_of(command) == EXTENDED_OPERATIONS_FEATURE
     old = House()
     old.refused(command, errors.Unavailable)
-    house.value(command)
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.SECTIONS_SNAPSHOT_FORMAT
-    assert house.restored().features_used == EXTENDED_OPERATIONS_FEATURE
-    house.value(Unsubscribe("events", "one", 5))
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
+    harness.value(command)
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SECTIONS_SNAPSHOT_FORMAT
+    assert harness.restored().features_used == EXTENDED_OPERATIONS_FEATURE
+    harness.value(Unsubscribe("events", "one", 5))
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT

@@ -1,4 +1,4 @@
-"""Clusters whose nodes are upgraded one by one: what is used when, and what older versions have written."""
+"""Rolling upgrades: feature levels and snapshots written by older versions."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def restored() -> c.Catalogue:
     return catalogue
 
 
-def test_a_snapshot_of_the_version_before_is_read_and_written_as_it_was():
+def test_previous_version_snapshot_round_trips():
     catalogue = restored()
     assert catalogue.snapshot() == FORMAT_2.read_bytes()
     assert (catalogue.cluster_id, catalogue.version, catalogue.applied_index) == ("here", 21, 21)
@@ -52,16 +52,16 @@ def test_a_snapshot_of_the_version_before_is_read_and_written_as_it_was():
     assert [host.name for host in catalogue.definitions.hosts.all()] == ["/"]
 
 
-def test_what_was_defined_does_not_stay_when_an_older_snapshot_replaces_it():
-    house = modern()
+def test_restoring_an_older_snapshot_clears_definitions():
+    harness = modern()
     for command in NEWS:
-        house.value(command)
-    house.catalogue.restore(FORMAT_2.read_bytes())
-    assert house.catalogue.snapshot() == FORMAT_2.read_bytes()
+        harness.value(command)
+    harness.catalogue.restore(FORMAT_2.read_bytes())
+    assert harness.catalogue.snapshot() == FORMAT_2.read_bytes()
 
 
 @pytest.mark.parametrize("command", NEWS)
-def test_nothing_new_is_done_while_a_node_does_not_know_it(command: Command):
+def test_new_commands_require_support_on_every_node(command: Command):
     catalogue = restored()
     assert feature_of(command) == DEFINITIONS_FEATURE > catalogue.features
     result = catalogue.apply_command(100, encode_command(command))
@@ -72,64 +72,66 @@ def test_nothing_new_is_done_while_a_node_does_not_know_it(command: Command):
 
 @pytest.mark.parametrize("command", NEWS)
 def test_older_nodes_can_read_snapshots_until_something_new_is_used(command: Command):
-    house = modern()
-    house.value(CreateTopic("queue", "q", {}, 4))
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
-    assert house.changes(command)
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
-    assert house.restored().features_used == DEFINITIONS_FEATURE
+    harness = modern()
+    harness.value(CreateTopic("queue", "q", {}, 4))
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
+    assert harness.changes(command)
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
+    assert harness.restored().features_used == DEFINITIONS_FEATURE
 
 
-def test_a_cluster_that_is_upgraded_node_by_node_uses_what_is_new_when_all_are():
-    house = House()
-    house.catalogue.restore(FORMAT_2.read_bytes())
-    house.index = house.catalogue.applied_index
+def test_new_features_are_enabled_after_the_last_node_upgrades():
+    harness = House()
+    harness.catalogue.restore(FORMAT_2.read_bytes())
+    harness.index = harness.catalogue.applied_index
     for node in (1, 2, 3):
-        house.value(RegisterNode(node, f"n{node}", 50, 2, features=FEATURES))
-        house.refused(NEWS[0], errors.Unavailable)
-    house.value(RegisterNode(4, "late", 50, 2, features=FEATURES))
-    assert house.changes(NEWS[0])
-    house.restored()
+        harness.value(RegisterNode(node, f"n{node}", 50, 2, features=FEATURES))
+        harness.refused(NEWS[0], errors.Unavailable)
+    harness.value(RegisterNode(4, "late", 50, 2, features=FEATURES))
+    assert harness.changes(NEWS[0])
+    harness.restored()
 
 
-def test_once_it_is_used_no_node_is_let_in_that_does_not_know_it():
-    house = modern()
+def test_old_node_is_rejected_once_a_feature_is_used():
+    harness = modern()
     old = DEFINITIONS_FEATURE - 1
-    assert house.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
-    house.value(NEWS[0])
-    assert "version" in house.refused(AddNode(55, "b", "b:2", "b:1", "", old, 6), errors.BadRequest).message
-    house.refused(RegisterNode(2, "a", 7, 1, features=old), errors.BadRequest)
-    house.value(RegisterNode(2, "a", 7, 1, features=FEATURES))
-    assert house.value(AddNode(55, "b", "b:2", "b:1", "", FEATURES, 6)).node_id == 3
+    assert harness.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
+    harness.value(NEWS[0])
+    assert "version" in harness.refused(AddNode(55, "b", "b:2", "b:1", "", old, 6), errors.BadRequest).message
+    harness.refused(RegisterNode(2, "a", 7, 1, features=old), errors.BadRequest)
+    harness.value(RegisterNode(2, "a", 7, 1, features=FEATURES))
+    assert harness.value(AddNode(55, "b", "b:2", "b:1", "", FEATURES, 6)).node_id == 3
 
 
-def test_what_came_with_depth_may_be_written_when_the_catalogue_says_so_and_no_older_node_comes_in_then():
-    house = modern()
+def test_activating_depth_feature_level_rejects_older_nodes():
+    harness = modern()
     old = EXTENDED_OPERATIONS_FEATURE - 1
-    assert (house.catalogue.features_supported, house.catalogue.features) == (FEATURES, old)
-    assert house.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
-    assert house.changes(ActivateFeatures(FEATURES, 6))
-    assert not house.changes(ActivateFeatures(FEATURES, 7))
-    assert house.catalogue.features == house.restored().features == FEATURES
-    house.refused(RegisterNode(2, "a", 8, 1, features=old), errors.BadRequest)
-    house.refused(AddNode(55, "b", "b:2", "b:1", "", old, 8), errors.BadRequest)
+    assert (harness.catalogue.features_supported, harness.catalogue.features) == (FEATURES, old)
+    assert harness.value(AddNode(44, "a", "a:2", "a:1", "", old, 5)).node_id == 2
+    assert harness.changes(ActivateFeatures(FEATURES, 6))
+    assert not harness.changes(ActivateFeatures(FEATURES, 7))
+    assert harness.catalogue.features == harness.restored().features == FEATURES
+    harness.refused(RegisterNode(2, "a", 8, 1, features=old), errors.BadRequest)
+    harness.refused(AddNode(55, "b", "b:2", "b:1", "", old, 8), errors.BadRequest)
 
 
-def test_nothing_is_said_to_be_used_that_a_node_does_not_know():
-    house = modern()
+def test_unsupported_feature_level_cannot_be_activated():
+    harness = modern()
     old = EXTENDED_OPERATIONS_FEATURE - 1
-    house.value(AddNode(44, "a", "a:2", "a:1", "", old, 5))
-    house.value(RegisterNode(2, "a", 6, 1, features=old))
-    house.refused(ActivateFeatures(FEATURES, 7), errors.Unavailable)
-    assert (house.catalogue.features, house.catalogue.features_used) == (old, 0)
-    house.value(RegisterNode(2, "a", 8, 2, features=1))
-    assert house.catalogue.features == 1, "older versions go by what all know now, and so does this one with them"
+    harness.value(AddNode(44, "a", "a:2", "a:1", "", old, 5))
+    harness.value(RegisterNode(2, "a", 6, 1, features=old))
+    harness.refused(ActivateFeatures(FEATURES, 7), errors.Unavailable)
+    assert (harness.catalogue.features, harness.catalogue.features_used) == (old, 0)
+    harness.value(RegisterNode(2, "a", 8, 2, features=1))
+    assert harness.catalogue.features == 1, (
+        "older versions go by what all know now, and so does this one with them"
+    )
 
 
-def test_what_a_command_without_effect_is_about_is_not_used():
-    house = modern()
-    assert not house.changes(ChangeClusterSettings({}, ["moves"], 5))
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
+def test_no_op_command_does_not_mark_its_feature_used():
+    harness = modern()
+    assert not harness.changes(ChangeClusterSettings({}, ["moves"], 5))
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
 
 
 def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
@@ -137,11 +139,11 @@ def test_a_queue_with_newer_settings_is_created_when_all_nodes_know_them():
     assert feature_of(new) == ATTRIBUTES_FEATURE
     catalogue = restored()
     assert isinstance(catalogue.apply_command(100, encode_command(new)).error, errors.Unavailable)
-    house = modern()
-    house.value(CreateTopic("queue", "older", {"lease_ms": 500}, 4))
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
-    house.value(new)
-    assert cbor2.loads(house.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
-    restored_catalogue = house.restored()
+    harness = modern()
+    harness.value(CreateTopic("queue", "older", {"lease_ms": 500}, 4))
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
+    harness.value(new)
+    assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SNAPSHOT_FORMAT
+    restored_catalogue = harness.restored()
     assert restored_catalogue.features_used == ATTRIBUTES_FEATURE
     assert restored_catalogue.topic("q").settings.delay_ms == 5

@@ -1,4 +1,4 @@
-"""Who should have which partition: balanced, and with as few moves as there can be."""
+"""Partition assignment in consumer groups is balanced and sticky."""
 
 from __future__ import annotations
 
@@ -26,9 +26,7 @@ def fewest_moves(before: dict[TopicPartition, str], places: int, members: set[st
     st.lists(st.sets(st.sampled_from(MEMBERS), min_size=1), min_size=1, max_size=6),
     st.dictionaries(st.integers(1, 3), st.integers(1, 9), min_size=1),
 )
-def test_members_of_the_same_topics_differ_by_one_at_most_and_little_moves(
-    casts: list[set[str]], partitions: dict[int, int]
-) -> None:
+def test_assignment_is_balanced_and_sticky(casts: list[set[str]], partitions: dict[int, int]) -> None:
     targets: dict[TopicPartition, str] = {}
     for members in casts:
         before = {place: name for place, name in targets.items() if name in members}
@@ -44,9 +42,7 @@ def test_members_of_the_same_topics_differ_by_one_at_most_and_little_moves(
     st.dictionaries(st.sampled_from(MEMBERS), st.sets(st.integers(1, 4)), min_size=1),
     st.dictionaries(st.integers(1, 4), st.integers(1, 6), min_size=1),
 )
-def test_members_of_different_topics_get_only_what_they_want(
-    members: dict[str, set[int]], partitions: dict[int, int]
-) -> None:
+def test_members_get_only_subscribed_topics(members: dict[str, set[int]], partitions: dict[int, int]) -> None:
     targets = assign(members, partitions, {}, {})
     wanted = {topic for topics in members.values() for topic in topics}
     assert {topic for topic, _ in targets} == wanted & partitions.keys()
@@ -57,19 +53,19 @@ def test_members_of_different_topics_get_only_what_they_want(
         assert load[name] <= min(rivals) + 1
 
 
-def test_whoever_holds_what_nobody_should_have_keeps_it() -> None:
+def test_current_owner_keeps_an_unassigned_partition() -> None:
     members = {"ann": [1], "ben": [1]}
     targets = assign(members, {1: 4}, {(1, 0): "gone", (1, 1): "gone"}, {(1, 0): "ben", (1, 1): "ben"})
     assert (targets[1, 0], targets[1, 1]) == ("ben", "ben")
 
 
-def test_what_the_taker_still_holds_is_moved_first() -> None:
+def test_rebalance_prefers_partitions_the_recipient_still_owns() -> None:
     before = dict.fromkeys([(1, 0), (1, 1), (1, 2), (1, 3)], "ann")
     targets = assign({"ann": [1], "ben": [1]}, {1: 4}, before, before | {(1, 0): "ben"})
     assert targets[1, 0] == "ben"
 
 
-def test_where_wishes_differ_too_what_the_taker_holds_is_moved_first_and_then_what_the_giver_does_not() -> None:
+def test_mixed_subscriptions_prefer_moves_that_need_no_revocation() -> None:
     members = {"ann": [1, 2], "ben": [1]}
     before = {(1, number): "ann" for number in range(5)} | {(2, 0): "ann"}
     held = before | {(1, 0): "ben", (1, 1): "cat"}

@@ -1,4 +1,4 @@
-"""Deadlines: what is due comes once, at its time, however often it was put off."""
+"""Each deadline fires once and on time, however often it is postponed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_deadlines_are_what_a_dict_would_say(steps: list[tuple[str, str, int]]) -> None:
+def test_deadlines_match_a_dict_model(steps: list[tuple[str, str, int]]) -> None:
     deadlines: Deadlines[str] = Deadlines()
     slow: dict[str, int] = {}
     now = 0
@@ -41,7 +41,7 @@ def test_deadlines_are_what_a_dict_would_say(steps: list[tuple[str, str, int]]) 
             assert deadlines.next_ns <= min(slow.values())
 
 
-def test_nothing_is_left_after_a_clearance() -> None:
+def test_clear_removes_all_deadlines() -> None:
     deadlines: Deadlines[str] = Deadlines()
     deadlines.set("a", 5)
     deadlines.clear()
@@ -49,7 +49,7 @@ def test_nothing_is_left_after_a_clearance() -> None:
     assert deadlines.due(9) == []
 
 
-def test_what_was_put_off_comes_behind_what_was_due_before_its_new_time() -> None:
+def test_postponed_deadline_fires_in_its_new_order() -> None:
     deadlines: Deadlines[str] = Deadlines()
     deadlines.set("a", 0)
     deadlines.set("a", 2)

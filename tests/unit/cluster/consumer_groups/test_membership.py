@@ -1,7 +1,7 @@
-"""Consumer groups: nobody is told of a partition that another has not let go of, and in the end all are given.
+"""Consumer group membership: a partition has at most one owner, and all are eventually assigned.
 
-The machine of hypothesis plays the members as clients are: each knows what it was told, lets go of what it is
-not told any more when it pleases, and then says so. The slow model knows only what the members know.
+The Hypothesis state machine plays the members. Each releases revoked partitions at an arbitrary time and then
+acknowledges. The reference model sees only what the members see.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def acknowledge(machine: GroupMembership, member: str) -> list[tuple[str, str]]:
     return machine.acknowledge(AcknowledgeAssignment(G, member, machine.assigned(G, member).generation, 1))
 
 
-def test_the_first_member_has_all_and_shares_with_the_second_once_it_has_let_go() -> None:
+def test_second_member_gets_partitions_after_the_first_releases_them() -> None:
     machine = GroupMembership()
     assert partitions(join(machine, "ann")) == [0, 1, 2, 3]
     assert partitions(join(machine, "ben")) == []
@@ -60,7 +60,7 @@ def test_the_first_member_has_all_and_shares_with_the_second_once_it_has_let_go(
     assert not machine.owes_acknowledgement(G, "ann")
 
 
-def test_what_a_member_held_that_is_gone_is_given_at_once() -> None:
+def test_departed_members_partitions_are_reassigned_immediately() -> None:
     machine = GroupMembership()
     join(machine, "ann")
     join(machine, "ben")
@@ -77,7 +77,7 @@ def test_joining_again_changes_nothing() -> None:
     assert join(machine, "ann") == first
 
 
-def test_an_older_acknowledgement_is_void() -> None:
+def test_stale_acknowledgement_is_ignored() -> None:
     machine = GroupMembership()
     first = join(machine, "ann")
     join(machine, "ben")
@@ -85,7 +85,7 @@ def test_an_older_acknowledgement_is_void() -> None:
     assert partitions(machine.assigned(G, "ben")) == []
 
 
-def test_a_commit_counts_for_what_is_held_since_then() -> None:
+def test_commit_requires_continuous_ownership() -> None:
     machine = GroupMembership()
     first = join(machine, "ann")
     commit = CommitAsMember(G, "ann", first.generation, b"")
@@ -104,7 +104,7 @@ def test_a_commit_counts_for_what_is_held_since_then() -> None:
         machine.check_commit(CommitAsMember(G, "eve", 99, b""), 1, [0])
 
 
-def test_whoever_is_no_member_cannot_commit_while_there_are_some() -> None:
+def test_non_member_cannot_commit_to_an_active_group() -> None:
     machine = GroupMembership()
     machine.check_standalone_commit(G, 1)
     join(machine, "ann")
@@ -113,7 +113,7 @@ def test_whoever_is_no_member_cannot_commit_while_there_are_some() -> None:
     machine.check_standalone_commit(G, 2)
 
 
-def test_new_partitions_are_shared_out_and_a_topic_that_is_gone_leaves() -> None:
+def test_assignment_follows_added_partitions_and_deleted_topics() -> None:
     machine = GroupMembership()
     join(machine, "ann", BOTH)
     join(machine, "ben", BOTH)
@@ -148,7 +148,7 @@ def test_members_and_groups_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.sampled_from("zyx"), st.sampled_from(NAMES)), max_size=30))
 @settings(max_examples=200, deadline=None)
-def test_a_restored_replica_counts_the_changes_of_all_groups_as_the_others_do(
+def test_restore_preserves_the_change_counter(
     steps: list[tuple[int, str, str]],
 ) -> None:
     steady, reborn, sizes = GroupMembership(), GroupMembership(), {1: 2, 2: 1}
@@ -187,7 +187,7 @@ def test_a_restored_replica_counts_the_changes_of_all_groups_as_the_others_do(
         CommitAsMember(G, "ann", 7, b"\x01commit"),
     ],
 )
-def test_a_command_comes_out_of_the_log_as_it_went_in(command: GroupCommand) -> None:
+def test_commands_round_trip(command: GroupCommand) -> None:
     assert decode_group_command(encode_group_command(command)) == command
 
 
@@ -209,7 +209,7 @@ class Client:
 
 
 class Groups(RuleBasedStateMachine):
-    """One group; `machine` lives through everything, a copy is restored at every step."""
+    """One group. `machine` runs throughout; a copy is restored at every step."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Exchanges, bindings and virtual hosts: what AMQP 0-9-1 and RabbitMQ make of them, and what goes with what."""
+"""Exchanges, bindings and virtual hosts follow AMQP 0-9-1 and RabbitMQ semantics."""
 
 from __future__ import annotations
 
@@ -46,31 +46,31 @@ def delete(name: str, host: str = "/", *, if_unused: bool = False) -> DeleteExch
     return DeleteExchange(host, name, if_unused, 7)
 
 
-def names(house: House, host: str = "/") -> list[str]:
+def names(harness: House, host: str = "/") -> list[str]:
     """The exchanges that were declared."""
-    found = house.catalogue.definitions.exchanges.all(host)
+    found = harness.catalogue.definitions.exchanges.all(host)
     return [each.name for each in found if each.name not in PREDECLARED]
 
 
-def bound(house: House) -> list[tuple[str, str, str]]:
-    found = house.catalogue.definitions.exchanges.bindings.all("/")
+def bound(harness: House) -> list[tuple[str, str, str]]:
+    found = harness.catalogue.definitions.exchanges.bindings.all("/")
     return [(each.source, each.destination, each.routing_key) for each in found]
 
 
 @pytest.fixture
-def house() -> House:
-    house = modern()
+def harness() -> House:
+    harness = modern()
     for kind, name in (("queue", "orders"), ("queue", "audit"), ("topic", "events")):
-        house.value(CreateTopic(kind, name, {}, 3))
-    return house
+        harness.value(CreateTopic(kind, name, {}, 3))
+    return harness
 
 
 # exchanges
 
 
-def test_declaring_the_same_again_is_fine_and_something_else_is_not(house):
-    assert house.changes(exchange("x", "topic"))
-    assert not house.changes(exchange("x", "topic"))
+def test_redeclare_must_be_equivalent(harness):
+    assert harness.changes(exchange("x", "topic"))
+    assert not harness.changes(exchange("x", "topic"))
     for other in (
         exchange("x", "direct"),
         exchange("x", "topic", durable=False),
@@ -78,31 +78,31 @@ def test_declaring_the_same_again_is_fine_and_something_else_is_not(house):
         exchange("x", "topic", internal=True),
         exchange("x", "topic", arguments={"alternate-exchange": "y"}),
     ):
-        assert "is" in house.refused(other, errors.AlreadyExists).message
-    assert house.catalogue.definitions.exchanges.get("/", "x") == Exchange("/", "x", "topic")
+        assert "is" in harness.refused(other, errors.AlreadyExists).message
+    assert harness.catalogue.definitions.exchanges.get("/", "x") == Exchange("/", "x", "topic")
 
 
-def test_of_arguments_only_the_alternate_exchange_makes_a_difference(house):
-    house.value(exchange("x", arguments={"alternate-exchange": "rest", "x-note": 1}))
-    assert not house.changes(exchange("x", arguments={"alternate-exchange": "rest", "x-note": 2}))
-    house.refused(exchange("x"), errors.AlreadyExists)
-    assert house.catalogue.definitions.exchanges.find("/", "x").alternate == "rest"
+def test_alternate_exchange_is_the_only_argument_compared(harness):
+    harness.value(exchange("x", arguments={"alternate-exchange": "rest", "x-note": 1}))
+    assert not harness.changes(exchange("x", arguments={"alternate-exchange": "rest", "x-note": 2}))
+    harness.refused(exchange("x"), errors.AlreadyExists)
+    assert harness.catalogue.definitions.exchanges.find("/", "x").alternate == "rest"
 
 
 @pytest.mark.parametrize("name", PREDECLARED)
-def test_every_virtual_host_has_the_predeclared_ones_and_keeps_them(house, name):
-    house.value(CreateVirtualHost("shop", "shop", 4))
+def test_every_virtual_host_has_permanent_predeclared_exchanges(harness, name):
+    harness.value(CreateVirtualHost("shop", "shop", 4))
     for host in ("/", "shop"):
-        found = house.catalogue.definitions.exchanges.get(host, name)
+        found = harness.catalogue.definitions.exchanges.get(host, name)
         assert (found.type, found.durable) == (PREDECLARED[name], True)
-        house.refused(delete(name, host), errors.NameInvalid)
+        harness.refused(delete(name, host), errors.NameInvalid)
 
 
-def test_a_predeclared_exchange_may_be_declared_as_it_is_and_no_other_one_of_its_prefix(house):
-    assert not house.changes(exchange("amq.topic", "topic"))
-    house.refused(exchange("amq.topic", "direct"), errors.AlreadyExists)
-    house.refused(exchange("amq.mine"), errors.NameInvalid)
-    house.refused(exchange(""), errors.NameInvalid)
+def test_reserved_prefix_allows_only_redeclaring_predeclared_exchanges(harness):
+    assert not harness.changes(exchange("amq.topic", "topic"))
+    harness.refused(exchange("amq.topic", "direct"), errors.AlreadyExists)
+    harness.refused(exchange("amq.mine"), errors.NameInvalid)
+    harness.refused(exchange(""), errors.NameInvalid)
 
 
 @pytest.mark.parametrize(
@@ -133,28 +133,28 @@ def test_a_predeclared_exchange_may_be_declared_as_it_is_and_no_other_one_of_its
         (unbind(bind("", "orders")), errors.NameInvalid),
     ],
 )
-def test_what_cannot_be_done_is_refused_and_changes_nothing(house, command, error):
-    house.refused(command, error)
+def test_invalid_command_changes_nothing(harness, command, error):
+    harness.refused(command, error)
 
 
-def test_there_are_at_most_so_many(house, monkeypatch):
+def test_exchange_binding_and_virtual_host_counts_are_limited(harness, monkeypatch):
     monkeypatch.setattr("cluster.exchanges.table.EXCHANGES_MAX", 1)
     monkeypatch.setattr("cluster.exchanges.bindings.BINDINGS_MAX", 1)
     monkeypatch.setattr("cluster.exchanges.virtual_hosts.VIRTUAL_HOSTS_MAX", 2)
-    house.value(exchange("x"))
-    house.refused(exchange("y"), errors.LimitReached)
-    house.value(bind("x", "orders"))
-    house.refused(bind("x", "audit"), errors.LimitReached)
-    assert not house.changes(bind("x", "orders"))
-    house.value(CreateVirtualHost("a", "a", 5))
-    house.refused(CreateVirtualHost("b", "b", 5), errors.LimitReached)
+    harness.value(exchange("x"))
+    harness.refused(exchange("y"), errors.LimitReached)
+    harness.value(bind("x", "orders"))
+    harness.refused(bind("x", "audit"), errors.LimitReached)
+    assert not harness.changes(bind("x", "orders"))
+    harness.value(CreateVirtualHost("a", "a", 5))
+    harness.refused(CreateVirtualHost("b", "b", 5), errors.LimitReached)
 
 
 # bindings
 
 
-def test_a_binding_is_the_same_only_if_all_of_it_is(house):
-    house.value(exchange("x", "headers"))
+def test_binding_identity_includes_every_field(harness):
+    harness.value(exchange("x", "headers"))
     different = [
         bind("x", "orders"),
         bind("x", "orders", "key"),
@@ -167,131 +167,131 @@ def test_a_binding_is_the_same_only_if_all_of_it_is(house):
         bind("x", "events", "key"),
     ]
     for command in different:
-        assert house.changes(command)
+        assert harness.changes(command)
     for command in different:
-        assert not house.changes(command)
-    assert len(bound(house)) == len(different)
+        assert not harness.changes(command)
+    assert len(bound(harness)) == len(different)
     for command in different:
-        assert house.changes(unbind(command))
-        house.refused(unbind(command), errors.NotFound)
-    assert bound(house) == []
-    assert names(house) == ["x"]
+        assert harness.changes(unbind(command))
+        harness.refused(unbind(command), errors.NotFound)
+    assert bound(harness) == []
+    assert names(harness) == ["x"]
 
 
-def test_the_order_of_arguments_makes_no_binding_another(house):
-    house.value(Bind("/", "amq.headers", "queue", "orders", "", {"a": 1, "b": {"c": 2, "d": 3}}, 5))
-    assert not house.changes(Bind("/", "amq.headers", "queue", "orders", "", {"b": {"d": 3, "c": 2}, "a": 1}, 6))
+def test_binding_identity_ignores_argument_order(harness):
+    harness.value(Bind("/", "amq.headers", "queue", "orders", "", {"a": 1, "b": {"c": 2, "d": 3}}, 5))
+    assert not harness.changes(Bind("/", "amq.headers", "queue", "orders", "", {"b": {"d": 3, "c": 2}, "a": 1}, 6))
 
 
-def test_a_deleted_queue_takes_its_bindings_along_and_a_new_one_of_its_name_has_none(house):
-    house.value(exchange("x"))
-    house.value(bind("x", "orders", "a"))
-    house.value(bind("amq.topic", "orders", "b"))
-    house.value(bind("x", "audit", "c"))
-    house.value(DeleteTopic("orders", 0, 6))
-    assert bound(house) == [("x", "audit", "c")]
-    house.value(CreateTopic("queue", "orders", {}, 7))
-    assert bound(house) == [("x", "audit", "c")]
-    house.restored()
+def test_deleting_a_queue_deletes_its_bindings(harness):
+    harness.value(exchange("x"))
+    harness.value(bind("x", "orders", "a"))
+    harness.value(bind("amq.topic", "orders", "b"))
+    harness.value(bind("x", "audit", "c"))
+    harness.value(DeleteTopic("orders", 0, 6))
+    assert bound(harness) == [("x", "audit", "c")]
+    harness.value(CreateTopic("queue", "orders", {}, 7))
+    assert bound(harness) == [("x", "audit", "c")]
+    harness.restored()
 
 
-def test_a_deleted_exchange_takes_the_bindings_at_both_ends_along(house):
+def test_deleting_an_exchange_deletes_bindings_in_both_directions(harness):
     for name in ("x", "y", "z"):
-        house.value(exchange(name))
-    house.value(bind("x", "y", to="exchange"))
-    house.value(bind("y", "z", to="exchange"))
-    house.value(bind("y", "orders"))
-    house.value(bind("z", "orders"))
-    house.refused(delete("y", if_unused=True), errors.InUse)
-    house.value(delete("y"))
-    assert bound(house) == [("z", "orders", "")]
-    house.value(delete("x", if_unused=True))
-    assert names(house) == ["z"]
+        harness.value(exchange(name))
+    harness.value(bind("x", "y", to="exchange"))
+    harness.value(bind("y", "z", to="exchange"))
+    harness.value(bind("y", "orders"))
+    harness.value(bind("z", "orders"))
+    harness.refused(delete("y", if_unused=True), errors.InUse)
+    harness.value(delete("y"))
+    assert bound(harness) == [("z", "orders", "")]
+    harness.value(delete("x", if_unused=True))
+    assert names(harness) == ["z"]
 
 
-def test_an_exchange_that_goes_by_itself_goes_with_the_last_binding_from_it(house):
-    house.value(exchange("x", auto_delete=True))
-    house.value(bind("amq.direct", "x", to="exchange"))  # one to it does not count
-    assert names(house) == ["x"]
-    house.value(bind("x", "orders", "a"))
-    house.value(bind("x", "audit", "b"))
-    house.value(unbind(bind("x", "orders", "a")))
-    assert names(house) == ["x"]
-    house.value(unbind(bind("x", "audit", "b")))
-    assert names(house) == []
-    assert bound(house) == []
+def test_auto_delete_exchange_is_deleted_with_its_last_outgoing_binding(harness):
+    harness.value(exchange("x", auto_delete=True))
+    harness.value(bind("amq.direct", "x", to="exchange"))  # one to it does not count
+    assert names(harness) == ["x"]
+    harness.value(bind("x", "orders", "a"))
+    harness.value(bind("x", "audit", "b"))
+    harness.value(unbind(bind("x", "orders", "a")))
+    assert names(harness) == ["x"]
+    harness.value(unbind(bind("x", "audit", "b")))
+    assert names(harness) == []
+    assert bound(harness) == []
 
 
-def test_one_that_goes_may_take_a_chain_and_a_ring_of_others_along(house):
+def test_auto_delete_cascades_through_chains_and_cycles(harness):
     for name in ("a", "b", "c"):
-        house.value(exchange(name, auto_delete=True))
-    house.value(bind("a", "b", to="exchange"))
-    house.value(bind("b", "c", to="exchange"))
-    house.value(bind("c", "orders"))
-    house.value(exchange("ring", auto_delete=True))
-    house.value(bind("ring", "ring", to="exchange"))
-    house.value(DeleteTopic("orders", 0, 6))
-    assert names(house) == ["ring"]
-    house.value(unbind(bind("ring", "ring", to="exchange")))
-    assert names(house) == []
-    assert bound(house) == []
-    house.restored()
+        harness.value(exchange(name, auto_delete=True))
+    harness.value(bind("a", "b", to="exchange"))
+    harness.value(bind("b", "c", to="exchange"))
+    harness.value(bind("c", "orders"))
+    harness.value(exchange("ring", auto_delete=True))
+    harness.value(bind("ring", "ring", to="exchange"))
+    harness.value(DeleteTopic("orders", 0, 6))
+    assert names(harness) == ["ring"]
+    harness.value(unbind(bind("ring", "ring", to="exchange")))
+    assert names(harness) == []
+    assert bound(harness) == []
+    harness.restored()
 
 
 # virtual hosts
 
 
-def test_a_queue_of_a_virtual_host_is_the_clusters_in_its_namespace(house):
-    house.value(CreateVirtualHost("shop", "shop", 4))
-    house.value(CreateTopic("queue", "shop.orders", {}, 5))
-    house.value(Bind("shop", "amq.direct", "queue", "shop.orders", "k", {}, 6))
-    house.refused(Bind("shop", "amq.direct", "queue", "orders", "k", {}, 6), errors.NotFound)
-    assert house.changes(Bind("/", "amq.direct", "queue", "shop.orders", "k", {}, 6))
-    house.value(DeleteTopic("shop.orders", 0, 7))
-    assert len(house.catalogue.definitions.exchanges.bindings) == 0
+def test_virtual_host_queues_resolve_in_its_namespace(harness):
+    harness.value(CreateVirtualHost("shop", "shop", 4))
+    harness.value(CreateTopic("queue", "shop.orders", {}, 5))
+    harness.value(Bind("shop", "amq.direct", "queue", "shop.orders", "k", {}, 6))
+    harness.refused(Bind("shop", "amq.direct", "queue", "orders", "k", {}, 6), errors.NotFound)
+    assert harness.changes(Bind("/", "amq.direct", "queue", "shop.orders", "k", {}, 6))
+    harness.value(DeleteTopic("shop.orders", 0, 7))
+    assert len(harness.catalogue.definitions.exchanges.bindings) == 0
 
 
-def test_virtual_hosts_are_told_by_name_and_have_a_namespace_of_their_own(house):
-    assert house.changes(CreateVirtualHost("shop", "shop", 4))
-    assert not house.changes(CreateVirtualHost("shop", "shop", 4))
-    house.refused(CreateVirtualHost("shop", "store", 4), errors.AlreadyExists)
-    house.refused(CreateVirtualHost("store", "shop", 4), errors.AlreadyExists)
-    house.refused(CreateVirtualHost("store", "", 4), errors.NameInvalid)
-    house.refused(CreateVirtualHost("store", "a.b", 4), errors.NameInvalid)
-    house.refused(CreateVirtualHost("store", "plait", 4), errors.NameInvalid)
-    house.refused(CreateVirtualHost("", "a", 4), errors.NameInvalid)
-    assert not house.changes(CreateVirtualHost("/", "", 4))
-    house.refused(DeleteVirtualHost("/", 5), errors.NameInvalid)
-    house.refused(DeleteVirtualHost("nowhere", 5), errors.NotFound)
+def test_virtual_hosts_have_unique_names_and_namespaces(harness):
+    assert harness.changes(CreateVirtualHost("shop", "shop", 4))
+    assert not harness.changes(CreateVirtualHost("shop", "shop", 4))
+    harness.refused(CreateVirtualHost("shop", "store", 4), errors.AlreadyExists)
+    harness.refused(CreateVirtualHost("store", "shop", 4), errors.AlreadyExists)
+    harness.refused(CreateVirtualHost("store", "", 4), errors.NameInvalid)
+    harness.refused(CreateVirtualHost("store", "a.b", 4), errors.NameInvalid)
+    harness.refused(CreateVirtualHost("store", "plait", 4), errors.NameInvalid)
+    harness.refused(CreateVirtualHost("", "a", 4), errors.NameInvalid)
+    assert not harness.changes(CreateVirtualHost("/", "", 4))
+    harness.refused(DeleteVirtualHost("/", 5), errors.NameInvalid)
+    harness.refused(DeleteVirtualHost("nowhere", 5), errors.NotFound)
 
 
-def test_exchanges_of_two_virtual_hosts_have_nothing_to_do_with_each_other(house):
-    house.value(CreateVirtualHost("shop", "shop", 4))
-    house.value(exchange("x", "topic"))
-    house.value(exchange("x", "fanout", "shop"))
-    house.value(delete("x"))
-    assert (names(house), names(house, "shop")) == ([], ["x"])
+def test_exchanges_are_isolated_per_virtual_host(harness):
+    harness.value(CreateVirtualHost("shop", "shop", 4))
+    harness.value(exchange("x", "topic"))
+    harness.value(exchange("x", "fanout", "shop"))
+    harness.value(delete("x"))
+    assert (names(harness), names(harness, "shop")) == ([], ["x"])
 
 
-def test_a_virtual_host_that_goes_takes_along_what_is_in_it_once_its_queues_are_gone(house):
-    house.value(CreateVirtualHost("shop", "shop", 4))
-    house.value(CreateTopic("queue", "shop.orders", {}, 5))
-    house.value(PutUser("kim", "", False, [], 5))
-    house.value(SetPermissions("shop", "kim", "", ".*", ".*", 5))
+def test_deleting_a_virtual_host_requires_no_queues_and_cascades(harness):
+    harness.value(CreateVirtualHost("shop", "shop", 4))
+    harness.value(CreateTopic("queue", "shop.orders", {}, 5))
+    harness.value(PutUser("kim", "", False, [], 5))
+    harness.value(SetPermissions("shop", "kim", "", ".*", ".*", 5))
     for name in ("x", "y"):
-        house.value(exchange(name, "fanout", "shop"))
-    house.value(Bind("shop", "x", "exchange", "y", "", {}, 6))
-    house.value(exchange("x"))
-    assert "shop." in house.refused(DeleteVirtualHost("shop", 6), errors.InUse).message
-    house.value(DeleteTopic("shop.orders", 0, 7))
-    house.value(DeleteVirtualHost("shop", 8))
-    definitions = house.catalogue.definitions
+        harness.value(exchange(name, "fanout", "shop"))
+    harness.value(Bind("shop", "x", "exchange", "y", "", {}, 6))
+    harness.value(exchange("x"))
+    assert "shop." in harness.refused(DeleteVirtualHost("shop", 6), errors.InUse).message
+    harness.value(DeleteTopic("shop.orders", 0, 7))
+    harness.value(DeleteVirtualHost("shop", 8))
+    definitions = harness.catalogue.definitions
     assert [host.name for host in definitions.hosts.all()] == ["/"]
-    assert (names(house), len(definitions.exchanges), len(definitions.exchanges.bindings)) == (["x"], 1, 0)
+    assert (names(harness), len(definitions.exchanges), len(definitions.exchanges.bindings)) == (["x"], 1, 0)
     assert definitions.users.permissions("kim", "shop") is None
-    house.refused(exchange("x", host="shop"), errors.NotFound)
-    house.value(CreateVirtualHost("shop", "shop", 9))
-    assert names(house, "shop") == []
+    harness.refused(exchange("x", host="shop"), errors.NotFound)
+    harness.value(CreateVirtualHost("shop", "shop", 9))
+    assert names(harness, "shop") == []
 
 
 COMMANDS = [
@@ -309,5 +309,5 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: type(command).__name__)
-def test_commands_survive_their_encoding(command):
+def test_commands_round_trip(command):
     assert decode_command(encode_command(command)) == command

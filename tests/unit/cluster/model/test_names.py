@@ -1,4 +1,4 @@
-"""Which names may be had."""
+"""Validation of names and namespaces."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHECKS = [names.check_topic_name, names.check_queue_name, names.check_subscripti
 
 @pytest.mark.parametrize("check", CHECKS)
 @pytest.mark.parametrize("name", ["a", "orders", "Orders-2.eu_west", "...", ".a", "plait", "plaits.x", "x" * 200])
-def test_ordinary_names_are_taken_as_they_are(check, name):
+def test_valid_names_are_accepted(check, name):
     assert check(name) == name
 
 
@@ -21,23 +21,23 @@ def test_ordinary_names_are_taken_as_they_are(check, name):
     "name",
     ["", ".", "..", "a b", "a/b", "a\n", "é", "\u0665", "a\x00", "plait.x", "plait.", "x" * 201, None, 5, b"a"],
 )
-def test_other_names_are_refused(check, name):
+def test_invalid_names_are_rejected(check, name):
     with pytest.raises(NameInvalid):
         check(name)
 
 
 @pytest.mark.parametrize("namespace", ["", "a", "test_1-b", "plaits", "x" * 40])
-def test_ordinary_namespaces_are_taken(namespace):
+def test_valid_namespaces_are_accepted(namespace):
     assert names.check_namespace(namespace) == namespace
 
 
 @pytest.mark.parametrize("namespace", ["a.b", "a b", "x" * 41, "plait", "..", None])
-def test_other_namespaces_are_refused(namespace):
+def test_invalid_namespaces_are_rejected(namespace):
     with pytest.raises(NameInvalid):
         names.check_namespace(namespace)
 
 
-def test_a_namespace_goes_in_front_and_comes_off_again():
+def test_namespace_prefix_round_trips():
     full = names.qualified("team", "orders")
     assert full == "team.orders"
     assert names.unqualified("team", full) == "orders"

@@ -1,4 +1,4 @@
-"""Settings: defaults, ranges, and what is said about mistakes."""
+"""Topic and queue settings: defaults, ranges and error messages."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_a_topic_without_settings_keeps_records_for_a_week_in_one_partition():
     assert topic.lease_ms == 30_000
 
 
-def test_a_queue_without_settings_has_no_limits_but_refuses_at_them():
+def test_queue_defaults_to_no_limits_and_reject_overflow():
     queue = s.settings_from("queue", {})
     assert isinstance(queue, s.QueueSettings)
     assert (queue.partitions, queue.overflow, queue.lease_ms) == (1, "refuse", 30_000)
@@ -39,7 +39,7 @@ def test_a_queue_without_settings_has_no_limits_but_refuses_at_them():
     ("kind", "mapping"),
     [("topic", {}), ("queue", {}), ("queue", ALL_OF_A_QUEUE), ("topic", {"retention_ms": None})],
 )
-def test_settings_survive_the_way_through_a_mapping(kind, mapping):
+def test_settings_round_trip_through_a_mapping(kind, mapping):
     made = s.settings_from(kind, mapping)
     whole = s.settings_to_mapping(made)
     assert list(whole) == s.known_settings(kind)
@@ -74,7 +74,7 @@ def test_an_unknown_setting_is_refused_with_a_hint(kind, key, said):
         ("max_publish_bytes_per_s", 1, s.QUANTITY_MAX),
     ],
 )
-def test_a_number_is_taken_at_its_bounds_and_refused_beyond(key, low, high):
+def test_numeric_bounds_are_inclusive(key, low, high):
     for value in (low, high):
         assert getattr(s.settings_from("queue", {key: value}), key) == value
     for value in (low - 1, high + 1, float(low), True, str(low), [low]):
@@ -83,7 +83,7 @@ def test_a_number_is_taken_at_its_bounds_and_refused_beyond(key, low, high):
 
 
 @pytest.mark.parametrize("key", ["partitions", "lease_ms", "overflow"])
-def test_none_is_no_value_where_there_must_be_one(key):
+def test_required_setting_rejects_none(key):
     with pytest.raises(SettingInvalid, match=key):
         s.settings_from("queue", {key: None})
 
@@ -103,7 +103,7 @@ def test_a_dead_letter_queue_needs_a_legal_name():
         s.settings_from("queue", {"dead_letter": "a b"})
 
 
-def test_records_cannot_be_set_larger_than_the_broker_takes():
+def test_record_limit_cannot_exceed_the_broker_limit():
     assert s.settings_from("topic", {"max_record_bytes": 100}, record_limit_bytes=100).max_record_bytes == 100
     with pytest.raises(SettingInvalid, match="at most 100"):
         s.settings_from("topic", {"max_record_bytes": 101}, record_limit_bytes=100)
@@ -115,6 +115,6 @@ def test_the_smaller_of_both_record_limits_counts():
     assert s.record_limit_bytes(s.settings_from("topic", {"max_record_bytes": 500}), 100) == 100
 
 
-def test_there_are_two_kinds():
+def test_kind_must_be_topic_or_queue():
     with pytest.raises(SettingInvalid, match="topic, queue"):
         s.settings_from("stream", {})

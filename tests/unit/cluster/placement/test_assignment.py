@@ -1,4 +1,4 @@
-"""Assignments: which replicas a group is to have, and that ids are given once."""
+"""Replica assignments of a Raft group. Replica ids are never reused."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def places(*nodes: int) -> list[Placement]:
     return [Placement(node, True) for node in nodes]
 
 
-def test_founders_are_numbered_in_order():
+def test_initial_replicas_are_numbered_in_order():
     assignment = initial_assignment([Placement(7, True), Placement(3, True), Placement(9, False)])
     assert assignment.target == (Replica(1, 7, True), Replica(2, 3, True), Replica(3, 9, False))
     assert (assignment.voters, assignment.learners) == ({1: 7, 2: 3}, {3: 9})
@@ -37,7 +37,7 @@ def test_nodes_keep_their_replicas_and_new_ones_get_new_ids():
     assert moved.replica_on(9) is None
 
 
-def test_what_has_left_is_gone_when_the_group_has_gone_over():
+def test_outgoing_replicas_are_dropped_when_reassignment_completes():
     done = initial_assignment(places(1, 2, 3)).reassigned(places(1, 2, 4)).completed()
     assert (done.leaving, done.settled, done.epoch) == ((), True, 2)
     assert done.replica_on(3) is None
@@ -48,14 +48,14 @@ def test_a_node_that_comes_back_gets_another_replica():
     assert back.replica_on(3) == Replica(8, 3, True)
 
 
-def test_one_that_is_taken_back_before_the_group_went_over_stays_what_it_is():
+def test_replica_readded_during_reassignment_keeps_its_id():
     back = initial_assignment(places(1, 2, 3)).reassigned(places(4, 5, 6)).reassigned(places(1, 2, 3))
     assert back.voters == {1: 1, 2: 2, 3: 3}, "they are all that the group has"
     assert [each.replica for each in back.leaving] == [8, 9, 10]
     assert (back.settled, back.epoch) == (False, 3)
 
 
-def test_of_two_that_a_node_has_on_their_way_out_the_newer_one_is_taken_back():
+def test_readding_a_node_picks_its_newest_outgoing_replica():
     renewed = initial_assignment(places(1, 2, 3)).reassigned(places(1, 2, 3), renew=[3])
     back = renewed.reassigned(places(1, 2, 4)).reassigned(places(1, 2, 3))
     assert back.replica_on(3) == Replica(8, 3, True)

@@ -1,4 +1,4 @@
-"""Which partition a publish goes to, and what is known of leaders."""
+"""Partition selection for publishes, the leader cache and leader search."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_a_key_always_goes_to_the_same_partition(key, partitions, start):
     assert chooser.choose(key, 10, range(partitions)) == partition_for_key(key, partitions)
 
 
-def test_what_has_no_key_stays_for_a_while_and_then_moves_on():
+def test_keyless_publishes_use_a_sticky_partition():
     chooser = PartitionChooser(3)
     chosen = [chooser.choose(None, STICKY_BYTES // 2) for _ in range(7)]
     assert chosen == [0, 0, 1, 1, 2, 2, 0]
@@ -43,7 +43,7 @@ def test_partitions_without_a_leader_are_avoided_while_there_are_others():
     assert chooser.choose(None, 1, {0, 1, 2}) in range(3)
 
 
-def test_old_news_about_leaders_changes_nothing():
+def test_stale_leader_update_is_ignored():
     table = LeaderTable()
     assert table.leader(5) is None
     assert table.record_hint(5, Leader(1, term=3))
@@ -55,7 +55,7 @@ def test_old_news_about_leaders_changes_nothing():
     assert table.leader(5) == Leader(2, 4)
 
 
-def test_a_lost_leader_does_not_come_back_by_old_news():
+def test_stale_update_does_not_restore_a_lost_leader():
     table = LeaderTable()
     table.record_hint(5, Leader(1, term=3))
     table.invalidate(5, term=3)
@@ -71,7 +71,7 @@ def test_a_deleted_group_is_forgotten():
     assert table.leader(5) is None
 
 
-def test_who_answers_as_leader_is_believed_against_older_news_only() -> None:
+def test_leader_response_overrides_only_older_updates() -> None:
     table = LeaderTable()
     table.record_hint(7, Leader(2, 5))
     table.invalidate(7, 5)
@@ -82,7 +82,7 @@ def test_who_answers_as_leader_is_believed_against_older_news_only() -> None:
     assert table.leader(7) == Leader(2, 5)
 
 
-def test_a_search_asks_the_hint_then_the_leader_then_everybody_once_and_then_rests() -> None:
+def test_search_tries_hint_then_leader_then_all_nodes_then_backs_off() -> None:
     search = LeaderSearch()
     replicas = (1, 2, 3)
     assert search.next(3, replicas) == TryNode(3)
@@ -92,14 +92,14 @@ def test_a_search_asks_the_hint_then_the_leader_then_everybody_once_and_then_res
     assert search.next(3, replicas) == TryNode(3)
 
 
-def test_it_rests_longer_each_time_up_to_a_bound() -> None:
+def test_search_backoff_grows_to_a_cap() -> None:
     search = LeaderSearch()
     rests = [step.backoff_ms for _ in range(20) if isinstance(step := search.next(0, ()), Backoff)]
     assert rests[:3] == [BACKOFF_MS_MIN, 2 * BACKOFF_MS_MIN, 4 * BACKOFF_MS_MIN]
     assert rests[-1] == BACKOFF_MS_MAX
 
 
-def test_a_node_that_says_that_it_leads_since_later_is_asked_once_more() -> None:
+def test_search_retries_a_node_that_leads_in_a_newer_term() -> None:
     search = LeaderSearch()
     assert search.next(1, ()) == TryNode(1)
     search.allow_retry(1)

@@ -1,4 +1,4 @@
-"""Placement: how many replicas, and on which nodes."""
+"""Initial replica placement: replica counts and node selection."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from cluster.placement.placer import METADATA_VOTERS_MAX, NodeLoad, metadata_vot
         (5, 5, (5, 0)),
     ],
 )
-def test_how_many_replicas_vote_and_learn(wanted, nodes, expected):
+def test_voter_and_learner_counts(wanted, nodes, expected):
     assert replica_counts(wanted, nodes) == expected
 
 
@@ -54,7 +54,7 @@ def test_racks_are_spread_over_first():
     assert [site.node for site in pick(1, sites[:4], [sites[0]])] == [4]
 
 
-def test_nodes_without_a_rack_crowd_nobody():
+def test_nodes_without_a_rack_do_not_conflict():
     sites = [NodeLoad(1, "", 0, 0), NodeLoad(2, "", 1, 0), NodeLoad(3, "b", 2, 0)]
     assert [site.node for site in pick(2, sites, [])] == [1, 2]
 
@@ -64,7 +64,7 @@ def test_with_fewer_nodes_there_are_fewer_replicas():
     assert place(None, [NodeLoad(1, "", 0, 0), NodeLoad(2, "", 0, 0)]) == [(1, True), (2, False)]
 
 
-def test_nodes_that_are_down_fill_up_what_others_leave_and_do_not_lead():
+def test_down_nodes_are_a_last_resort_and_do_not_lead():
     sites = [
         NodeLoad(1, "a", 0, 0, down=True),
         NodeLoad(2, "b", 0, 0, down=True),

@@ -1,4 +1,4 @@
-"""What moves when nodes come, go, die: decisions taken one after the other until nothing is better."""
+"""Rebalancing of replicas and leaders when nodes join, leave or die."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def node(number: int, state: str = "active", *, dead: bool = False, rack: str = 
 
 
 class World:
-    """Groups on nodes; a group that is assigned anew goes over at once."""
+    """Raft groups on nodes. Reassignments complete immediately."""
 
     def __init__(self, nodes: list[Node], up: list[int] | None = None) -> None:
         self.nodes = nodes
@@ -67,14 +67,14 @@ class World:
         return {site.node: site.replicas for site in self.assignments.node_loads(self.nodes)}
 
 
-def test_what_is_well_placed_stays():
+def test_balanced_placement_is_unchanged():
     world = World([node(number) for number in (1, 2, 3, 4)])
     world.create(10)
     world.settle()
     assert world.moves == 0
 
 
-def test_one_node_two_three():
+def test_replicas_follow_growth_from_one_to_three_nodes():
     world = World([node(1)])
     world.create(1)
     world.nodes.append(node(2))
@@ -120,7 +120,7 @@ def test_a_dead_node_is_replaced_where_there_is_another_and_kept_where_there_is_
     assert all(sorted(world.get(group).nodes) == [1, 3, 4] for group in world.wanted)
 
 
-def test_a_draining_node_gives_away_what_others_can_take_and_leads_nothing():
+def test_draining_node_sheds_replicas_and_all_leaderships():
     world = World([node(1), node(2), node(3)])
     world.create(4)
     world.nodes[0] = node(1, "draining")
@@ -164,7 +164,7 @@ def test_racks_are_kept_apart_when_a_new_one_comes():
     assert all([racks[each] for each in world.get(group).nodes] != ["a", "a"] for group in world.wanted)
 
 
-def test_a_node_that_is_the_second_of_its_rack_gets_its_share_from_that():
+def test_new_node_takes_its_share_from_the_same_rack():
     world = World([node(1, rack="a"), node(2, rack="b"), node(3, rack="c")])
     world.create(6)
     world.nodes.append(node(4, rack="b"))
@@ -201,7 +201,7 @@ def test_every_node_learns_the_catalogue_and_some_vote():
     assert voter in assignment.learners
 
 
-def test_a_voter_that_is_dead_stays_one_where_nobody_can_take_its_place():
+def test_dead_voter_is_kept_without_a_replacement():
     world = World([node(1), node(2), node(3, dead=True)])
     assignment = initial_metadata_assignment({1: True, 2: True, 3: True})
     assert plan_metadata_reassignment(assignment, world.fleet()) is None
@@ -217,7 +217,7 @@ def test_a_leaving_node_keeps_the_catalogue_until_it_has_nothing_else():
     assert plan_metadata_reassignment(catalogue, world.fleet()) == [(1, True), (2, True), (3, True)]
 
 
-def test_a_node_that_is_taken_back_while_it_leaves_has_the_catalogue_again():
+def test_reactivated_node_regains_its_catalogue_replica():
     world = World([node(1), node(2), node(3, "leaving")])
     world.assignments.put(0, initial_metadata_assignment({1: True, 2: True, 3: True}))
     catalogue = metadata(world, world.assignments.get(0))
@@ -236,7 +236,7 @@ NODES = st.lists(st.tuples(STATES, st.booleans(), st.sampled_from(["", "a", "b",
 
 @given(NODES, NODES, st.lists(st.sampled_from([None, None, 1, 2, 3, 5]), min_size=1, max_size=12))
 @settings(max_examples=200, deadline=None)
-def test_whatever_happens_it_comes_to_rest_with_what_is_possible(first, later, topics):
+def test_rebalancing_always_converges(first, later, topics):
     world = World([node(1), *(node(number, rack=rack) for number, (_, _, rack) in enumerate(first, start=2))])
     for wanted in topics:
         world.create(1, wanted)

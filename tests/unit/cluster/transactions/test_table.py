@@ -1,6 +1,6 @@
-"""The coordinator's table of transactions: what each command comes to, and what is forgotten when.
+"""The transaction coordinator's table: command results and expiry.
 
-How it works together with partitions is tests/unit/node/state/test_transactions_model.py's.
+tests/unit/node/state/test_transactions_model.py covers its interaction with partitions.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def end(table: TransactionTable, begun: ProducerEpoch, committed: bool, why: str
     return decision
 
 
-def test_a_decision_stands_and_is_carried_out_before_the_next_begins() -> None:
+def test_decision_is_final_and_completes_before_the_next_transaction() -> None:
     table = TransactionTable()
     first = begin(table)
     assert first == (7, 0)
@@ -58,7 +58,7 @@ def test_a_decision_stands_and_is_carried_out_before_the_next_begins() -> None:
     assert end(table, first, False) == (True, "", True)
 
 
-def test_one_that_has_been_nowhere_ends_at_once() -> None:
+def test_empty_transaction_ends_immediately() -> None:
     table = TransactionTable()
     first = begin(table)
     assert first is not None
@@ -66,7 +66,7 @@ def test_one_that_has_been_nowhere_ends_at_once() -> None:
     assert not table.active
 
 
-def test_beginning_gives_up_what_was_left_behind_and_fences_who_has_it() -> None:
+def test_begin_aborts_and_fences_the_previous_transaction() -> None:
     table = TransactionTable()
     first = begin(table)
     assert first is not None
@@ -82,7 +82,7 @@ def test_beginning_gives_up_what_was_left_behind_and_fences_who_has_it() -> None
     assert end(table, first, True) == (False, FENCED, True)
 
 
-def test_whoever_joins_after_the_end_is_told_why_it_ended() -> None:
+def test_join_after_end_reports_the_reason() -> None:
     table = TransactionTable()
     first = begin(table)
     assert first is not None
@@ -91,7 +91,7 @@ def test_whoever_joins_after_the_end_is_told_why_it_ended() -> None:
         table.apply(JoinTransaction(W, *first, (4,), 1))
 
 
-def test_the_outcomes_of_the_last_ones_are_known() -> None:
+def test_recent_outcomes_are_retained() -> None:
     table = TransactionTable()
     begun = []
     for number in range(OUTCOMES_KEPT + 2):
@@ -104,7 +104,7 @@ def test_the_outcomes_of_the_last_ones_are_known() -> None:
         end(table, begun[0], True)
 
 
-def test_an_id_goes_on_with_another_producer_when_its_epochs_are_used_up() -> None:
+def test_epoch_exhaustion_assigns_a_new_producer_id() -> None:
     table = TransactionTable()
     first = begin(table)
     assert first is not None
@@ -113,7 +113,7 @@ def test_an_id_goes_on_with_another_producer_when_its_epochs_are_used_up() -> No
     assert begin(table, fresh=8) == (8, 0)
 
 
-def test_ids_that_nobody_uses_are_forgotten_and_too_many_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_ids_expire_and_id_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "TRANSACTION_IDS_MAX", 2)
     table = TransactionTable()
     made = begin(table)
@@ -126,7 +126,7 @@ def test_ids_that_nobody_uses_are_forgotten_and_too_many_are_refused(monkeypatch
     assert table.names() == ["other", "third"]
 
 
-def test_one_that_goes_on_for_long_keeps_nobody_from_being_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_transaction_does_not_block_id_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "TRANSACTION_IDS_MAX", 3)
     table = TransactionTable()
     begin(table, "slow")
@@ -141,7 +141,7 @@ def test_one_that_goes_on_for_long_keeps_nobody_from_being_forgotten(monkeypatch
     assert table.names() == ["slow", "once-7", "once-8"]
 
 
-def test_who_was_forgotten_begins_as_somebody_else_and_what_is_late_is_refused(
+def test_expired_id_gets_a_new_producer_and_late_requests_are_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(transactions, "TRANSACTION_IDS_MAX", 1)
@@ -171,7 +171,7 @@ def test_a_transaction_has_a_bounded_number_of_partitions(monkeypatch: pytest.Mo
         table.apply(JoinTransaction(W, *made, (4,), 1))
 
 
-def test_what_has_ended_begins_nowhere_as_long_as_it_could() -> None:
+def test_ended_transaction_is_fenced_while_it_could_still_begin() -> None:
     fences = Fences()
     assert fences.check_open(10, 7, 0, 50) is None
     fences.end(10, 7, 0, 50)
@@ -182,8 +182,8 @@ def test_what_has_ended_begins_nowhere_as_long_as_it_could() -> None:
     assert fences.check_open(60, 7, 0, 50) is not None
 
 
-def test_an_end_that_is_remembered_for_long_has_no_others_remembered_for_longer() -> None:
-    """Else one transaction with a long time limit would fill the table of ends, and nobody began another one."""
+def test_long_lived_fence_does_not_delay_expiry_of_others() -> None:
+    """Otherwise one transaction with a long timeout would fill the fence table and block new transactions."""
     fences = Fences()
     for stamp_ms in range(5_000):
         long = stamp_ms % 1_000 == 0
@@ -194,7 +194,7 @@ def test_an_end_that_is_remembered_for_long_has_no_others_remembered_for_longer(
     assert run_steps(run_steps(Fences.restored(snapshot)).snapshot()) == snapshot
 
 
-def test_where_the_clock_is_ahead_one_may_begin_by_that_clock_and_its_end_is_remembered_as_long() -> None:
+def test_begin_and_fence_expiry_allow_for_a_fast_clock() -> None:
     hour_ms = 3_600_000
     fences = Fences()
     refused = fences.check_open(hour_ms, 7, 0, 50)

@@ -1,4 +1,4 @@
-"""What benchmarks make of what they have seen."""
+"""Aggregation of benchmark results."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from plait.bench.cluster.plan import JobResult, ProgressSample
 from plait.bench.harness.run import select_parts
 
 
-def test_what_is_to_be_measured() -> None:
+def test_only_option_selects_benchmark_parts() -> None:
     parts = ("one", "two", "three")
     assert select_parts(None, parts) == ["one", "two", "three"]
     assert select_parts(["three,one"], parts) == ["three", "one"]
@@ -18,11 +18,11 @@ def test_what_is_to_be_measured() -> None:
     assert select_parts([""], parts) == "--only: an empty list cannot be measured; choose from one, two, three"
 
 
-def test_clients_together_take_from_the_first_beginning_to_the_last_end() -> None:
+def test_combined_duration_spans_first_start_to_last_end() -> None:
     assert combined_rate([JobResult(100, 10.0, 11.0), JobResult(300, 10.5, 12.0)]) == 200
 
 
-def test_the_rate_between_two_words_is_in_proportion() -> None:
+def test_rate_is_interpolated_between_samples() -> None:
     ticks = [
         ProgressSample(0, 10.0),
         ProgressSample(100, 11.0),
@@ -35,7 +35,7 @@ def test_the_rate_between_two_words_is_in_proportion() -> None:
     assert rate_between(ticks, 12.5, 13.0) == pytest.approx(300)
 
 
-def test_who_says_nothing_more_has_done_nothing_more() -> None:
+def test_no_progress_is_assumed_after_the_last_sample() -> None:
     ticks = [ProgressSample(100, 11.0), ProgressSample(200, 12.0)]
     assert rate_between(ticks, 11.0, 21.0) == pytest.approx(10)
     assert rate_between([], 0.0, 1.0) == 0

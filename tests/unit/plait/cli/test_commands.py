@@ -1,4 +1,4 @@
-"""The command line without a broker: parsing, help, mistakes, exit codes, tables."""
+"""The CLI without a broker: parsing, help, errors, exit codes and tables."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_every_command_has_help(command: list[str], capsys: pytest.CaptureFixtur
     assert "Usage: plait " + " ".join(command) in capsys.readouterr().out
 
 
-def test_the_short_way_to_serve_has_help_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_serve_fast_path_has_help(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["serve", "--help"]) == exit_codes.DONE
     assert "--native HOST:PORT" in capsys.readouterr().out
 
@@ -83,7 +83,7 @@ def test_the_short_way_to_serve_has_help_too(capsys: pytest.CaptureFixture[str])
     ],
     ids=" ".join,
 )
-def test_wrong_usage_is_explained_and_is_2(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_usage_error_exits_2(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(arguments) == exit_codes.USAGE
     assert capsys.readouterr().err.strip()
 
@@ -99,7 +99,7 @@ def test_wrong_usage_is_explained_and_is_2(arguments: list[str], capsys: pytest.
         (["publish"], "TARGET requires an argument; see --help"),
     ],
 )
-def test_a_mistake_is_one_line(arguments: list[str], told: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_error_is_one_line(arguments: list[str], told: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(arguments) == exit_codes.USAGE
     said = capsys.readouterr()
     assert said.out == ""
@@ -107,12 +107,12 @@ def test_a_mistake_is_one_line(arguments: list[str], told: str, capsys: pytest.C
     assert (told in said.err, said.err.count("\n")) == (True, 1)
 
 
-def test_no_broker_within_the_time_allowed_is_4_and_says_so(capsys: pytest.CaptureFixture[str]) -> None:
+def test_timeout_exits_4(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["topic", "list", "--server", NOBODY, "--timeout", "0.1"]) == exit_codes.TIMED_OUT
     assert f"no broker answered at {NOBODY} within 0.1 s" in capsys.readouterr().err
 
 
-def test_a_broker_that_is_not_there_is_3(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_broker_exits_3(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["topic", "list", "--server", NOBODY, "--timeout", "30"]) == exit_codes.UNREACHABLE
     assert NOBODY in capsys.readouterr().err
 
@@ -132,7 +132,7 @@ def test_errors_are_json_for_programs(capsys: pytest.CaptureFixture[str]) -> Non
         ("--server", "--server"),
     ],
 )
-def test_global_flags_may_stand_first(given: str, wanted: str) -> None:
+def test_global_flags_may_precede_the_command(given: str, wanted: str) -> None:
     assert " ".join(move_global_flags(given.split())) == wanted
 
 
@@ -144,5 +144,5 @@ def test_columns_line_up() -> None:
 @pytest.mark.parametrize(
     ("value", "text"), [(None, "-"), (True, "yes"), (1234567, "1,234,567"), (1.5, "1.50"), ("x", "x")]
 )
-def test_values_as_people_read_them(value: object, text: str) -> None:
+def test_values_are_human_readable(value: object, text: str) -> None:
     assert format_cell(value) == text

@@ -1,8 +1,8 @@
-"""A broker in one page, at the other end of a stream that is no socket: it keeps its word, and breaks when told.
+"""A scripted in-memory broker for client tests.
 
-It answers within the client's `send`, so nothing depends on time. `script` decides about each request before it is
-carried out: "carry out" (the default), "refuse" with an error, "lose" (the connection breaks before the request is
-carried out) or "mute" (it breaks after it was carried out, before the answer) or "ignore" (nothing happens).
+It responds inside the client's `send`, so nothing depends on time. `script` picks an action for each request:
+"carry out" (the default), "refuse" (return an error), "lose" (disconnect before executing it), "mute" (disconnect
+after executing it, before the response) or "ignore" (do nothing).
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Log:
 
 
 class Peer:
-    """The broker; lives longer than its connections."""
+    """The broker, which outlives its connections."""
 
     def __init__(self, node_id: int = 1) -> None:
         self.node_id = node_id
@@ -86,7 +86,7 @@ class Peer:
         self.script: Callable[[Request], Verdict] = lambda _: "carry out"
         self.unreachable = False
         self.forwards_to: Peer | None = None
-        """It has publishes carried out by that one, and says so to whoever wants to know."""
+        """The peer that publishes are forwarded to, and that leader hints name."""
         self.cluster_id = "cluster"
         self.features: list[str] = []
         """What it says that it knows beside the rest."""

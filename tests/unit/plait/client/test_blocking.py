@@ -1,4 +1,4 @@
-"""The blocking client: the same promises, without a loop in the program."""
+"""The blocking client gives the same guarantees as the async client."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_publishes_consumes_and_acknowledges(peer: Peer) -> None:
         assert queue.backlog().records == 0
 
 
-def test_acknowledgements_without_waiting_are_there_after_the_flush(peer: Peer) -> None:
+def test_flush_completes_pending_acks(peer: Peer) -> None:
     with connect(peer) as client:
         queue = client.queue("orders")
         queue.publish_many([b"%d" % number for number in range(200)])
@@ -48,7 +48,7 @@ def test_acknowledgements_without_waiting_are_there_after_the_flush(peer: Peer) 
             assert len(peer.logs["orders"].acked) == 200
 
 
-def test_a_producer_hands_over_in_order(peer: Peer) -> None:
+def test_producer_preserves_order(peer: Peer) -> None:
     with connect(peer) as client:
         topic = client.topic("events")
         with topic.producer(batch_bytes=1000) as producer:
@@ -57,7 +57,7 @@ def test_a_producer_hands_over_in_order(peer: Peer) -> None:
         assert peer.values("events") == [b"%d" % number for number in range(20_000)]
 
 
-def test_an_error_of_a_send_comes_out(peer: Peer) -> None:
+def test_send_error_is_raised(peer: Peer) -> None:
     with connect(peer) as client:
         producer = client.topic("events").producer()
         with suppress(plait.RecordTooLarge):  # by now or by the flush, whichever comes first
@@ -69,7 +69,7 @@ def test_an_error_of_a_send_comes_out(peer: Peer) -> None:
     assert peer.values("events") == [b"small"]
 
 
-def test_what_the_loop_has_not_finished_is_not_committed(peer: Peer) -> None:
+def test_unprocessed_message_is_not_committed(peer: Peer) -> None:
     with connect(peer) as client:
         topic = client.topic("events")
         topic.publish_many([b"%d" % number for number in range(100)])
@@ -96,6 +96,6 @@ def test_errors_are_the_same_classes(peer: Peer) -> None:
         client.queue("orders", create=False)
 
 
-def test_methods_keep_their_words(peer: Peer) -> None:
+def test_methods_keep_their_documentation(peer: Peer) -> None:
     assert plait.blocking.Queue.publish.__doc__ == plait.Queue.publish.__doc__
     assert plait.blocking.Producer.send.__doc__ == plait.Producer.send.__doc__

@@ -1,4 +1,4 @@
-"""The client against a scripted broker: what it promises, above all when the connection does not hold."""
+"""Client guarantees against a scripted broker, especially across connection failures."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def first_of(kind: type[Request], verdict: Verdict) -> Callable[[Request], Verdi
     return lambda request: next(fates, "carry out") if isinstance(request, kind) else "carry out"
 
 
-async def test_publishes_and_says_where(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_publish_returns_its_position(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         assert (await queue.publish(b"one")).offset == 0
@@ -46,7 +46,7 @@ async def test_publishes_and_says_where(peer: Peer, autojump_clock: trio.testing
     assert peer.values("orders") == [b"one", b"two"]
 
 
-async def test_publishes_of_one_turn_share_a_batch(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_concurrent_publishes_share_a_batch(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         offsets = []
@@ -62,7 +62,9 @@ async def test_publishes_of_one_turn_share_a_batch(peer: Peer, autojump_clock: t
 
 
 @pytest.mark.parametrize("fate", ["lose", "mute"])
-async def test_a_lost_answer_never_doubles(peer: Peer, fate: str, autojump_clock: trio.testing.MockClock) -> None:
+async def test_lost_response_causes_no_duplicate(
+    peer: Peer, fate: str, autojump_clock: trio.testing.MockClock
+) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish(b"zero")
@@ -90,7 +92,7 @@ async def test_a_pipelined_producer_keeps_its_order_through_broken_connections(
     assert peer.values("events") == [b"%d" % number for number in range(300)]
 
 
-async def test_without_idempotence_a_lost_answer_is_said_to_be_unknown(
+async def test_lost_response_without_idempotence_is_an_unknown_outcome(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -105,7 +107,7 @@ async def test_without_idempotence_a_lost_answer_is_said_to_be_unknown(
     assert peer.values("events") == [b"one", b"two"]
 
 
-async def test_overloaded_is_waited_out(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_overloaded_publish_is_retried(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         peer.script = first_of(Publish, Overloaded("full", retry_after_ms=5000))
@@ -114,7 +116,7 @@ async def test_overloaded_is_waited_out(peer: Peer, autojump_clock: trio.testing
         assert trio.current_time() - began_s >= 5
 
 
-async def test_a_broker_that_knows_how_is_told_to_refuse_well_before_the_deadline(
+async def test_publish_sends_a_wait_limit_shorter_than_its_deadline(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     peer.features = [FEATURE_WAIT]
@@ -128,7 +130,9 @@ async def test_a_broker_that_knows_how_is_told_to_refuse_well_before_the_deadlin
     assert 3_000 < waits_ms[1] <= 3_750
 
 
-async def test_a_broker_that_does_not_is_not_told(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_wait_limit_is_omitted_for_brokers_without_support(
+    peer: Peer, autojump_clock: trio.testing.MockClock
+) -> None:
     async with connect(peer) as client:
         await (await client.queue("orders")).publish(b"one")
     assert [request.wait_ms for request in peer.requests if isinstance(request, Publish)] == [-1]
@@ -169,7 +173,7 @@ async def test_publish_many_waits_for_all(peer: Peer, autojump_clock: trio.testi
     assert sorted(stored) == sorted([b"plain", b"keyed", *[b"%d" % number for number in range(100)]])
 
 
-async def test_few_messages_that_ask_for_something_are_in_one_batch(
+async def test_messages_with_delivery_options_are_limited_per_batch(
     peer: Peer, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They cost the broker more than their bytes."""
@@ -207,13 +211,13 @@ async def test_text_is_refused_with_advice(peer: Peer, autojump_clock: trio.test
             await queue.publish("text")  # type: ignore[arg-type]  # the point
 
 
-async def test_no_broker_is_an_error_that_says_so(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_unreachable_broker_raises_a_clear_error(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     peer.unreachable = True
     with pytest.raises(plait.Unavailable, match=r"127\.0\.0\.1:4150.*nobody listens.*plait serve"):
         await connect(peer).__aenter__()
 
 
-async def test_an_error_in_the_block_comes_out_as_it_is(
+async def test_context_manager_propagates_exceptions_unchanged(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     with pytest.raises(ZeroDivisionError):
@@ -247,7 +251,7 @@ async def test_ack_waits_for_the_broker(peer: Peer, autojump_clock: trio.testing
         assert peer.logs["orders"].acked == {0}
 
 
-async def test_a_returned_message_comes_again(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_requeued_message_is_redelivered(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish(b"one")
@@ -260,7 +264,7 @@ async def test_a_returned_message_comes_again(peer: Peer, autojump_clock: trio.t
         assert message.deliveries == 2
 
 
-async def test_leaving_the_block_gives_back_what_is_not_settled(
+async def test_consumer_exit_requeues_unsettled_messages(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -273,7 +277,7 @@ async def test_leaving_the_block_gives_back_what_is_not_settled(
         assert peer.logs["orders"].acked == set()
 
 
-async def test_a_dropped_consumer_ends_when_the_message_in_hand_is_settled(
+async def test_abandoned_consumer_closes_when_current_message_is_settled(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -288,7 +292,7 @@ async def test_a_dropped_consumer_ends_when_the_message_in_hand_is_settled(
         assert peer.logs["orders"].acked == {0}
 
 
-async def test_a_dropped_consumer_ends_when_its_leases_would(
+async def test_abandoned_consumer_closes_at_lease_timeout(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -323,7 +327,7 @@ async def test_a_consumer_attaches_again_and_old_leases_are_lost(
     assert peer.count(Consume) == 2
 
 
-async def test_an_acknowledgement_whose_answer_is_lost_has_an_unknown_outcome(
+async def test_an_acknowledgement_whose_response_is_lost_has_an_unknown_outcome(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -337,9 +341,7 @@ async def test_an_acknowledgement_whose_answer_is_lost_has_an_unknown_outcome(
                 break
 
 
-async def test_flush_tells_of_acknowledgements_that_came_too_late(
-    peer: Peer, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_flush_reports_late_acks(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"1", b"2"])
@@ -379,9 +381,7 @@ async def test_replays_to_the_end(peer: Peer, autojump_clock: trio.testing.MockC
         assert first.offset == 3
 
 
-async def test_reading_goes_on_where_it_was_after_a_lost_connection(
-    peer: Peer, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_read_resumes_after_reconnect(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         topic = await client.topic("events")
         for number in range(20):
@@ -396,7 +396,7 @@ async def test_reading_goes_on_where_it_was_after_a_lost_connection(
     assert seen == [b"%d" % number for number in range(20)]
 
 
-async def test_a_subscription_goes_on_where_it_was_committed(
+async def test_subscription_resumes_at_committed_offset(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -417,9 +417,7 @@ async def test_a_subscription_goes_on_where_it_was_committed(
         assert peer.committed["billing", "events"] == {0: 5}
 
 
-async def test_what_failed_in_the_block_is_not_committed(
-    peer: Peer, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_failed_message_is_not_committed(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         topic = await client.topic("events")
         await topic.publish_many([b"0", b"1", b"2"])
@@ -435,7 +433,7 @@ async def test_what_failed_in_the_block_is_not_committed(
         assert peer.committed["billing", "events"] == {0: 1}
 
 
-async def test_processed_messages_are_committed_now_and_then(
+async def test_processed_messages_are_committed_periodically(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -449,7 +447,7 @@ async def test_processed_messages_are_committed_now_and_then(
             assert peer.committed["billing", "events"] == {0: 2}
 
 
-async def test_what_was_committed_in_hand_is_not_taken_back_by_the_timer(
+async def test_auto_commit_does_not_undo_a_manual_commit(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -464,7 +462,7 @@ async def test_what_was_committed_in_hand_is_not_taken_back_by_the_timer(
             assert peer.committed["billing", "events"] == {0: 2}
 
 
-async def test_a_commit_that_takes_its_time_does_not_overtake_the_last_one(
+async def test_slow_commit_does_not_overwrite_the_final_commit(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     """The broker may be looking for a new leader with the first one, and know it when the next one comes."""
@@ -511,9 +509,7 @@ async def test_seek_goes_back(peer: Peer, autojump_clock: trio.testing.MockClock
     assert peer.committed["billing", "events"] == {0: 3}
 
 
-async def test_requests_wait_for_the_connection_and_then_give_up(
-    peer: Peer, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_requests_time_out_without_a_connection(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer, deadline_s=10) as client:
         await client.queue("orders")
         peer.unreachable = True
@@ -526,7 +522,7 @@ async def test_requests_wait_for_the_connection_and_then_give_up(
 
 
 @pytest.mark.parametrize("fate", ["mute", "ignore"])
-async def test_what_may_have_been_done_is_not_said_to_be_undone(
+async def test_possibly_executed_request_reports_unknown_outcome(
     peer: Peer, fate: str, autojump_clock: trio.testing.MockClock
 ) -> None:
     def script(request: Request) -> Verdict:
@@ -542,7 +538,7 @@ async def test_what_may_have_been_done_is_not_said_to_be_undone(
             await client.delete("orders")
 
 
-async def test_a_question_without_an_answer_has_changed_nothing(
+async def test_unanswered_read_is_not_an_unknown_outcome(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer, deadline_s=10) as client:
@@ -552,7 +548,7 @@ async def test_a_question_without_an_answer_has_changed_nothing(
             await client.describe("orders")
 
 
-async def test_a_consumer_without_a_connection_gives_up_at_the_deadline(
+async def test_a_consumer_without_a_connection_times_out_at_the_deadline(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer, deadline_s=10) as client:
@@ -566,7 +562,7 @@ async def test_a_consumer_without_a_connection_gives_up_at_the_deadline(
             assert trio.current_time() - began_s == pytest.approx(10, abs=1)
 
 
-async def test_a_half_open_connection_is_found_out(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
+async def test_half_open_connection_is_detected(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     async with connect(peer) as client:
         queue = await client.queue("orders")
         await queue.publish(b"one")
@@ -578,9 +574,7 @@ async def test_a_half_open_connection_is_found_out(peer: Peer, autojump_clock: t
         assert DEAD_S <= trio.current_time() - began_s < DEAD_S + 5
 
 
-async def test_a_full_buffer_makes_send_wait_and_holds_no_more(
-    peer: Peer, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_full_buffer_blocks_send(peer: Peer, autojump_clock: trio.testing.MockClock) -> None:
     sent = 0
     async with connect(peer, deadline_s=1000) as client, anyio.create_task_group() as tasks:
         topic = await client.topic("events")
@@ -601,7 +595,7 @@ async def test_a_full_buffer_makes_send_wait_and_holds_no_more(
     assert len(peer.values("events")) == 1000
 
 
-async def test_a_publish_without_a_connection_gives_up_at_the_deadline(
+async def test_a_publish_without_a_connection_times_out_at_the_deadline(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer, deadline_s=10) as client:
@@ -616,7 +610,7 @@ async def test_a_publish_without_a_connection_gives_up_at_the_deadline(
         assert (await queue.publish(b"two")).offset == 0
 
 
-async def test_leaving_a_consumer_does_not_raise_what_comes_again_anyway(
+async def test_consumer_exit_does_not_raise_for_messages_that_will_be_redelivered(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:
@@ -654,7 +648,7 @@ async def test_cancelling_the_block_is_quick_and_clean(peer: Peer, autojump_cloc
     assert scope.cancelled_caught
 
 
-async def test_creating_is_asked_for_only_when_it_is_missing(
+async def test_create_is_sent_only_for_a_missing_resource(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     async with connect(peer) as client:

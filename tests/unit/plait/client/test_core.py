@@ -1,4 +1,4 @@
-"""The connection without a socket: tables of (bytes from the broker, events), whole and byte by byte."""
+"""The sans-I/O client connection: broker bytes in, events out."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_refused_hello_ends_the_connection() -> None:
     assert isinstance(event.error, UnsupportedVersion)
 
 
-def test_answers_find_their_requests_in_any_order() -> None:
+def test_responses_are_correlated_in_any_order() -> None:
     core = connected()
     core.request(Ping(0), "first")
     core.request(Describe(0, "x"), "second")
@@ -75,7 +75,7 @@ def test_answers_find_their_requests_in_any_order() -> None:
     assert core.pending == 0
 
 
-def test_what_has_no_answer_comes_back_when_the_connection_is_lost() -> None:
+def test_connection_loss_returns_unanswered_requests() -> None:
     core = connected()
     for token in ("a", "b", "c"):
         core.request(Ping(0), token)
@@ -95,7 +95,7 @@ def test_what_has_no_answer_comes_back_when_the_connection_is_lost() -> None:
     ],
     ids=["answer to nothing", "second welcome", "no CBOR", "another protocol"],
 )
-def test_what_is_not_the_protocol_is_an_error(frame: bytes) -> None:
+def test_invalid_bytes_raise_a_protocol_error(frame: bytes) -> None:
     with pytest.raises(BadRequest):
         connected().feed(frame)
 
@@ -110,12 +110,12 @@ def unasked() -> tuple[bytes, list[type[Event[str]]]]:
     return b"".join(parts), [Deliver, ConsumerGone, ConnectionEnded]
 
 
-def test_takes_what_comes_unasked() -> None:
+def test_accepts_server_pushes() -> None:
     data, kinds = unasked()
     assert [type(event) for event in connected().feed(data)] == kinds
 
 
-def test_takes_bytes_one_by_one() -> None:
+def test_parses_input_byte_by_byte() -> None:
     data, kinds = unasked()
     core = connected()
     events = [event for byte in data for event in core.feed(bytes([byte]))]

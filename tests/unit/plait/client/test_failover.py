@@ -1,4 +1,4 @@
-"""Which broker a client goes to next."""
+"""Broker selection and backoff when a client reconnects."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def attempt(
     return goal, wait_s
 
 
-def test_the_addresses_have_their_turns() -> None:
+def test_addresses_are_tried_round_robin() -> None:
     way = route(A, B, C)
     assert [attempt(way, 0)[0] for _ in range(5)] == [A, B, C, A, B]
 
@@ -37,7 +37,7 @@ def test_the_first_try_does_not_wait_and_each_failure_waits_longer() -> None:
     assert all(0 < earlier < later * 1.01 for earlier, later in zip(waits[1:4], waits[3:6], strict=True))
 
 
-def test_a_lost_broker_is_left_for_the_next_one_at_once() -> None:
+def test_connection_loss_fails_over_immediately() -> None:
     way = route(A, B)
     attempt(way, 0, node_id=1)
     assert attempt(way, 0) == (B, 0)
@@ -51,7 +51,7 @@ def test_the_only_broker_is_not_tried_again_without_a_wait() -> None:
     assert wait_s > 0
 
 
-def test_a_broker_that_points_elsewhere_is_followed_also_out_of_the_list() -> None:
+def test_redirect_is_followed_to_an_unlisted_address() -> None:
     way = route(A, B)
     way.next()
     way.on_connect(1, 0)
@@ -74,7 +74,7 @@ def test_a_broker_of_a_known_id_is_found_without_an_address() -> None:
     assert way.next()[0] == C
 
 
-def test_brokers_that_point_at_each_other_are_visited_slower_and_slower() -> None:
+def test_redirect_loop_backs_off() -> None:
     way = route(A, B)
     waits = []
     for turn in range(8):
@@ -91,7 +91,7 @@ def test_brokers_that_point_at_each_other_are_visited_slower_and_slower() -> Non
     assert way.next()[1] == 0, "after a calm time the next move is quick again"
 
 
-def test_a_broker_that_knows_no_leader_is_given_some_time() -> None:
+def test_leaderless_broker_gets_a_grace_period() -> None:
     way = route(A, B)
     way.next()
     way.on_connect(1, 0)
@@ -105,7 +105,7 @@ def test_a_broker_that_knows_no_leader_is_given_some_time() -> None:
     assert way.next()[0] == B
 
 
-def test_a_broker_that_points_at_itself_or_a_client_with_nowhere_to_go_stays() -> None:
+def test_client_stays_on_self_redirect_or_without_alternatives() -> None:
     way = route(A)
     way.next()
     way.on_connect(1, 0)

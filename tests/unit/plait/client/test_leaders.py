@@ -1,4 +1,4 @@
-"""The client of a cluster: it finds whoever leads, and its promises hold on the way."""
+"""The client follows leader changes and keeps its guarantees."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_the_leader_is_found_through_any_broker(
     assert cluster.connects == [address.split(",", maxsplit=1)[0], "node3"]
 
 
-async def test_without_an_address_in_the_answer_the_list_is_gone_through(
+async def test_redirect_without_an_address_tries_each_broker(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = PeerCluster(3, point=False)
@@ -47,7 +47,7 @@ async def test_without_an_address_in_the_answer_the_list_is_gone_through(
 
 
 @pytest.mark.parametrize("kill", [True, False])
-async def test_publishes_follow_the_leader_in_order_and_none_is_doubled(
+async def test_publishes_follow_the_leader_in_order_without_duplicates(
     kill: bool, autojump_clock: trio.testing.MockClock
 ) -> None:
     cluster = PeerCluster(3)
@@ -89,7 +89,7 @@ async def test_a_leaderless_cluster_is_an_error_at_the_deadline(autojump_clock: 
         queue = await client.queue("orders")
         cluster.lead(None)
         began_s = trio.current_time()
-        with pytest.raises(plait.TimedOut):  # nobody even gave it a producer id
+        with pytest.raises(plait.TimedOut):  # it never got a producer id
             await queue.publish(b"one")
         with pytest.raises(plait.NotLeader):
             await client.describe("orders")
@@ -118,7 +118,7 @@ async def test_consumers_follow_the_leader(autojump_clock: trio.testing.MockCloc
     assert cluster.peers[1].count(Consume) == 1
 
 
-async def test_a_settlement_that_was_refused_says_that_the_message_comes_again(
+async def test_rejected_settlement_reports_redelivery(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = PeerCluster(2)
@@ -135,7 +135,7 @@ async def test_a_settlement_that_was_refused_says_that_the_message_comes_again(
     assert cluster.peers[0].count(Settle) == 1
 
 
-async def test_subscriptions_go_on_at_their_position(autojump_clock: trio.testing.MockClock) -> None:
+async def test_subscriptions_resume_at_their_offset(autojump_clock: trio.testing.MockClock) -> None:
     cluster = PeerCluster(3)
     async with connect(cluster) as client:
         topic = await client.topic("events")
@@ -153,7 +153,7 @@ async def test_subscriptions_go_on_at_their_position(autojump_clock: trio.testin
     assert cluster.peers[0].committed["billing", "events"] == {0: 3}
 
 
-async def test_a_broker_that_falls_silent_is_left_for_another(autojump_clock: trio.testing.MockClock) -> None:
+async def test_unresponsive_broker_triggers_failover(autojump_clock: trio.testing.MockClock) -> None:
     cluster = PeerCluster(3)
     async with connect(cluster) as client:
         queue = await client.queue("orders")
@@ -164,7 +164,7 @@ async def test_a_broker_that_falls_silent_is_left_for_another(autojump_clock: tr
         assert trio.current_time() - began_s < FAILOVER_DEAD_S + 1
 
 
-async def test_what_is_under_way_is_answered_before_the_broker_is_left(
+async def test_in_flight_requests_finish_before_failover(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = PeerCluster(2)
@@ -204,7 +204,7 @@ def _published(correlation: int) -> list[Buffer]:
     return ok(correlation, 0, 7, -1, 0, False)
 
 
-def test_a_broker_that_looked_for_a_leader_in_vain_is_left_at_once() -> None:
+def test_failed_leader_lookup_triggers_immediate_failover() -> None:
     route = Failover([("node1", 1), ("node2", 2)], Random(1))
     route.next()
     route.on_connect(1, 0.0)

@@ -1,4 +1,4 @@
-"""The lease book against sets of offsets: what is sent is what was settled, each once, in as few ranges."""
+"""Client lease tracking: each settled offset is sent once, in as few ranges as possible."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_every_settled_offset_is_sent_once(runs: list[int], random: object, shuf
     assert [(lease_id, last - start + 1) for lease_id, start, last in frames[0]] == list(enumerate(runs))
 
 
-def test_acks_returns_and_partitions_go_separately() -> None:
+def test_settlements_are_grouped_by_kind_and_partition() -> None:
     book = LeaseTracker(lambda: None)
     zero, one = book.grant(0, 1, 0, 4, 1, 0.0), book.grant(1, 2, 0, 4, 1, 0.0)
     book.settle(zero, 0, "ack")
@@ -45,7 +45,7 @@ def test_acks_returns_and_partitions_go_separately() -> None:
     assert book.collect() == []
 
 
-def test_dirty_is_said_once_a_turn() -> None:
+def test_dirty_callback_fires_once_per_flush() -> None:
     turns: list[None] = []
     book = LeaseTracker(lambda: turns.append(None))
     lease = book.grant(0, 1, 0, 4, 1, 0.0)
@@ -82,7 +82,7 @@ async def test_the_lease_of_a_lost_connection_is_lost() -> None:
         await book.extend(lease, 1, 1000)
 
 
-async def test_only_those_are_told_whose_lease_was_lost() -> None:
+async def test_only_lost_leases_report_an_error() -> None:
     book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 3, 1, 0.0)
     for offset in range(3):

@@ -1,4 +1,4 @@
-"""Settling all up to a message: exactly what is open of what was delivered before it, in its partition."""
+"""Cumulative settlement covers exactly the partition's earlier unsettled deliveries."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from plait.client.leases import LeaseTracker
 from plait.wire.errors import LeaseLost
 
 
-def test_all_that_was_delivered_before_is_settled_in_that_partition_alone() -> None:
+def test_cumulative_ack_covers_only_its_partition() -> None:
     book = LeaseTracker(lambda: None)
     book.grant(0, 1, 0, 4, 1, 0.0)
     other = book.grant(1, 2, 0, 3, 1, 0.0)
@@ -22,7 +22,7 @@ def test_all_that_was_delivered_before_is_settled_in_that_partition_alone() -> N
     assert (other.open_records, second.open_records, later.open_records, book.open_records) == (3, 2, 2, 7)
 
 
-def test_what_was_given_back_before_is_not_acknowledged_with_a_later_one() -> None:
+def test_cumulative_ack_skips_requeued_messages() -> None:
     book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 20, 1, 0.0)
     book.settle_soon(lease, 1, "return")
@@ -33,7 +33,7 @@ def test_what_was_given_back_before_is_not_acknowledged_with_a_later_one() -> No
     assert said == {"return": [[[1, 1, 1], [1, 5, 5]]], "ack": [[[1, 0, 0], [1, 2, 4], [1, 6, 6]]]}
 
 
-async def test_a_message_that_was_settled_with_a_later_one_needs_no_word_of_its_own() -> None:
+async def test_cumulatively_settled_message_needs_no_separate_ack() -> None:
     book = LeaseTracker(lambda: None)
     lease, later = book.grant(0, 1, 0, 4, 1, 0.0), book.grant(0, 2, 4, 4, 1, 0.0)
     book.settle_up_to(lease, 3, "ack")
@@ -44,7 +44,7 @@ async def test_a_message_that_was_settled_with_a_later_one_needs_no_word_of_its_
     assert (book.collect(), later.open_records) == ([], 4)
 
 
-async def test_who_settles_many_is_told_when_one_of_them_was_lost() -> None:
+async def test_cumulative_ack_reports_a_lost_lease() -> None:
     book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 4, 1, 0.0)
     settling, settled = book.settle_up_to(lease, 2, "ack")
@@ -63,9 +63,7 @@ async def test_who_settles_many_is_told_when_one_of_them_was_lost() -> None:
     st.lists(st.tuples(st.integers(0, 1), st.integers(1, 9)), min_size=1, max_size=6),
     st.lists(st.tuples(st.integers(0, 99), st.booleans()), max_size=20),
 )
-def test_every_record_is_settled_once_however_it_comes(
-    runs: list[tuple[int, int]], steps: list[tuple[int, bool]]
-) -> None:
+def test_every_record_is_settled_exactly_once(runs: list[tuple[int, int]], steps: list[tuple[int, bool]]) -> None:
     """Against a list of what is open, in the order of delivery."""
     book = LeaseTracker(lambda: None)
     records = []
@@ -97,7 +95,7 @@ def test_every_record_is_settled_once_however_it_comes(
         assert book.open_records == len(open_)
 
 
-def test_what_a_transaction_has_taken_is_not_settled_with_a_later_one() -> None:
+def test_cumulative_ack_skips_messages_in_a_transaction() -> None:
     book = LeaseTracker(lambda: None)
     lease = book.grant(0, 1, 0, 4, 1, 0.0)
     book.untrack(lease, 1)

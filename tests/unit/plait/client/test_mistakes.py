@@ -1,4 +1,4 @@
-"""What programs get wrong at first, and what they are told."""
+"""Error messages for common mistakes in SDK arguments."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_dead_letter_must_be_a_name(plait_broker: Any) -> None:
         (["a:1", "b:2"], [("a", 1), ("b", 2)]),
     ],
 )
-def test_addresses(address: Any, found: list[tuple[str, int]]) -> None:
+def test_valid_addresses_are_parsed(address: Any, found: list[tuple[str, int]]) -> None:
     assert parse_addresses(address) == found
 
 
@@ -52,7 +52,7 @@ def test_addresses(address: Any, found: list[tuple[str, int]]) -> None:
         ([4150], "is not a string"),
     ],
 )
-def test_what_is_no_address(address: Any, told: str) -> None:
+def test_invalid_address_is_rejected(address: Any, told: str) -> None:
     with pytest.raises(BadRequest, match=told):
         parse_addresses(address)
 
@@ -75,24 +75,24 @@ def test_headers_are_names_with_bytes(headers: Any) -> None:
         ("dedup_id", 4711, "dedup_id must be text"),
     ],
 )
-def test_what_a_message_asks_has_a_type(name: str, value: Any, told: str) -> None:
+def test_delivery_options_are_type_checked(name: str, value: Any, told: str) -> None:
     options: Any = {name: value}
     with pytest.raises(TypeError, match=told):
         header_pairs(None, options)
 
 
 @pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf"), 1e15])
-def test_nobody_waits_for_no_time_or_for_ever(seconds: float) -> None:
+def test_invalid_delay_is_rejected(seconds: float) -> None:
     with pytest.raises(BadRequest, match="delay_s must be a number of seconds from 0 to"):
         header_pairs(None, DeliveryOptions(delay_s=seconds))
 
 
-def test_a_time_before_all_times_is_over_and_not_left_out() -> None:
+def test_time_before_the_epoch_counts_as_past() -> None:
     long_ago = datetime(1960, 1, 1, tzinfo=UTC)
     assert header_pairs(None, DeliveryOptions(expires_at=long_ago)) == (("plait.expires-at", b"1"),)
 
 
-def test_a_message_of_another_protocol_can_be_sent_on_with_its_headers() -> None:
+def test_message_from_another_protocol_can_be_republished_with_its_headers() -> None:
     """There a header may have no value."""
     builder = BatchBuilder()
     builder.append(b"v", headers=[("seen", None), ("a", b"1")], timestamp_ms=1)

@@ -1,4 +1,4 @@
-"""What is done to a whole queue or topic, and the answer gets lost."""
+"""Retries of delete and purge after a lost response."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def peer() -> Peer:
 @pytest.mark.parametrize(
     ("before", "after"), [([FEATURE_ID], [FEATURE_ID]), ([FEATURE_ID], []), ([], []), ([], [FEATURE_ID])]
 )
-async def test_a_delete_whose_answer_was_lost_spares_what_was_made_since(
+async def test_retried_delete_spares_a_recreated_resource(
     peer: Peer, before: list[str], after: list[str], autojump_clock: trio.testing.MockClock
 ) -> None:
     """Also with brokers that cannot tell the two apart: then it is not sent again."""
@@ -46,7 +46,7 @@ async def test_a_delete_whose_answer_was_lost_spares_what_was_made_since(
 
 
 @pytest.mark.parametrize(("before", "after"), [([FEATURE_ID], [FEATURE_ID]), ([FEATURE_ID], []), ([], [])])
-async def test_a_purge_whose_answer_was_lost_spares_what_was_made_since(
+async def test_retried_purge_spares_newer_data(
     peer: Peer, before: list[str], after: list[str], autojump_clock: trio.testing.MockClock
 ) -> None:
     def script(request: Request) -> Verdict:
@@ -68,7 +68,7 @@ async def test_a_purge_whose_answer_was_lost_spares_what_was_made_since(
         assert (await client.describe("orders")).details["partitions_detail"][0]["backlog_records"] == 1
 
 
-async def test_what_is_gone_when_it_is_deleted_again_was_deleted(
+async def test_retried_delete_treats_not_found_as_success(
     peer: Peer, autojump_clock: trio.testing.MockClock
 ) -> None:
     peer.features = [FEATURE_ID]

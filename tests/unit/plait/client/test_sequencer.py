@@ -1,4 +1,4 @@
-"""The sequencer against a broker in a few lines that remembers five batches a producer, and may fail to answer."""
+"""The publish sequencer against a fake broker that deduplicates five batches per producer and drops responses."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def stamped(batch: Batch) -> tuple[int, int]:
     return producer_id, sequence
 
 
-def test_sends_at_most_five_and_the_next_when_one_is_answered() -> None:
+def test_at_most_five_batches_are_in_flight() -> None:
     sequencer = known()
     batches = [batch_of() for _ in range(7)]
     for batch in batches:
@@ -97,7 +97,7 @@ def test_waits_for_a_producer_id_before_the_first_batch() -> None:
     assert len(sequencer.take(0.0)) == 1
 
 
-def test_without_idempotence_a_lost_answer_is_an_unknown_outcome() -> None:
+def test_without_idempotence_a_lost_response_is_an_unknown_outcome() -> None:
     sequencer = Sequencer(idempotent=False)
     batch = batch_of()
     sequencer.add(batch)
@@ -107,7 +107,7 @@ def test_without_idempotence_a_lost_answer_is_an_unknown_outcome() -> None:
     assert sequencer.take(0.0) == []
 
 
-def test_a_refusal_says_nothing_of_an_earlier_try_that_nobody_answered() -> None:
+def test_rejected_retry_leaves_earlier_outcome_unknown() -> None:
     sequencer = known()
     batch = batch_of()
     sequencer.add(batch)
@@ -118,14 +118,14 @@ def test_a_refusal_says_nothing_of_an_earlier_try_that_nobody_answered() -> None
     assert isinstance(outcome.error, OutcomeUnknown)
 
 
-def test_overloaded_waits_as_long_as_told_and_then_sends_all_again_in_order() -> None:
+def test_overload_waits_for_retry_delay_then_resends_in_order() -> None:
     sequencer = known()
     first, second = batch_of(), batch_of()
     sequencer.add(first)
     sequencer.add(second)
     sequencer.take(0.0)
     assert sequencer.on_error(first, Overloaded("full", retry_after_ms=500), 10.0) == []
-    assert sequencer.take(20.0) == []  # the second is still under way
+    assert sequencer.take(20.0) == []  # the second is still in flight
     assert sequencer.on_error(second, SequenceOutOfOrder("gap"), 10.0) == []
     assert sequencer.take(10.4) == []
     assert sequencer.next_time_s(10.4) == 10.5
@@ -133,7 +133,7 @@ def test_overloaded_waits_as_long_as_told_and_then_sends_all_again_in_order() ->
     assert [stamped(first), stamped(second)] == [(7, 1), (7, 2)]
 
 
-def test_a_refused_batch_is_not_sent_again_in_the_last_moment() -> None:
+def test_rejected_batch_is_not_retried_just_before_its_deadline() -> None:
     sequencer = identified()
     batch = batch_of(deadline_s=10.0)
     sequencer.add(batch)
@@ -144,7 +144,7 @@ def test_a_refused_batch_is_not_sent_again_in_the_last_moment() -> None:
     assert isinstance(outcome.error, Overloaded)
 
 
-def test_a_full_disk_is_left_in_peace_for_as_long_as_told() -> None:
+def test_disk_full_honours_retry_delay() -> None:
     sequencer = identified()
     batch = batch_of()
     sequencer.add(batch)
@@ -154,7 +154,7 @@ def test_a_full_disk_is_left_in_peace_for_as_long_as_told() -> None:
     assert sequencer.take(6.0) == [batch]
 
 
-def test_overloaded_to_the_end_is_the_error_that_the_producer_sees() -> None:
+def test_persistent_overload_is_raised_at_the_deadline() -> None:
     sequencer = identified()
     batch = batch_of(deadline_s=30.0)
     sequencer.add(batch)
@@ -172,7 +172,7 @@ def test_a_batch_never_sent_times_out_as_not_stored() -> None:
     assert isinstance(outcome.error, TimedOut)
 
 
-def test_a_batch_sent_and_not_answered_in_time_is_unknown_and_its_late_answer_is_ignored() -> None:
+def test_a_batch_sent_and_not_answered_in_time_is_unknown_and_its_late_response_is_ignored() -> None:
     sequencer = identified()
     batch = batch_of(deadline_s=5.0)
     sequencer.add(batch)
@@ -183,7 +183,7 @@ def test_a_batch_sent_and_not_answered_in_time_is_unknown_and_its_late_answer_is
     assert sequencer.on_stored(batch, stored_at(0), 7.0) == []
 
 
-def test_what_follows_a_batch_refused_for_good_goes_under_a_new_producer_id() -> None:
+def test_permanent_rejection_switches_to_a_new_producer_id() -> None:
     sequencer = known()
     batches = [batch_of() for _ in range(3)]
     for batch in batches:
@@ -202,7 +202,7 @@ def test_what_follows_a_batch_refused_for_good_goes_under_a_new_producer_id() ->
     assert [stamped(batch) for batch in batches[1:]] == [(8, 0), (8, 1)]
 
 
-def test_a_throttled_answer_delays_the_next_batch() -> None:
+def test_a_throttled_response_delays_the_next_batch() -> None:
     sequencer = identified()
     first, second = batch_of(), batch_of()
     sequencer.add(first)
@@ -293,7 +293,7 @@ ACTIONS = st.sampled_from(
 
 @settings(max_examples=400, deadline=None)
 @given(st.lists(ACTIONS, max_size=120))
-def test_whatever_happens_nothing_doubles_and_every_answer_is_true(actions: list[str]) -> None:
+def test_random_faults_cause_no_duplicates_or_wrong_results(actions: list[str]) -> None:
     world = World()
     for action in actions:
         world.step(action)

@@ -1,4 +1,4 @@
-"""Publishing straight to the leader, which answers of the client's own node name: a hop less, and nothing else."""
+"""Direct publishing: the client follows leader hints to save a forwarding hop."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def numbers(first: int, last: int) -> list[bytes]:
     return [b"%d" % number for number in range(first, last)]
 
 
-async def test_a_client_publishes_straight_to_the_leader_once_that_is_worth_a_connection(
+async def test_client_publishes_directly_after_enough_traffic(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = Forwarding()
@@ -74,7 +74,7 @@ async def test_a_client_publishes_straight_to_the_leader_once_that_is_worth_a_co
     assert not cluster.peers[1].streams, "the further connection ends with the client"
 
 
-async def test_a_leader_that_cannot_be_reached_is_published_to_by_way_of_the_own_node(
+async def test_unreachable_leader_falls_back_to_forwarding(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = Forwarding()
@@ -101,7 +101,7 @@ async def test_another_broker_at_the_leaders_address_gets_nothing(
     assert cluster.values == numbers(0, 50)
 
 
-async def test_a_lost_leader_loses_and_doubles_nothing(autojump_clock: trio.testing.MockClock) -> None:
+async def test_leader_failure_causes_no_loss_or_duplicates(autojump_clock: trio.testing.MockClock) -> None:
     cluster = Forwarding()
     async with topic_of(cluster) as topic:
         await publish(topic, numbers(0, 20))
@@ -121,7 +121,9 @@ async def test_a_lost_leader_loses_and_doubles_nothing(autojump_clock: trio.test
     assert cluster.values == numbers(0, 40)
 
 
-async def test_the_own_node_may_go_while_the_leader_stays(autojump_clock: trio.testing.MockClock) -> None:
+async def test_direct_publishing_survives_loss_of_the_connected_node(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     cluster = Forwarding()
     async with topic_of(cluster) as topic:
         await publish(topic, numbers(0, 20))
@@ -132,7 +134,7 @@ async def test_the_own_node_may_go_while_the_leader_stays(autojump_clock: trio.t
     assert cluster.values == numbers(0, 40)
 
 
-async def test_a_leader_that_finds_no_leader_is_left_for_the_own_node(
+async def test_leaderless_direct_node_falls_back_to_forwarding(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = Forwarding()
@@ -150,9 +152,7 @@ async def test_a_leader_that_finds_no_leader_is_left_for_the_own_node(
 
 
 @pytest.mark.parametrize("idempotent", [True, False])
-async def test_order_survives_leaders_that_come_and_go_under_a_stream(
-    idempotent: bool, autojump_clock: trio.testing.MockClock
-) -> None:
+async def test_order_survives_leader_changes(idempotent: bool, autojump_clock: trio.testing.MockClock) -> None:
     cluster = Forwarding()
     async with (
         topic_of(cluster) as topic,
@@ -167,7 +167,7 @@ async def test_order_survives_leaders_that_come_and_go_under_a_stream(
     assert all(count > 50 for count in cluster.published()[1:])
 
 
-async def test_nothing_goes_the_new_way_while_something_is_under_way_on_the_old_one(
+async def test_route_switch_waits_for_in_flight_batches(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     cluster = Forwarding()

@@ -1,4 +1,4 @@
-"""Transactions of the client against a scripted broker: what a commit says when it is not alone."""
+"""Client transactions against a scripted broker: commits that race with other operations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Coordinator(Peer):
         return super().carry_out(stream, request, payload)
 
 
-async def test_whoever_closes_the_client_does_not_know_what_became_of_a_commit(
+async def test_closing_client_during_commit_gives_unknown_outcome(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     peer = Coordinator()
@@ -49,7 +49,7 @@ async def test_whoever_closes_the_client_does_not_know_what_became_of_a_commit(
     assert [type(error) for error in errors] == [plait.OutcomeUnknown]
 
 
-async def test_nothing_comes_to_a_transaction_that_is_being_committed(
+async def test_committing_transaction_rejects_new_operations(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """It would be told that it is taken, and be lost."""
@@ -76,7 +76,7 @@ async def test_nothing_comes_to_a_transaction_that_is_being_committed(
     assert peer.values("invoices") == [b"1"]
 
 
-async def test_what_was_acknowledged_in_a_transaction_that_failed_is_not_in_the_next_one_unnoticed(
+async def test_ack_from_failed_transaction_is_not_silently_reused(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """The message is back in its queue: it comes again, and must not have results by then."""

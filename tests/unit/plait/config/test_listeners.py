@@ -1,4 +1,4 @@
-"""Where a broker listens, off loopback, and what clients are told: decided before anything listens."""
+"""Listener validation before startup: loopback detection, opt-in flags and advertised addresses."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def resolve(name: str) -> Iterable[str]:
         *("here", "also-here", "127.1"),
     ],
 )
-def test_on_loopback(host: str) -> None:
+def test_loopback_addresses_are_recognized(host: str) -> None:
     assert is_loopback(host, resolve)
 
 
@@ -55,49 +55,51 @@ def test_on_loopback(host: str) -> None:
         *("::ffff:0.0.0.0", "both", "there", "0", "link", "empty", "unknown", ""),
     ],
 )
-def test_off_loopback(host: str) -> None:
+def test_non_loopback_addresses_are_recognized(host: str) -> None:
     assert not is_loopback(host, resolve)
 
 
-def test_this_machine_knows_its_own_name_for_loopback() -> None:
+def test_local_loopback_name_resolves() -> None:
     assert "127.0.0.1" in set(resolve_host("127.0.0.1"))
     with pytest.raises(OSError):  # noqa: PT011 - which one is the machine's
         list(resolve_host("no.such.name.invalid"))
 
 
-def test_whatever_is_on_loopback_is_open() -> None:
-    doors = [native_listener(("127.0.0.1", 4150)), peer_listener(("::1", 4151), False)]
-    assert check_exposure(doors, False, resolve) == []
-    assert check_exposure(doors, True, resolve) == []
+def test_loopback_listeners_need_no_opt_in() -> None:
+    listeners = [native_listener(("127.0.0.1", 4150)), peer_listener(("::1", 4151), False)]
+    assert check_exposure(listeners, False, resolve) == []
+    assert check_exposure(listeners, True, resolve) == []
 
 
-def test_clients_off_loopback_need_a_word_of_consent() -> None:
-    door = native_listener(("0.0.0.0", 4150))
+def test_public_client_listener_requires_opt_in() -> None:
+    listener = native_listener(("0.0.0.0", 4150))
     with pytest.raises(SettingsError) as found:
-        check_exposure([door], False, resolve)
+        check_exposure([listener], False, resolve)
     assert str(found.value) == (
         "setting native: 0.0.0.0:4150 can be reached from other machines, and would be open to unauthenticated "
         "clients; nothing was started: listen on loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
-    assert check_exposure([door], True, resolve) == [
+    assert check_exposure([listener], True, resolve) == [
         "0.0.0.0:4150 is open to unauthenticated clients: anyone who can connect may do anything"
     ]
 
 
-def test_nodes_off_loopback_need_a_secret_or_a_word_of_consent() -> None:
-    open_door = peer_listener(("::", 4151), False)
+def test_public_peer_listener_requires_secret_or_opt_in() -> None:
+    open_listener = peer_listener(("::", 4151), False)
     with pytest.raises(SettingsError) as found:
-        check_exposure([open_door], False, resolve)
+        check_exposure([open_listener], False, resolve)
     assert str(found.value) == (
         "setting peer: [::]:4151 can be reached from other machines, and would be open to unauthenticated "
         "peers; nothing was started: give all nodes the same --cluster-secret-file, listen on "
         "loopback (127.0.0.1), or pass --insecure on a trusted network"
     )
-    assert check_exposure([open_door], True, resolve)[0].startswith("[::]:4151 is open to unauthenticated peers")
+    assert check_exposure([open_listener], True, resolve)[0].startswith(
+        "[::]:4151 is open to unauthenticated peers"
+    )
     assert check_exposure([peer_listener(("::", 4151), True)], False, resolve) == []
 
 
-def test_pages_off_loopback_need_a_word_of_consent() -> None:
+def test_public_http_listener_requires_opt_in() -> None:
     with pytest.raises(SettingsError, match="setting http: there:4152 can be reached from other machines"):
         check_exposure([http_listener(("there", 4152))], False, resolve)
     assert check_exposure([http_listener(("there", 4152))], True, resolve) == [
@@ -105,9 +107,9 @@ def test_pages_off_loopback_need_a_word_of_consent() -> None:
     ]
 
 
-def test_consent_for_clients_does_not_take_the_secret_away() -> None:
-    doors = [native_listener(("there", 4150)), peer_listener(("there", 4151), True)]
-    assert len(check_exposure(doors, True, resolve)) == 1
+def test_client_opt_in_keeps_the_peer_secret() -> None:
+    listeners = [native_listener(("there", 4150)), peer_listener(("there", 4151), True)]
+    assert len(check_exposure(listeners, True, resolve)) == 1
 
 
 @pytest.mark.parametrize(
@@ -123,7 +125,9 @@ def test_consent_for_clients_does_not_take_the_secret_away() -> None:
         (["--advertise-peer", "[::]:4151"], "setting advertise_peer: cannot advertise [::]:4151"),
     ],
 )
-def test_a_broker_is_not_started(arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unsafe_listener_prevents_startup(
+    arguments: list[str], message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     assert main(["serve", *arguments]) == exit_codes.USAGE
     assert message in capsys.readouterr().err
 
@@ -137,7 +141,7 @@ def test_a_broker_is_not_started(arguments: list[str], message: str, capsys: pyt
         (["--native", "127.0.0.1:0", "--advertise-native", "n1.example:9"], ("n1.example", 9)),
     ],
 )
-def test_clients_are_told(arguments: list[str], told: tuple[str, int] | None) -> None:
+def test_advertised_client_address(arguments: list[str], told: tuple[str, int] | None) -> None:
     assert plan_startup(load(arguments, {})).addresses.native_advertised == told
 
 
@@ -152,11 +156,11 @@ def test_clients_are_told(arguments: list[str], told: tuple[str, int] | None) ->
         ([], {"PLAIT_INSECURE": "false"}, False),
     ],
 )
-def test_consent_is_a_switch(arguments: list[str], variables: dict[str, str], insecure: bool) -> None:
+def test_opt_in_is_a_boolean_flag(arguments: list[str], variables: dict[str, str], insecure: bool) -> None:
     assert load(arguments, variables).insecure is insecure
 
 
-def test_consent_is_written_in_the_log_at_every_start() -> None:
+def test_opt_in_is_logged_at_every_start() -> None:
     secret = ["--cluster-secret", "sixteen characters", "--peer", "0.0.0.0:4161", "--http", "off"]
     assert plan_startup(load(secret, {})).warnings == []
     plan = plan_startup(load(["--native", "0.0.0.0:4150", "--insecure", *secret], {}))

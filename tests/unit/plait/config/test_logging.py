@@ -1,4 +1,4 @@
-"""The broker's log: what every line has, and that no event floods it."""
+"""Broker log formats and rate limiting."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_a_traceback_is_part_of_its_line(capsys: pytest.CaptureFixture[str]) -> 
     assert "ValueError: a\nb" in json.loads(line)["exception"]
 
 
-def test_lines_for_people_say_the_same(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_format_has_the_same_fields(capsys: pytest.CaptureFixture[str]) -> None:
     logging.configure("console", "info")
     structlog.get_logger("plait.test").info("it happened", partition="orders/0")
     line = capsys.readouterr().err
@@ -59,7 +59,7 @@ def test_lines_for_people_say_the_same(capsys: pytest.CaptureFixture[str]) -> No
     assert "partition=orders/0" in line
 
 
-def test_a_flood_is_cut_and_told_of(capsys: pytest.CaptureFixture[str]) -> None:
+def test_flood_is_suppressed_and_reported(capsys: pytest.CaptureFixture[str]) -> None:
     logging.configure("json", "info")
     logger = structlog.get_logger("plait.test")
     for number in range(3 * REPEATS_MAX):
@@ -69,7 +69,7 @@ def test_a_flood_is_cut_and_told_of(capsys: pytest.CaptureFixture[str]) -> None:
     assert [line["event"] for line in lines] == ["again"] * REPEATS_MAX + ["another"]
 
 
-def test_what_was_left_out_is_counted() -> None:
+def test_suppressed_events_are_counted() -> None:
     floods = RateLimiter()
     assert all(floods.admits("a", 5.0) == (True, 0) for _ in range(REPEATS_MAX))
     assert [floods.admits("a", 6.0) for _ in range(3)] == [(False, 0)] * 3
@@ -78,7 +78,7 @@ def test_what_was_left_out_is_counted() -> None:
     assert floods.admits("a", 5.0 + REPEAT_WINDOW_S) == (True, 0)
 
 
-def test_events_that_are_never_the_same_take_no_memory() -> None:
+def test_unique_events_use_bounded_memory() -> None:
     floods = RateLimiter()
     for number in range(3 * EVENTS_MAX):
         floods.admits(str(number), 0.0)

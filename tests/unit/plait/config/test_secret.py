@@ -1,4 +1,4 @@
-"""The cluster's secret comes from one place, is long enough, and is shown nowhere."""
+"""The cluster secret: sources, length limits and redaction."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from plait.serve import plan_startup
 SECRET = "correct horse battery staple"
 
 
-def test_without_one_there_is_none() -> None:
+def test_secret_defaults_to_none() -> None:
     assert cluster_secret(Settings()) == b""
 
 
-def test_it_comes_from_flag_variable_or_file(tmp_path: Path) -> None:
+def test_secret_comes_from_flag_variable_or_file(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_text(f"  {SECRET}\n")
     settings = tmp_path / "plait.toml"
@@ -45,7 +45,7 @@ def test_it_comes_from_flag_variable_or_file(tmp_path: Path) -> None:
         (b"x" * 100_000, "at most 1024 characters"),
     ],
 )
-def test_a_file_that_cannot_be_one_is_refused(content: bytes, message: str, tmp_path: Path) -> None:
+def test_invalid_secret_file_is_rejected(content: bytes, message: str, tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_bytes(content)
     with pytest.raises(SettingsError) as found:
@@ -54,14 +54,14 @@ def test_a_file_that_cannot_be_one_is_refused(content: bytes, message: str, tmp_
     assert str(file) in str(found.value)
 
 
-def test_the_shortest_and_the_longest_are_taken(tmp_path: Path) -> None:
+def test_length_bounds_are_inclusive(tmp_path: Path) -> None:
     for length in (SECRET_CHARACTERS_MIN, SECRET_CHARACTERS_MAX):
         file = tmp_path / "secret"
         file.write_text("x" * length + "\n")
         assert cluster_secret(Settings(cluster_secret_file=str(file))) == b"x" * length
 
 
-def test_mistakes_are_named(tmp_path: Path) -> None:
+def test_invalid_secret_gives_a_clear_error(tmp_path: Path) -> None:
     with pytest.raises(SettingsError, match="cannot read the cluster secret from /nowhere: No such file"):
         cluster_secret(Settings(cluster_secret_file="/nowhere"))
     with pytest.raises(SettingsError, match="are both set; remove one"):
@@ -70,7 +70,7 @@ def test_mistakes_are_named(tmp_path: Path) -> None:
         cluster_secret(Settings(cluster_secret="short"))
 
 
-def test_it_is_shown_nowhere(tmp_path: Path) -> None:
+def test_secret_is_redacted(tmp_path: Path) -> None:
     settings = load(["--cluster-secret", SECRET], {})
     plan = plan_startup(settings)
     assert plan.secret == SECRET.encode()
@@ -80,7 +80,7 @@ def test_it_is_shown_nowhere(tmp_path: Path) -> None:
     assert "native='127.0.0.1:4150'" in repr(settings)
 
 
-def test_a_wrong_value_of_it_is_not_shown(tmp_path: Path) -> None:
+def test_invalid_secret_is_not_echoed(tmp_path: Path) -> None:
     file = tmp_path / "plait.toml"
     file.write_text("cluster_secret = 1234567890123456\n")
     with pytest.raises(SettingsError) as found:
@@ -89,11 +89,11 @@ def test_a_wrong_value_of_it_is_not_shown(tmp_path: Path) -> None:
     assert "plait.toml:cluster_secret" in str(found.value)
 
 
-def test_only_it_is_secret() -> None:
+def test_no_other_setting_is_redacted() -> None:
     assert [field.key for field in fields() if field.secret] == ["cluster_secret"]
 
 
-def test_the_command_line_refuses_a_short_one_without_showing_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_rejects_short_secret_without_echoing_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["serve", "--cluster-secret", "hush"]) == exit_codes.USAGE
     told = capsys.readouterr().err
     assert "at least 16 characters" in told

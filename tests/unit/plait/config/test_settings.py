@@ -1,4 +1,4 @@
-"""Where settings come from, which source wins, and what mistakes are answered with."""
+"""Broker settings: sources, precedence and error messages."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from plait.wire.batch import BatchLimits
 from replication.storage.settings import StorageSettings
 
 
-def test_without_anything_there_are_defaults() -> None:
+def test_defaults_apply_without_configuration() -> None:
     assert load([], {}) == Settings()
     assert Settings().native == "127.0.0.1:4150"
     assert Settings().data == "./plait-data"
 
 
-def test_a_flag_beats_a_variable_and_a_variable_beats_the_file(tmp_path: Path) -> None:
+def test_a_flag_overrides_a_variable_and_a_variable_overrides_the_file(tmp_path: Path) -> None:
     file = tmp_path / "plait.toml"
     file.write_text('native = "a:1"\ndata = "file"\nready_file = "file"\n[log]\nformat = "json"\n')
     variables = {"PLAIT_CONFIG": str(file), "PLAIT_DATA": "variable", "PLAIT_READY_FILE": "variable"}
@@ -38,14 +38,14 @@ def test_a_flag_beats_a_variable_and_a_variable_beats_the_file(tmp_path: Path) -
     assert (found.native, found.data, found.ready_file, found.log.format) == ("a:1", "variable", "flag", "json")
 
 
-def test_the_file_that_a_flag_names_beats_the_one_of_the_variable(tmp_path: Path) -> None:
+def test_config_flag_overrides_config_variable(tmp_path: Path) -> None:
     file = tmp_path / "plait.toml"
     file.write_text('native = "a:1"\n')
     assert load(["--config", str(file)], {"PLAIT_CONFIG": "/nowhere"}).native == "a:1"
 
 
 @pytest.mark.parametrize("arguments", [["--log-format=json"], ["--log-format", "json"]])
-def test_flags_take_their_value_either_way(arguments: list[str]) -> None:
+def test_flags_accept_space_or_equals(arguments: list[str]) -> None:
     assert load(arguments, {}).log.format == "json"
 
 
@@ -53,7 +53,7 @@ def test_nested_settings_have_two_underscores_in_their_variable() -> None:
     assert load([], {"PLAIT_STORAGE__WAL_FILE_BYTES": "64MiB"}).storage.wal_file_bytes == 64 << 20
 
 
-def test_an_empty_variable_says_nothing() -> None:
+def test_empty_variable_is_ignored() -> None:
     assert load([], {"PLAIT_DATA": ""}).data == "./plait-data"
 
 
@@ -67,16 +67,16 @@ def test_an_empty_variable_says_nothing() -> None:
         "PLAIT_0_SERVICE_PORT_A",
     ],
 )
-def test_variables_that_kubernetes_sets_for_a_service_are_nobodys_mistake(name: str) -> None:
+def test_kubernetes_service_variables_are_ignored(name: str) -> None:
     assert load([], {name: "tcp://10.0.0.1:4150"}) == Settings()
 
 
 @pytest.mark.parametrize("name", ["PLAIT_SERVER", "PLAIT_NAMESPACE", "PLAIT_PROFILE", "OTHER_NATIVE"])
-def test_variables_of_others_are_left_alone(name: str) -> None:
+def test_unrelated_variables_are_ignored(name: str) -> None:
     assert load([], {name: "x"}) == Settings()
 
 
-def test_an_unknown_key_of_the_file_names_its_place_and_the_nearest(tmp_path: Path) -> None:
+def test_unknown_file_key_reports_location_and_suggestion(tmp_path: Path) -> None:
     file = tmp_path / "plait.toml"
     file.write_text('[log]\nfromat = "json"\n')
     with pytest.raises(SettingsError, match=r"plait\.toml:log\.fromat; did you mean log\.format\?"):
@@ -96,7 +96,7 @@ def test_an_unknown_key_of_the_file_names_its_place_and_the_nearest(tmp_path: Pa
         (["--config", "/nowhere/plait.toml"], {}, "cannot read the settings file /nowhere/plait.toml"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(arguments: list[str], variables: dict[str, str], message: str) -> None:
+def test_invalid_value_reports_its_source(arguments: list[str], variables: dict[str, str], message: str) -> None:
     with pytest.raises(SettingsError) as caught:
         load(arguments, variables)
     assert message in str(caught.value)
@@ -128,13 +128,13 @@ def test_sizes_have_units(text: str, size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "1.5MiB", "-1", "3 parsecs"])
-def test_what_is_no_size_is_refused(text: str) -> None:
+def test_invalid_size_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="expected a number of bytes"):
         parse_size(text)
 
 
 @pytest.mark.parametrize("size", [0, 1, 1000, 1024, 3 << 20, 5 << 30])
-def test_a_size_is_shown_as_it_can_be_written(size: int) -> None:
+def test_formatted_size_can_be_parsed(size: int) -> None:
     assert parse_size(format_size(size)) == size
 
 
@@ -142,12 +142,12 @@ def test_a_size_is_shown_as_it_can_be_written(size: int) -> None:
     ("text", "address"),
     [("127.0.0.1:0", ("127.0.0.1", 0)), ("[::1]:4150", ("::1", 4150)), (":4150", ("127.0.0.1", 4150))],
 )
-def test_addresses(text: str, address: tuple[str, int]) -> None:
+def test_valid_addresses_are_parsed(text: str, address: tuple[str, int]) -> None:
     assert parse_address(text) == address
 
 
 @pytest.mark.parametrize("text", ["", "localhost", "a:b", "a:65536", "a:-1", "a:"])
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(SettingsError, match="write HOST:PORT"):
         parse_address(text)
 
@@ -190,7 +190,7 @@ def test_defaults_are_those_of_the_server() -> None:
         (["--storage-min-free-bytes=0"], None, 0, False),
     ],
 )
-def test_what_a_node_is_told_by_name_counts_more_than_what_the_cluster_is_set_to(
+def test_explicit_node_setting_overrides_cluster_setting(
     flags: list[str], dead_after_ms: int | None, low_bytes: int, shares_space: bool
 ) -> None:
     settings = load(flags, {})
@@ -211,10 +211,10 @@ def test_what_a_node_is_told_by_name_counts_more_than_what_the_cluster_is_set_to
         (":9000", ("127.0.0.1", 4150), ("127.0.0.1", 9000)),
     ],
 )
-def test_where_pages_are_served(http: str, native: tuple[str, int], address: tuple[str, int] | None) -> None:
+def test_http_listen_address(http: str, native: tuple[str, int], address: tuple[str, int] | None) -> None:
     assert http_address(http, native) == address
 
 
-def test_an_address_for_pages_that_is_none_is_refused() -> None:
+def test_invalid_http_address_is_rejected() -> None:
     with pytest.raises(SettingsError):
         http_address("nowhere", ("127.0.0.1", 4150))

@@ -1,4 +1,4 @@
-"""Building batches: the fast ways give what the slow one gives."""
+"""The batch builder: fast paths produce the same bytes as the general path."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_columns_rows_and_the_general_path_agree(sizes):
 
 
 @pytest.mark.parametrize("count", [1, 63, 64, 65, 8191, 8192, 8193, 10_000])
-def test_they_agree_where_offset_deltas_grow_by_a_byte(count):
+def test_paths_agree_at_varint_boundaries(count):
     values = [b"%d" % n for n in range(count)]
     batch = encode_batch(values, 1000)
     assert batch == one_by_one(values, 1000) == slowly(values, 1000)
@@ -65,7 +65,7 @@ def test_the_producers_fields_may_be_set_until_it_is_built():
     assert read_header(builder.build()).base_sequence == 100
 
 
-def test_timestamps_count_from_the_first_and_know_the_largest():
+def test_header_has_base_and_max_timestamps():
     builder = BatchBuilder()
     for timestamp_ms in (2000, 1000, 3000, 1500):
         builder.append(b"", timestamp_ms=timestamp_ms)
@@ -74,7 +74,7 @@ def test_timestamps_count_from_the_first_and_know_the_largest():
     assert [each.timestamp_ms for each in iterate(batch)] == [2000, 1000, 3000, 1500]
 
 
-def test_without_a_timestamp_a_record_has_the_one_before():
+def test_missing_timestamp_defaults_to_the_previous_one():
     builder = BatchBuilder(1000)
     builder.append(b"a")
     builder.append(b"b", timestamp_ms=2000)
@@ -92,7 +92,7 @@ def test_a_timestamp_out_of_range_is_refused_and_nothing_was_added(timestamp_ms)
     assert builder.count == 0
 
 
-def test_what_the_caller_changes_later_does_not_change_the_batch():
+def test_builder_copies_mutable_input():
     value, key = bytearray(b"value"), bytearray(b"key")
     builder = BatchBuilder()
     builder.append(value, key, [("h", value)], 1)
@@ -102,7 +102,7 @@ def test_what_the_caller_changes_later_does_not_change_the_batch():
     assert (record.value, record.key, record.headers) == (b"value", b"key", (("h", b"value"),))
 
 
-def test_no_records_or_too_many_are_no_batch():
+def test_empty_or_overfull_batch_is_rejected():
     with pytest.raises(ValueError, match="1 to"):
         BatchBuilder(1000).build()
     with pytest.raises(ValueError, match="1 to"):
@@ -116,7 +116,7 @@ def test_an_unknown_compression_is_refused():
         BatchBuilder(compression="zip")
 
 
-def test_more_lengths_than_are_remembered_make_no_difference():
+def test_length_cache_overflow_does_not_change_output():
     values = [b"x" * size for size in range(CACHED_LENGTHS_MAX + 10)]
     for _ in range(2):
         assert [each.value for each in iterate(encode_batch(values, 1000))] == values

@@ -1,4 +1,4 @@
-"""Checking batches: each way of being wrong is refused, limits hold at, below and above."""
+"""Batch validation: malformed batches and size limits."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def check(batch: bytes) -> None:
 
 
 @pytest.mark.parametrize("codec", CODECS)
-def test_a_sound_batch_passes(codec):
+def test_a_valid_batch_passes(codec):
     builder = BatchBuilder(compression=codec)
     for n in range(100):
         builder.append(b"v" * n, b"k" if n % 2 else None, [("h", b"x"), ("n", None)] if n % 3 else (), 1000 + n)
@@ -73,7 +73,7 @@ def test_one_flipped_bit_anywhere_is_noticed(flip):
         validate(batch, LIMITS)
 
 
-def test_a_length_that_is_not_the_buffers_is_refused():
+def test_length_mismatch_is_rejected():
     batch = encode_batch([b"one"], 1000)
     for wrong in (batch + b"\0", batch[:-1], batch + batch):
         with pytest.raises(BatchInvalid, match="says"):
@@ -94,7 +94,7 @@ def test_a_length_that_is_not_the_buffers_is_refused():
         ({"producer_id": 1, "producer_epoch": 0}, "no epoch"),
     ],
 )
-def test_headers_that_do_not_add_up_are_refused(changes, says):
+def test_inconsistent_headers_are_rejected(changes, says):
     batch = encode_batch([b"a", b"b"], 1000)
     with pytest.raises(BatchInvalid, match=says):
         validate(with_header(batch, **changes), LIMITS)
@@ -117,7 +117,7 @@ def test_a_record_may_be_as_large_as_its_limit(value_bytes, passes):
     assert "1001" in str(caught.value)
 
 
-def test_key_and_headers_count_too():
+def test_record_size_includes_key_and_headers():
     builder = BatchBuilder()
     builder.append(b"x" * 500, b"k" * 300, [("name", b"v" * 193)], 1000)
     with pytest.raises(RecordTooLarge) as caught:
@@ -125,7 +125,7 @@ def test_key_and_headers_count_too():
     assert caught.value.details["size_bytes"] == 1001
 
 
-def test_a_compressed_record_is_measured_when_it_is_opened():
+def test_record_limit_applies_after_decompression():
     batch = encode_batch([b"x" * 1001], 1000, compression="zstd")
     header = validate(batch, LIMITS)
     with pytest.raises(RecordTooLarge):
@@ -150,7 +150,7 @@ NO_HEADERS = b"\0"
 SOUND = (ATTRIBUTES, TIME, DELTA, NO_KEY, VALUE, NO_HEADERS)
 
 
-def test_the_sound_record_of_these_tests_passes():
+def test_baseline_record_is_valid():
     check(with_records(record(*SOUND)))
 
 
@@ -183,7 +183,7 @@ def test_the_sound_record_of_these_tests_passes():
         b"\x80" * 12,
     ],
 )
-def test_a_record_that_does_not_add_up_is_refused(records):
+def test_malformed_record_is_rejected(records):
     with pytest.raises(BatchInvalid):
         check(with_records(records))
 

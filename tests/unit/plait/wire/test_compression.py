@@ -1,4 +1,4 @@
-"""Compression: every codec comes back, damage is an error, a bomb takes no memory, a flood no time."""
+"""Compression codecs: round trips, corrupt input and decompression bombs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def zstd_stream(data: bytes, **parameters: int) -> bytes:
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("data", [b"", b"a", TEXT, NOISE], ids=["empty", "one", "text", "noise"])
-def test_what_was_compressed_comes_back(codec, data):
+def test_compression_round_trips(codec, data):
     assert decompress(codec, memoryview(compress(codec, data)), len(data)) == data
 
 
@@ -51,7 +51,7 @@ def test_the_limit_is_exact(codec):
 
 
 @pytest.mark.parametrize("codec", ["gzip", "snappy", "lz4"])
-def test_data_cut_short_is_refused(codec):
+def test_truncated_data_is_rejected(codec):
     packed = compress(codec, NOISE)
     for cut in (1, 5, len(packed) // 2, len(packed) - 1):
         with pytest.raises(BatchInvalid, match=codec):
@@ -82,7 +82,7 @@ del ZEROS
     [(codec, bomb) for codec, bombs in BOMBS.items() for bomb in bombs],
     ids=lambda each: str(each)[:6],
 )
-def test_a_bomb_is_refused_without_its_memory(codec, bomb):
+def test_decompression_bomb_is_rejected_with_bounded_memory(codec, bomb):
     decompress(codec, compress(codec, b"import the library first"), MIB)
     tracemalloc.start()
     try:
@@ -93,7 +93,7 @@ def test_a_bomb_is_refused_without_its_memory(codec, bomb):
         tracemalloc.stop()
 
 
-def test_a_size_that_is_only_claimed_is_not_believed():
+def test_declared_size_is_not_trusted():
     raw = bytearray(zstandard.ZstdCompressor().compress(b"x" * 1000))
     assert zstandard.frame_content_size(bytes(raw)) == 1000
     raw[5:7] = b"\xff\xff"  # the size field: 65535 + 256
@@ -128,7 +128,7 @@ def test_a_snappy_block_of_impossible_size_is_refused(size):
 
 @pytest.mark.parametrize("count", [FRAMES_MAX, FRAMES_MAX + 1])
 @pytest.mark.parametrize("codec", ["gzip", "lz4"])
-def test_frames_may_follow_each_other_up_to_their_limit(codec, count):
+def test_concatenated_frames_are_limited(codec, count):
     packed = compress(codec, b"abc") * count
     if count <= FRAMES_MAX:
         assert decompress(codec, packed, MIB) == b"abc" * count

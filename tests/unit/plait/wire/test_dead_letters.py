@@ -1,4 +1,4 @@
-"""Dead letters say why they are some, and what came before."""
+"""Dead-letter headers record the reason and earlier dead-letter events."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ FIRST = Death("rejected", "orders", 7, 2, 5_000, 4_000)
 SECOND = Death("expired", "orders", 12, 0, 9_000)
 
 
-def test_a_message_that_died_once_says_so_in_headers_of_its_own() -> None:
+def test_first_dead_letter_event_is_recorded_in_headers() -> None:
     headers = died([("mine", b"1")], FIRST)
     assert dict(headers) == {
         "mine": b"1",
@@ -26,7 +26,7 @@ def test_a_message_that_died_once_says_so_in_headers_of_its_own() -> None:
     assert read_deaths([("mine", b"1")]) == []
 
 
-def test_earlier_deaths_stay_readable_up_to_a_bound() -> None:
+def test_dead_letter_history_is_bounded() -> None:
     headers = died(died([], FIRST), SECOND)
     assert read_deaths(headers) == [SECOND, FIRST]
     assert dict(headers)["plait.dead-letter.time"] == b"9000"
@@ -38,7 +38,7 @@ def test_earlier_deaths_stay_readable_up_to_a_bound() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(["reason", "queue", "offset", "time", "earlier", "x"]), st.binary())))
-def test_whatever_somebody_has_written_there_is_read_and_does_not_grow(said: list[tuple[str, bytes]]) -> None:
+def test_arbitrary_history_header_is_parsed_and_stays_bounded(said: list[tuple[str, bytes]]) -> None:
     forged = [(PREFIX + name, value) for name, value in said]
     headers = died(forged, FIRST)
     assert read_deaths(headers)[0] == FIRST

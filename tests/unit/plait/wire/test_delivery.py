@@ -1,4 +1,4 @@
-"""What messages ask for, as headers say it."""
+"""Delivery options encoded as record headers."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ NAMES = st.text(max_size=NAME_BYTES_MAX).filter(lambda name: len(name.encode()) 
         NAMES,
     )
 )
-def test_what_is_written_is_read(asked: Delivery) -> None:
+def test_delivery_options_round_trip(asked: Delivery) -> None:
     headers = [("mine", b"1"), *asked.headers(), ("plait.other", b"2")]
     assert read_delivery(headers) == (asked if asked != Delivery() else None)
 
 
-def test_other_headers_ask_for_nothing() -> None:
+def test_unrelated_headers_are_ignored() -> None:
     assert read_delivery([]) is None
     assert read_delivery([("plait.reply-to", b"q"), ("x", None)]) is None
 
 
-def test_of_two_the_first_counts() -> None:
+def test_first_duplicate_header_wins() -> None:
     assert read_delivery([("plait.priority", b"3"), ("plait.priority", b"nonsense")]) == Delivery(priority=3)
 
 
@@ -56,12 +56,12 @@ def test_of_two_the_first_counts() -> None:
         ("plait.dedup", b"x" * (NAME_BYTES_MAX + 1)),
     ],
 )
-def test_nonsense_is_refused_by_name(name: str, value: bytes | None) -> None:
+def test_invalid_option_is_rejected_by_name(name: str, value: bytes | None) -> None:
     with pytest.raises(BadRequest, match=name.replace(".", r"\.")):
         read_delivery([(name, value)])
 
 
 @pytest.mark.parametrize("asked", [Delivery(priority=10), Delivery(ttl_ms=-1), Delivery(group="ä" * 65)])
-def test_nobody_can_ask_what_no_broker_takes(asked: Delivery) -> None:
+def test_out_of_range_options_cannot_be_encoded(asked: Delivery) -> None:
     with pytest.raises(BadRequest):
         asked.headers()

@@ -1,4 +1,4 @@
-"""Filters: what matches, by the plain meaning of the pattern, and that no pattern is dear."""
+"""Filter matching against a reference implementation, and limits on patterns."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def like(pattern: list[str], words: list[str]) -> bool:
     st.lists(WORDS, min_size=1, max_size=7),
 )
 @example([""], [""])
-def test_a_pattern_matches_what_its_words_and_wildcards_say(pattern: list[str], words: list[str]) -> None:
+def test_pattern_matching_agrees_with_reference(pattern: list[str], words: list[str]) -> None:
     text, wanted = ".".join(words), ".".join(pattern)
     assert Pattern(wanted).matches(text.encode()) == like(pattern if wanted else [], words if text else [])
 
@@ -54,7 +54,7 @@ def test_the_wildcards_are_those_of_amqp(pattern: str, text: str, is_like: bool)
     assert Pattern(pattern).matches(text.encode()) is is_like
 
 
-def test_what_is_longer_than_any_pattern_may_be_does_not_match() -> None:
+def test_overlong_value_does_not_match() -> None:
     assert Pattern("#").matches(b"a" * PATTERN_BYTES_MAX)
     assert not Pattern("#").matches(b"a" * (PATTERN_BYTES_MAX + 1))
 
@@ -79,7 +79,7 @@ def test_all_headers_must_match_and_the_pattern_is_about_the_key_or_a_header() -
 
 
 @given(st.lists(st.dictionaries(st.sampled_from("ab"), st.sampled_from([b"", b"a", b"b\x02b"])), max_size=4))
-def test_a_batch_in_which_something_matches_is_never_passed_over(headers: list[dict[str, bytes]]) -> None:
+def test_prefilter_never_skips_a_matching_batch(headers: list[dict[str, bytes]]) -> None:
     builder = BatchBuilder(0)
     for each in [{}, *headers]:
         builder.append(b"value", None, list(each.items()))
@@ -90,7 +90,7 @@ def test_a_batch_in_which_something_matches_is_never_passed_over(headers: list[d
     assert wanted.may_match(bytes(decompress_body(batch, read_header(batch)))) or not matching
 
 
-def test_filters_travel_as_plain_values() -> None:
+def test_filters_round_trip_as_plain_values() -> None:
     filters = [Filter({"a": "b"}), Filter({"b": b"1", "a": b"2"}, pattern="x.#", header="h"), Filter(pattern="#")]
     for each in filters:
         assert filter_from(each.plain()) == each
@@ -114,6 +114,6 @@ def test_filters_travel_as_plain_values() -> None:
         {"regex": ".*"},
     ],
 )
-def test_what_is_no_filter_is_refused(plain: object) -> None:
+def test_invalid_filter_is_rejected(plain: object) -> None:
     with pytest.raises(SettingInvalid):
         filter_from(plain)

@@ -1,4 +1,4 @@
-"""Frames: known bytes, any cut, and everything that a stranger may send instead."""
+"""Frame encoding and decoding: golden bytes, arbitrary chunking and malformed input."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_frames_have_their_known_bytes(head, payload, encoded):
     assert read(encoded) == [(head, payload)]
 
 
-def test_fed_byte_by_byte_they_are_the_same():
+def test_frames_decode_byte_by_byte():
     data = b"".join(bytes.fromhex(encoded.replace(" ", "")) for _, _, encoded in KNOWN)
     reader = FrameReader()
     found = []
@@ -74,7 +74,7 @@ def test_fed_byte_by_byte_they_are_the_same():
 
 
 @given(FRAMES, st.lists(st.integers(1, 400), max_size=30))
-def test_however_the_stream_is_cut_the_frames_are_the_same(frames, cuts):
+def test_decoding_is_independent_of_chunking(frames, cuts):
     data = b"".join(b"".join(encode_frame(head, [payload])) for head, payload in frames)
     reader = FrameReader()
     found = []
@@ -87,7 +87,7 @@ def test_however_the_stream_is_cut_the_frames_are_the_same(frames, cuts):
 
 
 @given(FRAMES.filter(bool), st.integers(1, 50))
-def test_chunks_may_be_collected_before_they_are_looked_at(frames, size):
+def test_chunks_can_be_buffered_before_decoding(frames, size):
     data = b"".join(b"".join(encode_frame(head, [payload])) for head, payload in frames)
     reader = FrameReader()
     for at in range(0, len(data), size):
@@ -214,16 +214,16 @@ def test_a_head_may_be_as_long_as_its_limit():
 
 
 @pytest.mark.parametrize("value", [memoryview(b"abc"), bytearray(b"abc"), {1: 2}, {"a": {b"b": 1}}, {1}, object()])
-def test_nothing_else_gets_into_a_head(value):
+def test_head_rejects_unsupported_types(value):
     assert not is_plain([1, value])
     with pytest.raises(TypeError):
         encode_frame([1, value])
 
 
-def test_why_a_view_must_not_get_into_a_head():
+def test_cbor_encodes_a_memoryview_as_a_list():
     assert cbor2.dumps(memoryview(b"abc")) == cbor2.dumps([97, 98, 99])
 
 
 @given(st.lists(st.lists(st.integers() | st.just(()) | st.just(memoryview(b"")), max_size=3), max_size=3))
-def test_lists_of_lists_are_judged_like_their_items(value):
+def test_nested_lists_are_validated_recursively(value):
     assert is_plain(value) == all(type(item) is not memoryview for each in value for item in each)

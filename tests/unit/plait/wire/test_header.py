@@ -1,4 +1,4 @@
-"""Batch headers: reading, splitting, and giving a batch its place without touching its CRC."""
+"""Batch headers: parsing, splitting, and assigning offsets without changing the CRC."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_consecutive_batches_are_split_without_copies():
 
 
 @pytest.mark.parametrize("cut", [1, 5, HEADER_BYTES, HEADER_BYTES + 1])
-def test_a_batch_cut_short_is_refused_by_splitting(cut):
+def test_split_rejects_a_truncated_batch(cut):
     with pytest.raises(BatchInvalid):
         split(golden() + golden()[:-cut])
 
@@ -99,13 +99,13 @@ def test_a_negative_length_ends_splitting():
         split(batch)
 
 
-def test_another_format_is_named():
+def test_unsupported_format_is_named_in_the_error():
     batch = bytearray(golden())
     batch[16] = 1
     with pytest.raises(BatchInvalid, match="record format 1"):
         read_header(batch)
 
 
-def test_too_few_bytes_are_no_header():
+def test_truncated_header_is_rejected():
     with pytest.raises(BatchInvalid, match="at least 61"):
         read_header(golden()[:60])

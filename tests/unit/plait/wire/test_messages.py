@@ -1,4 +1,4 @@
-"""The native protocol: every message's bytes, every field's limits, and what either side makes of nonsense."""
+"""Native protocol messages: golden bytes, field limits and malformed input."""
 
 from __future__ import annotations
 
@@ -192,14 +192,14 @@ def pinned(encoded: str) -> bytes:
 
 
 @pytest.mark.parametrize(("request_", "encoded"), REQUESTS)
-def test_requests_have_their_known_bytes_and_come_back(request_, encoded):
+def test_requests_match_golden_bytes_and_round_trip(request_, encoded):
     frame = b"".join(encode_frame(request_.head()))
     assert frame.hex(" ") == pinned(encoded).hex(" ")
     assert parse_request(one_frame([frame])[0]) == request_
 
 
 @pytest.mark.parametrize(("parts", "meaning", "encoded"), ANSWERS)
-def test_answers_have_their_known_bytes_and_come_back(parts, meaning, encoded):
+def test_responses_match_golden_bytes_and_round_trip(parts, meaning, encoded):
     assert b"".join(parts).hex(" ") == pinned(encoded).hex(" ")
     assert answer(parts) == meaning
 
@@ -455,7 +455,7 @@ def test_results_are_typed(result, fields):
             read_result(type(result), Ok(1, [None] * len(fields), memoryview(b"")))
 
 
-def test_an_answer_too_long_for_a_head_goes_as_a_long_one():
+def test_oversized_response_uses_the_long_form():
     descriptions = [{"name": f"queue {n}", "settings": {"lease_ms": 30_000}} for n in range(10_000)]
     found = answer(messages.ok(1, descriptions))
     assert isinstance(found, Ok)
@@ -514,17 +514,17 @@ ROW = [1, 100, 1700, 0, 1, 1, 0, 3]
         [messages.DELIVER, 0, 1, 0, [[1, 100, 1700, -1, 1, 1, 0, 3]]],
     ],
 )
-def test_the_client_refuses_answers_that_make_no_sense(head):
+def test_client_rejects_malformed_responses(head):
     with pytest.raises(errors.BadRequest):
         parse_response(head, memoryview(b"abc"))
 
 
-def test_the_sound_row_of_these_tests_passes():
+def test_baseline_row_is_valid():
     found = parse_response([messages.DELIVER, 0, 1, 0, [ROW]], memoryview(b"abc"))
     assert found == Deliver(1, 0, [Delivered(1, 1, RecordRun(100, 1700, False, 0, 1, memoryview(b"abc")))])
 
 
-def test_a_long_answer_that_is_no_list_is_refused():
+def test_long_response_must_be_a_list():
     for payload in (b"\x01", b"", b"\x81", b"\xa0"):
         with pytest.raises(errors.BadRequest):
             parse_response([messages.LONG_OK, 1], memoryview(payload))

@@ -1,4 +1,4 @@
-"""Record batches against independent implementations, in both directions: what one writes, the other reads."""
+"""Record batches interoperate with independent Kafka implementations in both directions."""
 
 from __future__ import annotations
 
@@ -68,19 +68,19 @@ def we_read(batch: bytes):
 @cases
 @given(RECORDS)
 @settings(max_examples=30)
-def test_they_read_what_we_write(builder, reader, codec, records):
+def test_reference_decodes_our_batches(builder, reader, codec, records):
     assert they_read(reader, ours(records, codec)) == records
 
 
 @cases
 @given(RECORDS)
 @settings(max_examples=30)
-def test_we_read_what_they_write(builder, reader, codec, records):
+def test_reference_batches_are_decoded(builder, reader, codec, records):
     assert we_read(theirs(builder, records, codec)) == records
 
 
 @cases
-def test_large_batches_go_both_ways(builder, reader, codec):
+def test_large_batches_interoperate(builder, reader, codec):
     assert they_read(reader, ours(MANY, codec)) == MANY
     assert we_read(theirs(builder, MANY, codec)) == MANY
 
@@ -93,5 +93,5 @@ def test_uncompressed_batches_are_equal_to_the_byte(builder, records):
 
 
 @given(st.binary(max_size=100))
-def test_keys_hash_alike(key):
+def test_key_hashes_match_the_reference(key):
     assert murmur2(key) == kafka_murmur2(key) & 0xFFFFFFFF

@@ -1,4 +1,4 @@
-"""Kafka's default partitioner: the values that its Java client's own tests pin, and where keys land."""
+"""Kafka's default partitioner, checked against the Java client's test vectors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Batches for a queue: messages of one priority are neighbours, and nothing else changes."""
+"""Queue batches group messages by priority and are otherwise unchanged."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def arranged(asked: list[Delivery], *, as_one: bool = True) -> tuple[list[bytes]
 
 
 @given(PRIORITIES, st.booleans())
-def test_those_of_one_priority_are_neighbours_in_their_order(priorities: list[int], as_one: bool) -> None:
+def test_grouping_by_priority_is_stable(priorities: list[int], as_one: bool) -> None:
     values, places = arranged([Delivery(priority=priority) for priority in priorities], as_one=as_one)
     expected = sorted(range(len(priorities)), key=lambda number: priorities[number])
     assert values == [b"%d" % number for number in expected]
@@ -38,12 +38,12 @@ def test_those_of_one_priority_are_neighbours_in_their_order(priorities: list[in
 
 
 @pytest.mark.parametrize("ordered", [Delivery(priority=2, group="a"), Delivery(dedup="a")])
-def test_where_one_belongs_behind_others_all_keep_their_places(ordered: Delivery) -> None:
+def test_ordering_constraint_disables_grouping(ordered: Delivery) -> None:
     values, places = arranged([Delivery(priority=9), Delivery(), ordered, Delivery(priority=1)])
     assert (values, places) == ([b"0", b"1", b"2", b"3"], [0, 1, 2, 3])
 
 
-def test_of_two_priorities_the_first_counts_as_it_does_for_the_broker() -> None:
+def test_first_priority_header_wins() -> None:
     headers = [("plait.priority", b"1"), ("plait.priority", b"9")]
     assert read_delivery(headers) == Delivery(priority=1)
     assert sort_priority(headers) == 1

@@ -1,4 +1,4 @@
-"""Walking records, and runs of them."""
+"""Decoding of records and runs of records."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def build(records, compression="none", base_offset=0) -> bytes:
 
 
 @given(RECORDS, st.sampled_from(CODECS), st.integers(0, 1 << 60))
-def test_what_was_built_comes_back(records, compression, base_offset):
+def test_records_round_trip(records, compression, base_offset):
     found = list(iterate(build(records, compression, base_offset)))
     assert [(each.value, each.key, list(each.headers), each.timestamp_ms) for each in found] == records
     assert [each.offset for each in found] == list(range(base_offset, base_offset + len(records)))
@@ -70,7 +70,7 @@ def runs_by_walking(body: bytes, header: BatchHeader) -> list[tuple[int, bytes]]
 
 
 @given(RECORDS, st.integers(1, 5), st.data())
-def test_headers_of_neighbours_are_those_that_a_walk_finds(records, times, data):
+def test_adjacent_record_headers_match_a_full_decode(records, times, data):
     batch = build([each for each in records for _ in range(times)][:80])
     header, body = read_header(batch), bytearray(decompress_body(batch, read_header(batch)))
     assert header_runs(body, header.count) == runs_by_walking(body, header)
@@ -123,7 +123,7 @@ def test_control_batches_are_left_out():
     assert [each.value for each in records_of(marker[61:], read_header(marker))] == [b"marker"]
 
 
-def test_a_damaged_batch_is_noticed_unless_asked_not_to_look():
+def test_corruption_is_detected_unless_checks_are_disabled():
     batch = bytearray(encode_batch([b"abc"], 1000))
     batch[-2] ^= 1
     with pytest.raises(BatchInvalid, match="CRC"):
@@ -139,19 +139,19 @@ def test_a_run_with_another_count_than_its_body_is_refused(count):
         list(iterate_run(RecordRun(0, 1000, False, 0, count, body)))
 
 
-def test_the_offsets_of_a_run_follow_from_its_places_whatever_its_records_say():
+def test_run_offsets_ignore_stored_offset_deltas():
     one, two = (encode_batch([value], 1000) for value in (b"a", b"b"))
     body = b"".join(bytes(decompress_body(batch, read_header(batch))) for batch in (one, two))
     assert [record.offset for record in iterate_run(RecordRun(100, 1000, False, 5, 2, body))] == [105, 106]
 
 
-def test_values_are_bytes_whatever_the_batch_lies_in():
+def test_values_are_bytes_for_any_buffer_type():
     batch = encode_batch([b"abc"], 1000)
     for buffer in (batch, bytearray(batch), memoryview(batch), memoryview(bytearray(batch))):
         assert [type(each.value) for each in iterate(buffer)] == [bytes]
 
 
-def test_a_record_shows_what_it_is():
+def test_record_repr():
     record = Record(7, 1000, b"k", b"v", b"\x02\x02a\x02b")
     assert record.headers == (("a", b"b"),)
     assert eval(repr(record)) == record

@@ -1,4 +1,4 @@
-"""A batch with fewer of its records is a batch as Kafka's cleaner leaves it."""
+"""Removing records from a batch gives the format that Kafka's log cleaner writes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def ranges_of(offsets: set[int]) -> list[tuple[int, int]]:
     st.lists(st.sets(st.integers(BASE - 5, BASE + 205)), min_size=1, max_size=3),
     st.sampled_from(["none", "gzip", "lz4"]),
 )
-def test_what_is_kept_is_as_it_was(count: int, kept: list[set[int]], compression: str) -> None:
+def test_retained_records_are_unchanged(count: int, kept: list[set[int]], compression: str) -> None:
     batch = batch_of(count, compression)
     expected = list(iterate(batch))
     for offsets in kept:  # one that was thinned can be thinned again

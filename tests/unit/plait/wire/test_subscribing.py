@@ -1,4 +1,4 @@
-"""The requests about subscriptions: what is refused. Their bytes are pinned in test_messages.py."""
+"""Validation of subscription requests. test_messages.py has their golden bytes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ from plait.wire.messages import parse_request
 
 
 @pytest.mark.parametrize("at", ["middle", -1, True, 1 << 63, None])
-def test_a_subscription_is_set_to_places_only(at: object) -> None:
+def test_seek_rejects_invalid_positions(at: object) -> None:
     with pytest.raises(errors.BadRequest, match="SEEK: at must be"):
         parse_request([65, 1, "t", "s", True, 0, at, -1])

@@ -1,4 +1,4 @@
-"""Varints: Kafka's encoding, the table against the loop, and what is refused."""
+"""Kafka varints: encoding, the lookup table and invalid input."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_the_table_agrees_with_reading():
 
 
 @given(SIGNED_64, st.binary(max_size=3))
-def test_every_number_comes_back_and_what_follows_is_left(value, rest):
+def test_varint_round_trips_and_leaves_trailing_bytes(value, rest):
     encoded = varint(value)
     assert read_varint(b"x" + encoded + rest, 1) == (value, 1 + len(encoded))
 

@@ -1,4 +1,4 @@
-"""Entries that take long to apply are applied in several turns, so that others get theirs."""
+"""Slow entries are applied in time slices so that other actors can run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.replication.storage.world import new_disk, opened
 QUICK, SLOW = 1, 2
 
 
-class Working(Told):
+class SlowMachine(Told):
     """Needs the whole time of a turn for a slow entry, and none for others."""
 
     def __init__(self, clock: MockClock) -> None:
@@ -40,12 +40,12 @@ class Working(Told):
                 self.all_there.set()
 
 
-async def test_slow_entries_have_turns_of_their_own_and_none_is_skipped(autojump_clock: MockClock) -> None:
+async def test_slow_entries_are_applied_in_time_slices_without_skipping(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store, trio.open_nursery() as nursery:
         host = Host(TrioClock(), lambda actor, error: None)
         nursery.start_soon(host.run)
-        machine = Working(autojump_clock)
+        machine = SlowMachine(autojump_clock)
         tasks = sim_environment(nursery, 1, disk).environment.tasks
         group = Group(host, 1, 1, store.create(1), machine, tasks, Random(1))
         await group.open(Membership({1: 1}))

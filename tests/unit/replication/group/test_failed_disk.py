@@ -1,4 +1,4 @@
-"""A group whose disk has failed ends, and whoever was about to write hears of it behind what they wrote."""
+"""A disk failure stops a replica only after its current write has finished."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Told:
             self.fenced.set()
 
 
-async def test_a_write_behind_a_failure_of_the_disk_is_finished_before_the_replica_ends(
+async def test_write_after_disk_failure_finishes_before_replica_stops(
     autojump_clock: MockClock,
 ) -> None:
     disk = new_disk()

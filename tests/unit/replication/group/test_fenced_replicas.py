@@ -1,4 +1,4 @@
-"""A replica that cannot go on ends alone: what it had is given back, and nothing else on its node ends with it."""
+"""A fenced replica releases its resources and does not affect the rest of its node."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Links:
         self.places.discard(group)
 
 
-class Strange:
+class UnreadableSnapshots:
     """Snapshots of a version that is not known here."""
 
     async def fetch(
@@ -80,13 +80,13 @@ async def replica(links: Links, store: Store | None = None) -> AsyncIterator[tup
         nursery.start_soon(host.run)
         machine = Told()
         tasks = sim_environment(nursery, 1, new_disk()).environment.tasks
-        group = Group(host, 1, 1, store.log(1), machine, tasks, Random(1), links, Strange())
+        group = Group(host, 1, 1, store.log(1), machine, tasks, Random(1), links, UnreadableSnapshots())
         await group.open(THREE)
         yield store, group, machine
         nursery.cancel_scope.cancel()
 
 
-async def test_a_snapshot_that_the_state_machine_cannot_read_ends_its_replica_and_nothing_else(
+async def test_unreadable_snapshot_stops_only_its_replica(
     autojump_clock: MockClock,
 ) -> None:
     async with replica(Links()) as (store, group, machine):
@@ -98,7 +98,7 @@ async def test_a_snapshot_that_the_state_machine_cannot_read_ends_its_replica_an
         await other.snapshot_now()  # the flushes go on
 
 
-async def test_a_replica_that_cannot_read_its_snapshot_does_not_say_what_of_it_is_needed(
+async def test_replica_with_unreadable_snapshot_reports_no_live_ranges(
     autojump_clock: MockClock,
 ) -> None:
     async with opened(new_disk()) as store:
@@ -110,7 +110,7 @@ async def test_a_replica_that_cannot_read_its_snapshot_does_not_say_what_of_it_i
             assert store.log(1).live is None, "a newer version of this node will need all of it"
 
 
-async def test_a_replica_that_is_told_of_its_loss_says_so_to_those_who_can_replace_it(
+async def test_lost_replica_reports_itself_for_replacement(
     autojump_clock: MockClock,
 ) -> None:
     async with replica(Links()) as (_, group, machine):
@@ -120,7 +120,7 @@ async def test_a_replica_that_is_told_of_its_loss_says_so_to_those_who_can_repla
         assert group.lost
 
 
-async def test_a_replica_that_ends_gives_its_place_among_those_that_campaign_back(
+async def test_stopped_replica_releases_its_campaign_slot(
     autojump_clock: MockClock,
 ) -> None:
     links = Links()

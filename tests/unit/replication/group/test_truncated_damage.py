@@ -1,4 +1,4 @@
-"""Damage in entries that a later leader has truncated is none any more."""
+"""Truncation by a later leader clears damage in the truncated entries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.replication.group.test_fenced_replicas import Links, replica
 ROTTEN = Damage("segment", 0, "it has rotted", 4, 4, lost=False, hidden=False)
 
 
-class Heard(Links):
+class RecordingLinks(Links):
     """What the others are told."""
 
     def __init__(self) -> None:
@@ -27,14 +27,14 @@ class Heard(Links):
 
 
 async def _append(group: Group, leader: int, previous: int, count: int) -> None:
-    """The leader of the term that has its number appends entries behind those of the first."""
+    """Append entries after the first leader's, from the leader whose id equals its term."""
     entries = [Entry(previous + 1 + at, leader, 1, previous + at, 1, b"") for at in range(count)]
     group.receive(leader, Append(leader, 1, leader, previous, min(previous, 2), entries, 1, 1))
     await trio.sleep(0.05)
 
 
-async def test_a_replica_whose_damage_was_truncated_says_that_it_is_whole(autojump_clock: MockClock) -> None:
-    links = Heard()
+async def test_replica_reports_healthy_after_damage_is_truncated(autojump_clock: MockClock) -> None:
+    links = RecordingLinks()
     async with replica(links) as (store, group, _):
         await _append(group, 2, 1, 4)
         store.log(1).record_damage(ROTTEN)
@@ -45,10 +45,10 @@ async def test_a_replica_whose_damage_was_truncated_says_that_it_is_whole(autoju
         assert not links.answers[-1].damaged
 
 
-async def test_damage_that_is_truncated_in_the_moment_in_which_it_is_found_is_none(
+async def test_damage_truncated_during_detection_is_ignored(
     autojump_clock: MockClock,
 ) -> None:
-    links = Heard()
+    links = RecordingLinks()
     async with replica(links) as (store, group, _):
         await _append(group, 2, 1, 4)
         group.receive(3, Append(3, 1, 3, 2, 2, [Entry(3, 3, 1, 2, 1, b"")], 1, 1))

@@ -1,4 +1,4 @@
-"""Whoever waits for a group to have a leader is told when it has one, and when it never will here."""
+"""Waiting for a leader ends when one is elected or the replica stops."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _group(nursery: trio.Nursery, store: Store) -> Group:
     return Group(host, 1, 1, store.create(1), Told(), tasks, Random(1))
 
 
-async def test_it_returns_when_there_is_a_leader(autojump_clock: MockClock) -> None:
+async def test_wait_returns_when_a_leader_is_known(autojump_clock: MockClock) -> None:
     async with opened(new_disk()) as store, trio.open_nursery() as nursery:
         group = _group(nursery, store)
         known: list[int] = []
@@ -45,7 +45,7 @@ async def test_it_returns_when_there_is_a_leader(autojump_clock: MockClock) -> N
 
 
 @pytest.mark.parametrize("how", ["fenced", "stopped"])
-async def test_it_returns_when_there_will_be_none(how: str, autojump_clock: MockClock) -> None:
+async def test_wait_returns_when_the_replica_stops(how: str, autojump_clock: MockClock) -> None:
     async with opened(new_disk()) as store, trio.open_nursery() as nursery:
         group = _group(nursery, store)
         await group.open(Membership({1: 1, 2: 2}))

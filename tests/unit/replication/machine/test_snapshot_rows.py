@@ -1,4 +1,4 @@
-"""Rows come back as they were, in as many steps as there are pieces, whatever becomes of their table meanwhile."""
+"""Snapshot rows are encoded in chunks and isolated from later changes to their table."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from replication.machine.interface import run_steps
 from replication.machine.snapshot_rows import CHUNK_ROWS, TableViews, pack_rows, unpack_rows
 
 
-def test_rows_are_packed_and_read_in_pieces() -> None:
+def test_rows_are_packed_and_read_in_chunks() -> None:
     rows = [[number, f"name {number}"] for number in range(3 * CHUNK_ROWS + 1)]
     assert len(list(pack_rows(rows))) == 4
     assert list(unpack_rows(run_steps(pack_rows(rows)))) == rows
 
 
-def test_few_rows_are_as_older_versions_write_and_read_them() -> None:
+def test_small_tables_use_the_legacy_encoding() -> None:
     rows = [[number, "a"] for number in range(CHUNK_ROWS)]
     assert run_steps(pack_rows(rows)) == rows
     assert list(unpack_rows(rows)) == rows
@@ -28,7 +28,7 @@ CHANGES = st.lists(st.tuples(st.sampled_from(["write", "take out", "begin again"
 
 
 @given(st.dictionaries(st.integers(0, 9), st.integers()), CHANGES)
-def test_a_table_is_written_as_it_was(table: dict[int, int], changes: list[tuple[str, int]]) -> None:
+def test_snapshot_ignores_later_table_changes(table: dict[int, int], changes: list[tuple[str, int]]) -> None:
     moments: TableViews[int] = TableViews()
     written: list[tuple[dict[int, int], dict[int, int], Iterator[tuple[int, int]]]] = []
     for what, key in [("begin again", 0), *changes]:

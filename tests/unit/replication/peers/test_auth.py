@@ -1,4 +1,4 @@
-"""Proofs of the cluster's secret: right ones are let in, and a table of all that is wrong is not."""
+"""Peer authentication with the cluster secret."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def handshake(dialling: Authenticator, answering: Authenticator) -> tuple[Word, 
 HELLO_SAID, WELCOME_SAID, CONFIRM_SAID = handshake(dialler(), acceptor())
 
 
-def test_two_that_know_the_secret_believe_each_other() -> None:
+def test_peers_with_the_same_secret_authenticate() -> None:
     hello, welcome, confirm = HELLO_SAID, WELCOME_SAID, CONFIRM_SAID
     assert [sorted(word[-1]) for word in (hello, welcome, confirm)] == [[NONCE, PROOF], [NONCE, PROOF], [PROOF]]
     assert [changed(word, nonce=None, proof=None) for word in (hello, welcome, confirm)] == [
@@ -62,7 +62,7 @@ def test_two_that_know_the_secret_believe_each_other() -> None:
     ]
 
 
-def test_a_proof_is_made_as_the_page_says() -> None:
+def test_proof_matches_the_documented_construction() -> None:
     key = hashlib.scrypt(SECRET, salt=b"plait: cluster secret, version 1", n=16_384, r=8, p=1, dklen=32)
     bare = encode_plain(changed(WELCOME_SAID, proof=None))
     told = b"acceptor\0" + encode_plain(HELLO_SAID) + bare
@@ -114,7 +114,7 @@ WRONG_HELLOS: dict[str, Word] = {
 
 
 @pytest.mark.parametrize("what", WRONG_HELLOS)
-def test_a_hello_with_a_wrong_proof_is_refused_and_gets_no_proof_to_try_secrets_on(what: str) -> None:
+def test_bad_hello_proof_is_rejected_without_revealing_a_proof(what: str) -> None:
     answering = acceptor()
     with pytest.raises(Refusal) as found:
         answering.verify(WRONG_HELLOS[what])
@@ -160,9 +160,9 @@ def test_a_welcome_with_a_wrong_proof_is_refused(what: str) -> None:
     dialling.verify(say_welcome())  # the right one would have done
 
 
-def test_a_copy_of_a_whole_handshake_is_not_let_in() -> None:
+def test_replayed_handshake_is_rejected() -> None:
     answering = acceptor(seed=10)
-    answering.verify(HELLO_SAID)  # a first word may be a copy
+    answering.verify(HELLO_SAID)  # the first message may be a replay
     answering.sign(WELCOME.to_header())
     with pytest.raises(Refusal, match="differs from mine"):
         answering.verify(CONFIRM_SAID)
@@ -188,7 +188,7 @@ def test_a_confirm_with_a_wrong_proof_is_refused(confirm: Word) -> None:
     assert found.value.code == "secret"
 
 
-def test_a_refusal_is_believed_when_it_is_proven() -> None:
+def test_authenticated_refusal_is_trusted() -> None:
     dialling, answering = dialler(), acceptor()
     answering.verify(dialling.sign(HELLO.to_header()))
     no = answering.sign(Refusal("older_life", "why").to_header())
@@ -206,9 +206,7 @@ def test_a_refusal_is_believed_when_it_is_proven() -> None:
         (OTHER, KEY, "your cluster secret differs from mine"),
     ],
 )
-def test_whoever_is_refused_is_told_what_to_do(
-    theirs: ClusterKey | None, mine: ClusterKey | None, sentence: str
-) -> None:
+def test_refusal_explains_the_fix(theirs: ClusterKey | None, mine: ClusterKey | None, sentence: str) -> None:
     with pytest.raises(Refusal) as found:
         acceptor(key=mine).verify(dialler(key=theirs).sign(HELLO.to_header()))
     assert found.value.message.startswith(sentence)
@@ -219,8 +217,8 @@ def test_a_key_shows_nothing_of_its_secret() -> None:
     assert SECRET.decode() not in repr(KEY) + str(vars(KEY))
 
 
-def test_words_of_any_handshake_can_be_proven() -> None:
-    """A node that has no id yet: it asks in its third word, when the other side's is known to be new."""
+def test_any_handshake_message_can_be_authenticated() -> None:
+    """A node without an id sends its request in the third message, once the reply is known not to be a replay."""
     joining, answering = dialler(), acceptor()
     answering.verify(joining.sign([5, "plait join", {}]))
     joining.verify(answering.sign([6, {}]))

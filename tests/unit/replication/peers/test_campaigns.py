@@ -1,4 +1,4 @@
-"""A bounded number of groups campaigns at one time; the others stand in line and get their turn."""
+"""Concurrent election campaigns are limited; other Raft groups queue for a slot."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from random import Random
 from replication.peers.campaigns import CampaignLimiter
 
 
-def test_places_are_given_in_order_and_given_back() -> None:
+def test_slots_are_granted_in_order_and_released() -> None:
     campaigns = CampaignLimiter(2, hold_ns=100)
     assert [campaigns.may_start(group, 0) for group in (1, 2, 3, 4)] == [True, True, False, False]
     assert campaigns.may_start(1, 0)
@@ -22,7 +22,7 @@ def test_places_are_given_in_order_and_given_back() -> None:
     assert (campaigns.running, campaigns.waiting) == (1, 0)
 
 
-def test_the_first_in_line_may_take_a_free_place_by_asking_again() -> None:
+def test_first_waiter_takes_a_free_slot_on_retry() -> None:
     campaigns = CampaignLimiter(1, hold_ns=100)
     assert [campaigns.may_start(group, 0) for group in (1, 2)] == [True, False]
     campaigns.release(1)
@@ -30,7 +30,7 @@ def test_the_first_in_line_may_take_a_free_place_by_asking_again() -> None:
     assert campaigns.waiting == 0
 
 
-def test_nobody_keeps_a_place_for_ever() -> None:
+def test_slots_expire() -> None:
     campaigns = CampaignLimiter(1, hold_ns=100)
     assert campaigns.may_start(1, 0)
     assert campaigns.next_deadline_ns() is None
@@ -42,7 +42,7 @@ def test_nobody_keeps_a_place_for_ever() -> None:
     assert campaigns.running == 1
 
 
-def test_places_are_never_exceeded_and_all_get_their_turn() -> None:
+def test_slot_limit_holds_and_no_group_starves() -> None:
     for seed in range(30):
         random, campaigns = Random(seed), CampaignLimiter(3, hold_ns=50)
         served: dict[int, None] = {}

@@ -1,4 +1,4 @@
-"""Questions and answers between two sides, frame by frame and without a loop."""
+"""Peer RPC channels, driven frame by frame without an event loop."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ def frame(source: Side, target: Side) -> bool:
 
 
 def flow(a: Side, b: Side) -> None:
-    """Frames until nobody has anything to say."""
+    """Exchange frames until both sides are idle."""
     while frame(a, b) | frame(b, a):
         pass
 
 
-def test_a_question_travels_and_its_answer_comes_back() -> None:
+def test_request_and_response_round_trip() -> None:
     a, b = Side(), Side()
     promise = a.channels.call("snapshot", [1, {"k": b"v"}], [b"pay", memoryview(b"load")], 1)
     flow(a, b)
@@ -68,7 +68,7 @@ def test_a_question_travels_and_its_answer_comes_back() -> None:
     assert (a.channels.outstanding, b.channels.serving) == (0, 0)
 
 
-def test_the_items_of_frames_are_these() -> None:
+def test_frame_item_layout() -> None:
     a = Side()
     a.channels.call("c", [7], [bytes(25)], 1)
     a.channels.call("c", [], [], 1)
@@ -82,7 +82,7 @@ def test_the_items_of_frames_are_these() -> None:
     )
 
 
-def test_large_ones_take_turns_and_small_ones_go_first_but_never_alone() -> None:
+def test_large_messages_interleave_and_small_ones_do_not_starve_them() -> None:
     a, b = Side(PeerSettings(chunk_bytes=10, bulk_frame_bytes=20)), Side()
     a.channels.call("large", [1], [bytes(40)], 1)
     a.channels.call("large", [2], [bytes(40)], 1)
@@ -97,7 +97,7 @@ def test_large_ones_take_turns_and_small_ones_go_first_but_never_alone() -> None
     assert [head[0] for _, head, _, _ in b.asked] == [0, 1, 2, 1, 2]
 
 
-def test_what_the_server_fails_with_is_what_the_asker_gets() -> None:
+def test_server_error_reaches_the_caller() -> None:
     errors: list[tuple[Exception, type[PlaitError]]] = [
         (NotFound("no such group", group=7), NotFound),
         (ValueError("a defect"), InternalError),
@@ -114,7 +114,7 @@ def test_what_the_server_fails_with_is_what_the_asker_gets() -> None:
     assert promise.error is not None
 
 
-def test_an_answer_that_cannot_be_sent_is_a_defect_of_the_server() -> None:
+def test_unencodable_response_is_an_internal_error() -> None:
     answers: list[Response] = [([object()], []), ([], [bytes(2_001)]), (["h" * 70_000], [])]
     for answer in answers:
         a, b = Side(), Side()
@@ -125,7 +125,7 @@ def test_an_answer_that_cannot_be_sent_is_a_defect_of_the_server() -> None:
         assert type(promise.error) is InternalError
 
 
-def test_a_question_that_can_never_be_sent_is_refused_at_once() -> None:
+def test_unsendable_request_is_rejected_immediately() -> None:
     a = Side()
     for head, payload in (([object()], []), (["h" * 70_000], []), ([], [bytes(2_001)])):
         with pytest.raises(BadRequest):
@@ -133,7 +133,7 @@ def test_a_question_that_can_never_be_sent_is_refused_at_once() -> None:
     assert a.channels.take() is None
 
 
-def test_time_that_runs_out_says_whether_it_can_have_been_done() -> None:
+def test_timeout_reports_whether_the_request_may_have_run() -> None:
     a, b = Side(), Side()
     sent = a.channels.call("c", [1], [], 100)
     flow(a, b)
@@ -161,7 +161,7 @@ def test_time_that_runs_out_says_whether_it_can_have_been_done() -> None:
     assert a.channels.next_deadline_ns() is None
 
 
-def test_a_question_that_nobody_waits_for_is_called_off() -> None:
+def test_abandoned_request_is_cancelled() -> None:
     a, b = Side(), Side()
     served, begun, waiting = (a.channels.call("c", [n], [bytes(100 if n else 0)], 1) for n in range(3))
     frame(a, b)
@@ -172,7 +172,7 @@ def test_a_question_that_nobody_waits_for_is_called_off() -> None:
     flow(a, b)
     assert [(head, answer.abandoned) for _, head, _, answer in b.asked] == [([0], True)]
     assert b.channels.serving == 0
-    b.asked[0][3].resolve(([], []))  # which nobody hears
+    b.asked[0][3].resolve(([], []))  # never delivered
     flow(a, b)
     again = a.channels.call("c", [4], [], 1)
     flow(a, b)
@@ -181,7 +181,7 @@ def test_a_question_that_nobody_waits_for_is_called_off() -> None:
     assert again.result()[0] == ["fine"]
 
 
-def test_an_answer_that_is_being_sent_is_not_called_back() -> None:
+def test_partly_sent_response_is_not_cancelled() -> None:
     a, b = Side(), Side()
     promise = a.channels.call("c", [1], [], 1)
     flow(a, b)
@@ -193,7 +193,7 @@ def test_an_answer_that_is_being_sent_is_not_called_back() -> None:
     assert (a.channels.outstanding, b.channels.serving) == (0, 0)
 
 
-def test_with_the_connection_everything_ends_and_nothing_of_it_comes_back() -> None:
+def test_disconnect_ends_all_calls() -> None:
     a, b = Side(), Side()
     sent = a.channels.call("c", [1], [], 100)
     flow(a, b)
@@ -213,7 +213,7 @@ def test_with_the_connection_everything_ends_and_nothing_of_it_comes_back() -> N
     assert again.result()[0] == ["fine"]
 
 
-def test_too_much_outstanding_is_refused_here_and_too_much_to_serve_there() -> None:
+def test_outstanding_requests_are_limited_on_both_sides() -> None:
     a, b = Side(), Side()
     assert [type(a.channels.call("c", [], [], 1).error) for _ in range(6)] == [type(None)] * 5 + [Overloaded]
     a = Side()
@@ -230,7 +230,7 @@ def test_too_much_outstanding_is_refused_here_and_too_much_to_serve_there() -> N
     assert a.channels.outstanding == 0
 
 
-def test_a_handler_that_refuses_at_once() -> None:
+def test_handler_can_reject_synchronously() -> None:
     a = Side()
     b = Channels(1, SMALL, lambda channel, head, payload: rejected(NotFound(channel)))
     promise = a.channels.call("c", [], [], 1)
@@ -293,12 +293,12 @@ def test_any_mix_of_sizes_arrives_whole() -> None:
         ([[5, 1, "code", "message", []]], b""),
     ],
 )
-def test_frames_that_are_none_are_refused(words: list[Any], raw: bytes) -> None:
+def test_malformed_frames_are_rejected(words: list[Any], raw: bytes) -> None:
     with pytest.raises(BadRequest, match="the connection ends"):
         Side().channels.receive(words, memoryview(raw))
 
 
-def test_pieces_and_answers_of_what_nobody_knows_are_dropped() -> None:
+def test_chunks_and_responses_for_unknown_calls_are_dropped() -> None:
     side = Side()
     side.channels.receive(
         [[2, 9, 2], [3, 9, b"\x80", 2, 2], [4, 9, 1], [5, 9, "x", "y", {}], [6, 9]], memoryview(b"12345")
@@ -306,7 +306,7 @@ def test_pieces_and_answers_of_what_nobody_knows_are_dropped() -> None:
     assert side.channels.take() is None
 
 
-def test_a_peer_that_asks_on_and_takes_no_answers_is_cut_off() -> None:
+def test_peer_that_never_reads_responses_is_disconnected() -> None:
     side = Side()
 
     def ask_on() -> None:

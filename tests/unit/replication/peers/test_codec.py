@@ -1,4 +1,4 @@
-"""Raft messages become words and raw bytes, and those become the same messages; anything else is refused."""
+"""The Raft message codec: round trips and malformed input."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def read(reader: FrameReader, data: bytes) -> list[list[Addressed]]:
     return [decode_messages(*unseal(head, payload)[1:]) for head, payload in reader.frames()]
 
 
-def test_every_message_there_is_has_a_tag_of_its_own_which_never_changes() -> None:
+def test_message_tags_are_unique_and_stable() -> None:
     found = [kind.__name__ for kind in raft.Message.__args__]
     assert sorted(found) == sorted(kind.__name__ for kind in KINDS)
     assert [kind.__name__ for kind in KINDS] == [
@@ -87,7 +87,7 @@ def test_every_message_there_is_has_a_tag_of_its_own_which_never_changes() -> No
     ]
 
 
-def test_the_words_of_messages_are_these() -> None:
+def test_message_field_layout() -> None:
     entries = [Entry(8, 5, 1, 100, 10, b"abc"), Entry(9, 6, 255, -1, 0, b"")]
     batch: list[Addressed] = [
         (70, Beat(1, 2, 5, 10, 3)),
@@ -112,12 +112,12 @@ def test_the_words_of_messages_are_these() -> None:
 
 
 @given(BATCHES)
-def test_what_was_encoded_is_decoded(batch: list[Addressed]) -> None:
+def test_messages_round_trip(batch: list[Addressed]) -> None:
     assert read(FrameReader(), frame_of(batch)) == [batch]
 
 
 @given(st.lists(BATCHES, min_size=1, max_size=3), st.data())
-def test_however_the_bytes_are_cut(batches: list[list[Addressed]], data: st.DataObject) -> None:
+def test_decoding_is_independent_of_chunking(batches: list[list[Addressed]], data: st.DataObject) -> None:
     stream = b"".join(map(frame_of, batches))
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=6)))
     reader = FrameReader()
@@ -127,7 +127,7 @@ def test_however_the_bytes_are_cut(batches: list[list[Addressed]], data: st.Data
     assert found == batches
 
 
-def test_byte_by_byte() -> None:
+def test_messages_decode_byte_by_byte() -> None:
     batch: list[Addressed] = [
         (1, Append(1, 2, 3, 4, 3, [Entry(5, 3, 1, 9, 1, b"payload")], 4, 1)),
         (2, Beat(1, 2, 3, 4, 5)),
@@ -140,7 +140,7 @@ def test_byte_by_byte() -> None:
 
 
 @pytest.mark.parametrize(("size_bytes", "kind"), [(COPY_BYTES + 1, memoryview), (100, bytes)])
-def test_large_payloads_are_views_of_the_frame_and_small_ones_do_not_hold_it(size_bytes: int, kind: type) -> None:
+def test_large_payloads_are_views_and_small_ones_are_copied(size_bytes: int, kind: type) -> None:
     payload = bytes(size_bytes)
     (batch,) = read(FrameReader(), frame_of([(1, Append(1, 2, 3, 0, 0, [Entry(1, 3, 1, 0, 1, payload)], 0, 1))]))
     append = batch[0][1]
@@ -150,7 +150,7 @@ def test_large_payloads_are_views_of_the_frame_and_small_ones_do_not_hold_it(siz
 
 
 @given(BATCHES, st.data())
-def test_a_flipped_bit_anywhere_behind_the_lengths_is_noticed(batch: list[Addressed], data: st.DataObject) -> None:
+def test_a_flipped_bit_anywhere_after_the_lengths_is_noticed(batch: list[Addressed], data: st.DataObject) -> None:
     frame = bytearray(frame_of(batch))
     at = data.draw(st.integers(6, len(frame) - 1))
     frame[at] ^= 1 << data.draw(st.integers(0, 7))
@@ -180,12 +180,12 @@ def test_a_flipped_bit_anywhere_behind_the_lengths_is_noticed(batch: list[Addres
         [[3, 72, 1, 2, 6, 7, 5, 4, 11, 2**40, 5]],
     ],
 )
-def test_words_that_are_none_are_refused(words: list[Any]) -> None:
+def test_malformed_fields_are_rejected(words: list[Any]) -> None:
     with pytest.raises(BadRequest, match="the connection ends"):
         decode_messages(words, memoryview(b"12345"))
 
 
-def test_bytes_that_no_message_takes_are_refused() -> None:
+def test_trailing_bytes_are_rejected() -> None:
     with pytest.raises(BadRequest, match="do not add up"):
         decode_messages([[5, 70, 1, 2, 5, 10, 3]], memoryview(b"1"))
 
@@ -195,7 +195,7 @@ def raw_of(group: int, entries: list[Entry]) -> memoryview:
     return memoryview(b"".join([found.records, *found.payloads]))
 
 
-def test_a_run_is_all_of_its_bytes_and_of_one_group() -> None:
+def test_entry_batch_must_fill_its_bytes_and_have_one_group() -> None:
     entries = [Entry(5, 1, 1, 0, 1, b"a"), Entry(6, 1, 1, 0, 1, b"bc")]
     raw = raw_of(7, entries)
     assert decode_entries(7, 4, 2, raw) == entries
@@ -217,7 +217,7 @@ def test_an_append_with_gaps_is_refused(indexes: tuple[int, int]) -> None:
 
 
 @given(appends())
-def test_what_came_is_written_and_sent_on_as_it_came(append: Append) -> None:
+def test_received_entries_are_stored_and_forwarded_without_reencoding(append: Append) -> None:
     words, parts = encode([(7, append)])
     (again,) = decode_messages(words, memoryview(b"".join(parts)))
     assert isinstance(again[1], Append)
@@ -238,6 +238,6 @@ def test_what_came_is_written_and_sent_on_as_it_came(append: Append) -> None:
         Entry(-1, 1, 1, 0, 1, b""),
     ],
 )
-def test_an_entry_that_no_record_holds_is_an_error_of_the_sender(entry: Entry) -> None:
+def test_unencodable_entry_fails_at_the_sender(entry: Entry) -> None:
     with pytest.raises(ValueError, match=r"cannot be sent|must follow"):
         encode_message(7, Append(1, 2, 1, 0, 0, [entry], 0, 1), [])

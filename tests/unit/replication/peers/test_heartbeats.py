@@ -1,4 +1,4 @@
-"""Two nodes compare who sleeps: equal sides are left alone, a lasting difference wakes its bucket and no other."""
+"""Node heartbeats compare digests of quiesced groups. A lasting mismatch wakes only the affected bucket."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Side:
 
 
 def talk(a: Side, b: Side, beats: int = 1) -> list[tuple[list[int], list[int]]]:
-    """What each round wakes at a and at b; words go through their bytes' form."""
+    """Return what each round wakes on a and b. Heartbeats pass through their encoding."""
     found = []
     for _ in range(beats):
         at_b = b.rounds.receive(read_heartbeat(a.rounds.next_heartbeat().to_fields()))
@@ -49,7 +49,7 @@ def asleep(leader: Side, follower: Side, *groups: int, term: int = 3) -> None:
 QUIET: tuple[list[int], list[int]] = ([], [])
 
 
-def test_sides_that_agree_wake_nobody_and_say_nothing_more() -> None:
+def test_matching_digests_wake_no_groups() -> None:
     a, b = Side(), Side()
     asleep(a, b, *range(100))
     asleep(b, a, *range(100, 150))
@@ -57,16 +57,16 @@ def test_sides_that_agree_wake_nobody_and_say_nothing_more() -> None:
     assert a.rounds.next_heartbeat().quiesced == []
 
 
-def test_a_follower_alone_asleep_wakes_its_bucket_after_some_beats_and_asks_the_leader_to() -> None:
+def test_quiesced_follower_mismatch_wakes_the_bucket_on_both_sides() -> None:
     a, b = Side(), Side()
     asleep(a, b, 1, 2, 1 + BUCKETS)
     talk(a, b, 3)
-    a.led.discard(1)  # woke, and nobody was told
+    a.led.discard(1)  # woke without notifying the other side
     woken = talk(a, b, MISMATCH + 1)
     assert woken == [QUIET] * (MISMATCH - 1) + [([1 + BUCKETS], [1, 1 + BUCKETS]), QUIET]
 
 
-def test_a_leader_alone_asleep_is_asked_to_wake() -> None:
+def test_quiesced_leader_mismatch_requests_a_wake() -> None:
     a, b = Side(), Side()
     a.led.add(9, 3)
     woken = talk(a, b, MISMATCH + 1)
@@ -81,7 +81,7 @@ def test_the_same_groups_in_different_terms_differ() -> None:
     assert any(at_b == [9] for _, at_b in talk(a, b, MISMATCH + 1))
 
 
-def test_what_moves_all_the_time_is_not_taken_for_a_loss() -> None:
+def test_changing_digests_are_not_a_mismatch() -> None:
     a, b = Side(), Side()
     for group in range(0, 100 * BUCKETS, BUCKETS):  # all in one bucket, the follower always first
         b.followed.add(group, 1)
@@ -89,7 +89,7 @@ def test_what_moves_all_the_time_is_not_taken_for_a_loss() -> None:
         a.led.add(group, 1)
 
 
-def test_a_beat_that_is_missing_is_made_good_by_a_whole_one() -> None:
+def test_full_heartbeat_repairs_a_missed_one() -> None:
     a, b = Side(), Side()
     asleep(a, b, 1)
     talk(a, b)
@@ -99,7 +99,7 @@ def test_a_beat_that_is_missing_is_made_good_by_a_whole_one() -> None:
     assert not b.rounds.next_heartbeat().needs_full
 
 
-def test_one_that_comes_twice_or_late_says_nothing() -> None:
+def test_duplicate_or_late_heartbeat_is_ignored() -> None:
     a, b = Side(), Side()
     asleep(a, b, 1)
     first = a.rounds.next_heartbeat()
@@ -113,7 +113,7 @@ def test_one_that_comes_twice_or_late_says_nothing() -> None:
         assert b.rounds.receive(first) == []
 
 
-def test_a_lost_beat_with_the_request_to_wake_is_repeated() -> None:
+def test_lost_wake_request_is_repeated() -> None:
     a, b = Side(), Side()
     a.led.add(9, 3)
     for _ in range(3 * MISMATCH):
@@ -126,7 +126,7 @@ def test_a_lost_beat_with_the_request_to_wake_is_repeated() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 9), st.booleans()), max_size=40))
-def test_digests_depend_on_what_sleeps_and_on_nothing_else(steps: list[tuple[int, int, bool]]) -> None:
+def test_digests_depend_only_on_quiesced_groups(steps: list[tuple[int, int, bool]]) -> None:
     grown, expected = QuiescedGroups(), dict[int, int]()
     for group, term, falls in steps:
         if falls:
@@ -141,7 +141,7 @@ def test_digests_depend_on_what_sleeps_and_on_nothing_else(steps: list[tuple[int
     assert (grown.counts, grown.digests, grown.terms) == (fresh.counts, fresh.digests, expected)
 
 
-def test_the_mix_tells_pairs_apart() -> None:
+def test_hash_distinguishes_group_and_term_pairs() -> None:
     pairs = list(permutations(range(60), 2))
     assert len({mix(*pair) for pair in pairs}) == len(pairs)
     assert sum(mix(group, 1) >> 63 for group in range(1_000)) in range(400, 600)
@@ -165,12 +165,12 @@ def test_the_mix_tells_pairs_apart() -> None:
         [1, True, False, [], [0, 1, None]],
     ],
 )
-def test_words_that_are_no_beat_are_refused(words: Any) -> None:
+def test_malformed_heartbeat_is_rejected(words: Any) -> None:
     with pytest.raises(BadRequest, match="beat"):
         read_heartbeat(words)
 
 
-def test_the_words_of_a_beat_are_these() -> None:
+def test_heartbeat_field_layout() -> None:
     beat = NodeHeartbeat(7, True, False, [3], [0, 1, 2**64 - 1])
     assert beat.to_fields() == [7, True, False, [3], [0, 1, 2**64 - 1]]
     assert read_heartbeat(beat.to_fields()) == beat

@@ -1,4 +1,4 @@
-"""JOIN and JOINED: as bytes, and what is none."""
+"""Encoding and validation of the JOIN and JOINED messages."""
 
 from __future__ import annotations
 
@@ -31,25 +31,25 @@ def head_of(frame: bytes) -> list[object]:
 
 
 @pytest.mark.parametrize("join", [ASKED, Join(1, "n", "p", "", "", 0, "cluster", 7)])
-def test_a_join_survives_its_encoding(join):
+def test_a_join_round_trips(join):
     head = head_of(encode_handshake(join.to_header()))
     assert is_join(head)
     assert read_join(head) == join
 
 
-def test_a_joined_survives_its_encoding():
+def test_a_joined_round_trips():
     head = head_of(encode_handshake(TOLD.to_header()))
     assert not is_join(head)
     assert read_joined(head) == TOLD
 
 
-def test_a_refusal_is_told():
+def test_refusal_is_reported():
     with pytest.raises(RemoteRefusal, match="no room") as caught:
         read_joined(head_of(encode_handshake(Refusal("busy", "no room").to_header())))
     assert caught.value.code == "busy"
 
 
-def test_a_challenge_is_one_word_and_nothing_else_is_one():
+def test_challenge_is_parsed_strictly():
     assert challenge_header() == [7, {}]
     assert read_challenge([7, {"nonce": b"n"}]) == {"nonce": b"n"}
     with pytest.raises(RemoteRefusal, match="no room"):
@@ -59,7 +59,7 @@ def test_a_challenge_is_one_word_and_nothing_else_is_one():
             read_challenge(head)
 
 
-def test_versions_that_do_not_meet():
+def test_incompatible_versions_are_rejected():
     head = [JOIN, MAGIC, VERSION_MAX + 1, VERSION_MAX + 2, 1, "n", "p", "", "", 0, "", 0, {}]
     with pytest.raises(Refusal, match="versions"):
         read_join(head)
@@ -71,7 +71,7 @@ GOOD = [JOIN, MAGIC, 1, 1, 1, "n", "p", "", "", 0, "", 0, {}]
 @pytest.mark.parametrize(
     ("at", "value"), [(4, -1), (4, True), (4, "1"), (5, 1), (5, "x" * 300), (9, 1 << 63), (12, []), (12, None)]
 )
-def test_what_is_no_join_is_refused(at, value):
+def test_malformed_join_is_rejected(at, value):
     head = [*GOOD]
     head[at] = value
     with pytest.raises(Refusal):
@@ -93,6 +93,6 @@ def test_what_is_no_join_is_refused(at, value):
         [],
     ],
 )
-def test_what_is_no_joined_is_refused(head):
+def test_malformed_joined_is_rejected(head):
     with pytest.raises(Refusal):
         read_joined(head)

@@ -1,4 +1,4 @@
-"""Groups are told what happened to nodes: all of them, in order, in slices, and not what was taken back."""
+"""Node events reach every Raft group in order and in time slices, unless superseded."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def world(groups: int) -> tuple[Turns, NodeEvents, list[tuple[int, str]]]:
     return host, NodeEvents(host, members), told
 
 
-def test_all_groups_are_told_in_order_and_in_slices() -> None:
+def test_all_groups_are_notified_in_order_and_in_slices() -> None:
     host, news, told = world(3 * SLICE_GROUPS)
     news.node_changed(7, up=False)
     news.node_changed(7, up=True)
@@ -83,7 +83,7 @@ def test_all_groups_are_told_in_order_and_in_slices() -> None:
     assert told == [(group, "down 7") for group in groups] + [(group, "up 7") for group in groups]
 
 
-def test_what_was_taken_back_before_anybody_heard_of_it_is_not_told() -> None:
+def test_superseded_event_is_not_delivered() -> None:
     host, news, told = world(1)
     for up in (False, True, False, True, False):
         news.node_changed(7, up)
@@ -93,7 +93,7 @@ def test_what_was_taken_back_before_anybody_heard_of_it_is_not_told() -> None:
     assert told == [(0, "down 7"), (0, "up 8")]
 
 
-def test_single_groups_are_told_too_and_those_that_are_gone_are_left_out() -> None:
+def test_single_group_events_skip_removed_groups() -> None:
     host, news, told = world(5)
     news.wake([3, 99])
     news.unreachable(7, [1, 98])
@@ -103,7 +103,7 @@ def test_single_groups_are_told_too_and_those_that_are_gone_are_left_out() -> No
 
 
 @pytest.mark.parametrize("error", [MailboxFull("full"), ZeroDivisionError()])
-def test_a_group_that_cannot_listen_keeps_nothing_from_the_others(error: Exception) -> None:
+def test_failing_listener_does_not_block_others(error: Exception) -> None:
     told: list[tuple[int, str]] = []
     members: dict[int, GroupMember] = {1: Member(1, told, fails=error), 2: Member(2, told)}
     host = Turns()
@@ -114,7 +114,7 @@ def test_a_group_that_cannot_listen_keeps_nothing_from_the_others(error: Excepti
     assert told == [(2, "up 7")]
 
 
-async def test_those_in_line_are_called_when_a_place_is_free() -> None:
+async def test_waiting_groups_are_notified_of_a_free_campaign_slot() -> None:
     host = Turns()
     line = CampaignScheduler(host, CampaignLimiter(2, hold_ns=10**15))
     called: list[int] = []

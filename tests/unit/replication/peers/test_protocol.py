@@ -1,4 +1,4 @@
-"""The handshake's words, what is refused and with which sentence, and the seal of frames."""
+"""The peer handshake, its rejection messages, and sealed frames."""
 
 from __future__ import annotations
 
@@ -54,14 +54,14 @@ def refusal_of(head: list[Any]) -> Refusal:
     return found.value
 
 
-def test_the_words_of_a_handshake_are_these() -> None:
+def test_handshake_field_layout() -> None:
     assert heard(encode_handshake(Hello(TWO, 99, CONTROL, 1).to_header())) == HELLO_WORDS
     assert Welcome(1, ONE, 5, {"nonce": b"n"}).to_header() == [2, 1, "c1", 1, 7, 5, {"nonce": b"n"}]
     assert confirm_header() == [4, {}]
     assert Refusal("cluster", "why").to_header() == [3, "cluster", "why", {}]
 
 
-def test_what_was_said_is_read() -> None:
+def test_handshake_round_trips() -> None:
     hello = Hello(TWO, 99, BULK, 1, extras={"proof": b"p"})
     assert read_hello(heard(encode_handshake(hello.to_header()))) == hello
     welcome = Welcome(1, replace(ONE, past={6: 60, 7: 70}), 5)
@@ -69,7 +69,7 @@ def test_what_was_said_is_read() -> None:
     assert read_confirm([4, {"proof": b"q"}]) == {"proof": b"q"}
 
 
-def test_a_handshake_byte_by_byte_and_frames_behind_it() -> None:
+def test_handshake_decodes_byte_by_byte_with_trailing_frames() -> None:
     hearing = HandshakeReader()
     hello = encode_handshake(Hello(TWO, 99, CONTROL, 1).to_header())
     for at in range(len(hello) - 1):
@@ -114,14 +114,14 @@ def test_a_hello_that_is_too_short_or_too_long_is_refused() -> None:
         assert refusal_of(head).code == "malformed"
 
 
-def test_versions_that_do_not_meet_are_refused_whatever_else_a_later_one_says() -> None:
+def test_incompatible_versions_are_rejected_before_other_fields() -> None:
     for least, most in ((2, 3), (0, 0)):
         refusal = refusal_of([1, "plait peer", least, most, {"anything": 1}])
         assert refusal.code == "version"
         assert refusal.message == f"you speak versions {least} to {most} of the peer protocol, I speak 1 to 1"
 
 
-def test_the_highest_version_of_both_is_spoken() -> None:
+def test_highest_common_version_is_negotiated() -> None:
     assert check_hello(Hello(TWO, 99, CONTROL, 1, 0, 9), ONE, Incarnation(0)) == 1
 
 
@@ -138,7 +138,7 @@ def test_the_highest_version_of_both_is_spoken() -> None:
         (Hello(Identity("c1", 2, 2), 9, CONTROL, 1), "older_life", "this node's disk was rolled back or replaced"),
     ],
 )
-def test_whoever_does_not_fit_is_told_why(hello: Hello, code: str, sentence: str) -> None:
+def test_mismatched_peer_gets_the_reason(hello: Hello, code: str, sentence: str) -> None:
     with pytest.raises(Refusal) as found:
         check_hello(hello, ONE, seen=Incarnation(3))
     assert found.value.code == code
@@ -155,7 +155,7 @@ def test_whoever_does_not_fit_is_told_why(hello: Hello, code: str, sentence: str
         ({4: 40, 5: 50}, "older_life"),
     ],
 )
-def test_a_copy_that_has_counted_as_far_is_not_taken_for_the_disk(past: dict[int, int], code: str) -> None:
+def test_cloned_disk_with_equal_incarnation_is_rejected(past: dict[int, int], code: str) -> None:
     hello = Hello(Identity("c1", 2, max(past, default=3), past), 9, CONTROL, 1)
     found = ""
     try:
@@ -166,11 +166,11 @@ def test_a_copy_that_has_counted_as_far_is_not_taken_for_the_disk(past: dict[int
 
 
 @pytest.mark.parametrize("told", [[1], [1, "m"], {}, [1, -1], [0] * 1_000, 7, None])
-def test_a_past_that_is_none_is_refused(told: Any) -> None:
+def test_malformed_incarnation_history_is_rejected(told: Any) -> None:
     assert refusal_of([*HELLO_WORDS[:-1], {"past": told}]).code == "malformed"
 
 
-def test_the_dialler_judges_as_well() -> None:
+def test_dialler_also_validates_its_peer() -> None:
     check_welcome(Welcome(1, TWO, 9), ONE, 2, seen=Incarnation(3))
     for identity, code in (
         (Identity("c1", 3, 3), "target"),
@@ -182,7 +182,7 @@ def test_the_dialler_judges_as_well() -> None:
         assert found.value.code == code
 
 
-def test_a_refusal_is_told_and_nonsense_is_refused() -> None:
+def test_refusal_is_reported_and_garbage_is_rejected() -> None:
     with pytest.raises(RemoteRefusal) as told:
         read_welcome([3, "cluster", "a sentence"])
     assert (told.value.code, told.value.message) == ("cluster", "a sentence")
@@ -196,7 +196,7 @@ def test_a_refusal_is_told_and_nonsense_is_refused() -> None:
             read_confirm(head)
 
 
-def test_a_handshake_that_grows_and_grows_is_refused_before_it_is_held() -> None:
+def test_oversized_handshake_is_rejected_before_buffering() -> None:
     hearing = HandshakeReader()
     hearing.feed((1 << 20).to_bytes(4, "big"))
     assert hearing.next_message() is None
@@ -220,7 +220,7 @@ def test_a_handshake_with_payload_is_refused() -> None:
 # the seal
 
 
-def test_the_bytes_of_a_sealed_frame_are_these() -> None:
+def test_sealed_frame_matches_golden_bytes() -> None:
     words, raw = b"\x82\x01\x61a", b"rest"
     crc = crc32c(words + raw, crc32c(b"\x0b" + len(words).to_bytes(4, "big")))
     head = b"\x82\x0b\x04"
@@ -229,7 +229,7 @@ def test_the_bytes_of_a_sealed_frame_are_these() -> None:
 
 
 @given(st.lists(st.integers(0, 9) | st.text(max_size=3), max_size=5), st.lists(st.binary(max_size=20), max_size=3))
-def test_what_was_sealed_is_unsealed(words: list[Any], parts: list[bytes]) -> None:
+def test_sealed_frame_round_trips(words: list[Any], parts: list[bytes]) -> None:
     reader = FrameReader()
     reader.feed(bytes(seal(BULK_FRAME, words, parts)))
     ((head, payload),) = reader.frames()
@@ -257,7 +257,7 @@ def test_a_frame_that_is_not_sealed_is_refused(head: list[Any], payload: bytes) 
         unseal(head, memoryview(payload))
 
 
-def test_sealed_words_that_are_no_list_are_refused() -> None:
+def test_sealed_fields_must_be_a_list() -> None:
     words = b"\x01"
     crc = crc32c(words, crc32c(b"\x0a\0\0\0\1"))
     with pytest.raises(BadRequest, match="not a list"):

@@ -1,4 +1,4 @@
-"""What waits for one node: bounded, in order, words before appends when there is too much for one frame."""
+"""The per-peer send queue is bounded and ordered. Control messages overtake appends when a frame is full."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BEAT = Beat(1, 2, 3, 4, 5)
 OFFER = SnapshotOffer(1, 2, 3, 4, 3, 6)
 
 
-def test_what_fits_leaves_in_the_order_in_which_it_was_posted() -> None:
+def test_messages_that_fit_are_sent_in_order() -> None:
     outbox = SendQueue(SMALL)
     posted: list[tuple[int, Message]] = [(1, append(100)), (2, BEAT), (1, append(100, 2)), (3, OFFER), (1, BEAT)]
     assert all(outbox.post(*item) for item in posted)
@@ -29,7 +29,7 @@ def test_what_fits_leaves_in_the_order_in_which_it_was_posted() -> None:
     assert (len(outbox), outbox.waiting_bytes) == (0, 0)
 
 
-def test_words_overtake_appends_that_have_to_wait_and_nothing_else_does() -> None:
+def test_only_control_messages_overtake_waiting_appends() -> None:
     outbox = SendQueue(SMALL)
     for index in range(1, 5):
         assert outbox.post(1, append(200, index))
@@ -44,7 +44,7 @@ def test_words_overtake_appends_that_have_to_wait_and_nothing_else_does() -> Non
     ]
 
 
-def test_one_that_is_larger_than_a_frame_or_the_queue_leaves_alone() -> None:
+def test_oversized_message_is_sent_alone() -> None:
     outbox = SendQueue(SMALL)
     assert outbox.post(1, append(4_000))
     assert not outbox.post(1, append(1))
@@ -53,7 +53,7 @@ def test_one_that_is_larger_than_a_frame_or_the_queue_leaves_alone() -> None:
     assert outbox.post(1, append(1))
 
 
-def test_too_many_messages_or_bytes_and_what_no_frame_holds_are_dropped() -> None:
+def test_messages_over_the_limits_are_dropped() -> None:
     outbox = SendQueue(SMALL)
     assert not outbox.post(1, append(5_001))
     assert outbox.post(1, append(900))
@@ -61,7 +61,7 @@ def test_too_many_messages_or_bytes_and_what_no_frame_holds_are_dropped() -> Non
     assert [outbox.post(1, BEAT) for _ in range(10)] == [True] * 9 + [False]
 
 
-def test_clearing_names_the_groups() -> None:
+def test_clear_returns_the_affected_groups() -> None:
     outbox = SendQueue(SMALL)
     for group in (5, 3, 5):
         outbox.post(group, BEAT)
@@ -77,7 +77,7 @@ def test_a_frame_has_a_bounded_number_of_messages() -> None:
     assert len(outbox.take()) == FRAME_MESSAGES_MAX
 
 
-def test_each_lane_keeps_its_order_whatever_is_posted_and_taken() -> None:
+def test_each_priority_level_keeps_its_order() -> None:
     for seed in range(50):
         random, outbox = Random(seed), SendQueue(SMALL)
         posted: list[tuple[int, Message]] = []

@@ -1,4 +1,4 @@
-"""A follower whose log has holes: what it may say, what it must never cut off, and how its leader mends it."""
+"""Followers with damaged logs: safe responses, safe truncation and repair by the leader."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def answer(core: RaftCore) -> AppendAnswer:
     return messages[0]
 
 
-def test_entries_behind_damage_are_not_cut_off_by_entries_that_may_be_the_same() -> None:
+def test_possibly_matching_entries_do_not_truncate_after_damage() -> None:
     core, log = follower([1, 1, 1, 1, 1], 3, 4)  # indexes 2 to 6
     core.step(SECOND_NS, append(1, (2, 1), [1, 1]))
     refused = answer(core)
@@ -66,7 +66,7 @@ def test_entries_behind_damage_are_not_cut_off_by_entries_that_may_be_the_same()
     assert log.last_index == 6
 
 
-def test_a_known_entry_behind_damage_vouches_for_what_is_damaged() -> None:
+def test_matching_entry_after_damage_confirms_the_damaged_range() -> None:
     core, log = follower([1, 1, 1, 1, 1], 3, 4)
     core.step(SECOND_NS, append(1, (2, 1), [1, 1, 1, 1, 1]))
     core.persisted(SECOND_NS, core.io)
@@ -75,7 +75,7 @@ def test_a_known_entry_behind_damage_vouches_for_what_is_damaged() -> None:
     assert log.last_index == 7
 
 
-def test_a_conflict_behind_damage_cuts_nothing_off() -> None:
+def test_conflict_after_damage_truncates_nothing() -> None:
     core, log = follower([1, 1, 1, 1, 1], 3, 4)
     core.step(SECOND_NS, append(2, (2, 1), [2, 2, 2]))
     assert log.last_index == 6
@@ -83,7 +83,7 @@ def test_a_conflict_behind_damage_cuts_nothing_off() -> None:
     assert answer(core).success is False
 
 
-def test_a_conflict_before_any_damage_cuts_off_what_follows() -> None:
+def test_conflict_before_damage_truncates_the_suffix() -> None:
     core, log = follower([1, 1, 1, 1, 1], 5)
     core.step(SECOND_NS, append(2, (2, 1), [2]))
     assert log.last_index == 3
@@ -91,7 +91,7 @@ def test_a_conflict_before_any_damage_cuts_off_what_follows() -> None:
     assert answer(core).success is True
 
 
-def test_where_logs_may_agree_is_looked_for_before_the_damage() -> None:
+def test_conflict_hint_points_before_the_damage() -> None:
     _, log = follower([1, 1, 1, 1, 1], 3, 4)
     assert last_possible_match(log, 4, 1) == 2
     assert last_possible_match(log, 5, 1) == 5
@@ -99,7 +99,7 @@ def test_where_logs_may_agree_is_looked_for_before_the_damage() -> None:
     assert last_possible_match(log, 4, 1) == 1
 
 
-def test_a_damaged_replica_votes_but_never_stands() -> None:
+def test_damaged_replica_votes_but_never_campaigns() -> None:
     core, _ = follower([1, 1, 1], 2)
     core.tick(60 * SECOND_NS)
     assert (core.candidate, core.term) == ("", 1)
@@ -132,14 +132,14 @@ def leading() -> tuple[RaftCore, MemoryLog]:
 
 
 def beat(core: RaftCore, now_ns: int) -> list[Message]:
-    """One beat later."""
+    """Advance by one heartbeat."""
     for other in (2, 3):
         core.step(now_ns, AppendAnswer(other, 1, 2, 2, True, core.commit, 0, 0, other == 2))
     core.tick(now_ns)
     return [each for each in core.take().messages if each.target == 2 and not isinstance(each, Beat)]
 
 
-def test_a_leader_has_a_snapshot_made_that_covers_the_damage_and_offers_it() -> None:
+def test_leader_offers_a_snapshot_covering_the_damage() -> None:
     core, log = leading()
     core.step(61 * SECOND_NS, AppendAnswer(2, 1, 2, 0, True, core.commit, 0, 0, True))
     core.take()
@@ -152,7 +152,7 @@ def test_a_leader_has_a_snapshot_made_that_covers_the_damage_and_offers_it() -> 
     assert offer.index == 5
 
 
-def test_a_follower_that_is_still_damaged_behind_a_snapshot_gets_a_newer_one() -> None:
+def test_a_follower_that_is_still_damaged_after_a_snapshot_gets_a_newer_one() -> None:
     core, log = leading()
     log.compact(Snapshot(5, 2, THREE, 0))
     core.propose(61 * SECOND_NS, [Proposal(1, 0, 0, b"more")], 2)
@@ -165,7 +165,7 @@ def test_a_follower_that_is_still_damaged_behind_a_snapshot_gets_a_newer_one() -
     assert core.take().checkpoint
 
 
-def test_a_damaged_follower_says_so_at_once_and_takes_no_snapshot_that_cannot_help() -> None:
+def test_follower_reports_damage_immediately_and_rejects_insufficient_snapshots() -> None:
     log = HoledLog(2, [1, 1, 1])
     core = core_of(log)
     core.step(SECOND_NS, append(1, (4, 1), []))
@@ -187,7 +187,7 @@ def test_a_damaged_follower_says_so_at_once_and_takes_no_snapshot_that_cannot_he
 
 
 @pytest.mark.parametrize("index", [2, 4])
-def test_a_question_that_a_damaged_follower_cannot_answer_is_not_asked_again_at_once(index: int) -> None:
+def test_probe_of_damaged_follower_is_not_retried_immediately(index: int) -> None:
     core, log = leading()
     progress = core.progress[2]
     progress.match = 1
@@ -203,7 +203,7 @@ def test_a_question_that_a_damaged_follower_cannot_answer_is_not_asked_again_at_
     assert log.last_index == 5
 
 
-def test_entries_that_cannot_be_read_for_a_follower_are_not_asked_for_without_end() -> None:
+def test_unreadable_entries_are_not_loaded_in_a_loop() -> None:
     core, log = leading()
     log.cache_entries = 0
     progress = core.progress[2]
@@ -230,10 +230,10 @@ def test_damage_found_during_a_pre_vote_ends_the_candidacy() -> None:
     assert core.next_deadline_ns() is not None
 
 
-def test_a_follower_that_came_back_is_asked_until_it_says_how_it_stands() -> None:
+def test_reconnected_follower_is_probed_until_it_responds() -> None:
     core, _ = leading()
     core.node_up(60 * SECOND_NS, 2)
-    for round_ in range(1, 4):  # every question gets lost
+    for round_ in range(1, 4):  # every request is lost
         questions = [each for each in core.take().messages if isinstance(each, Append) and each.target == 2]
         assert len(questions) == 1, f"round {round_}"
         now_ns = 60 * SECOND_NS + round_ * SETTINGS.resend_ms * NS_PER_MS
@@ -243,9 +243,7 @@ def test_a_follower_that_came_back_is_asked_until_it_says_how_it_stands() -> Non
 
 
 @pytest.mark.parametrize(("index_term", "taken"), [(1, False), (2, True)])
-def test_a_snapshot_within_damage_does_not_cost_what_was_acknowledged_behind_it(
-    index_term: int, taken: bool
-) -> None:
+def test_snapshot_within_damage_keeps_later_acknowledged_entries(index_term: int, taken: bool) -> None:
     core, _ = follower([1] * 9, 3, 4, 5, 6)  # up to index 10
     core.step(SECOND_NS, append(2, (12, 2), []))  # beyond its end: it learns of no commit
     assert answer(core).success is False

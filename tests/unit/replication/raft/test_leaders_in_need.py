@@ -1,4 +1,4 @@
-"""What a leader does for those who cannot help themselves: damaged storage, voters that left and were not told."""
+"""Leader behaviour with damaged storage and with voters that missed their removal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.sim.raft.memory_log import Snapshot
 from tests.unit.replication.raft.test_damage import SECOND_NS, SETTINGS, THREE, leading
 
 
-def test_a_damaged_leader_hands_over_to_one_whose_storage_is_sound() -> None:
+def test_damaged_leader_transfers_to_a_healthy_follower() -> None:
     core, _ = leading()
     core.step(61 * SECOND_NS, AppendAnswer(2, 1, 2, 0, True, core.commit, 0, 0, True))
     core.found_damage(61 * SECOND_NS)
@@ -56,7 +56,7 @@ def test_reads_do_not_wait_for_voters_that_have_left() -> None:
     assert [found for found, _ in answered + core.take().reads] == [ticket]
 
 
-def test_a_leader_that_cannot_read_what_a_follower_lacks_has_a_snapshot_made_that_covers_it() -> None:
+def test_leader_snapshots_past_unreadable_entries_a_follower_needs() -> None:
     core, log = leading()
     log.cache_entries = 0
     core.progress[2].match = 1
@@ -71,7 +71,7 @@ def test_a_leader_that_cannot_read_what_a_follower_lacks_has_a_snapshot_made_tha
     assert [each.target for each in core.take().messages if isinstance(each, SnapshotOffer)] == [2]
 
 
-def test_whoever_campaigns_and_is_no_member_any_more_is_told_so() -> None:
+def test_removed_candidate_is_notified_of_its_removal() -> None:
     core, log = leading()
     core.change_membership(61 * SECOND_NS, {1: 1, 2: 2}, {}, 2)
     for _ in range(2):

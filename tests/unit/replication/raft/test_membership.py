@@ -1,4 +1,4 @@
-"""Memberships as values, as bytes, and inside a snapshot's envelope."""
+"""Raft memberships: changes, encoding and the snapshot envelope."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ REPLICAS = st.dictionaries(st.integers(1, 2**40), st.integers(1, 2**32), max_siz
 
 
 @given(REPLICAS, REPLICAS, REPLICAS, st.binary(max_size=50))
-def test_what_is_written_is_read_back(
+def test_membership_round_trips(
     voters: dict[int, int], learners: dict[int, int], outgoing: dict[int, int], state: bytes
 ) -> None:
     membership = Membership(voters, learners, outgoing)
@@ -23,11 +23,11 @@ def test_what_is_written_is_read_back(
     assert (found, bytes(found_state)) == (membership, state)
 
 
-def test_equal_memberships_give_equal_bytes_whatever_order_they_were_made_in() -> None:
+def test_membership_encoding_is_canonical() -> None:
     assert Membership({1: 1, 2: 2}).encode() == Membership({2: 2, 1: 1}).encode()
 
 
-def test_a_change_of_voters_goes_through_two_sets() -> None:
+def test_voter_change_uses_joint_consensus() -> None:
     joint = Membership({1: 1, 2: 2, 3: 3}).begin_change({2: 2, 3: 3, 4: 4}, {})
     assert joint.joint
     assert [sorted(voters) for voters in joint.voter_sets()] == [[2, 3, 4], [1, 2, 3]]
@@ -56,6 +56,6 @@ def test_a_membership_of_another_version_is_refused(payload: bytes) -> None:
 
 
 @pytest.mark.parametrize("snapshot", [b"", b"PRS1", b"XXXX\x01\x00\x00\x00\x80", b"PRS1\xff\x00\x00\x00"])
-def test_an_envelope_that_is_none_is_refused(snapshot: bytes) -> None:
+def test_malformed_envelope_is_rejected(snapshot: bytes) -> None:
     with pytest.raises(ValueError, match="snapshot"):
         unwrap(snapshot)

@@ -1,4 +1,4 @@
-"""A member that joins an idle group is told of everything, though nothing new is written."""
+"""A new member of an idle Raft group catches up without further writes."""
 
 from __future__ import annotations
 

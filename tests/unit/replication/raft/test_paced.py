@@ -1,4 +1,4 @@
-"""A replica that is being added is sent what it lacks by whoever keeps the pace; all others as ever."""
+"""Catch-up is throttled only for replicas that are being added."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def appends(core: RaftCore) -> tuple[dict[int, list[int]], list[tuple[int, int]]
     return found, list(output.to_load)
 
 
-def test_only_what_the_paced_one_lacks_is_asked_for() -> None:
+def test_only_the_throttled_follower_uses_paced_loads() -> None:
     core, log = leader()
     core.throttled = (2,)
     refuse(core, [message for message in core.take().messages if isinstance(message, Append)])
@@ -68,7 +68,7 @@ def test_only_what_the_paced_one_lacks_is_asked_for() -> None:
     assert (sent, wanted) == ({2: [1]}, [])
 
 
-def test_the_paced_one_is_loaded_for_until_it_lacks_little_and_then_sent_what_is_new() -> None:
+def test_throttling_ends_when_the_follower_is_nearly_caught_up() -> None:
     core, log = leader()
     core.throttled = (2,)
     refuse(core, [message for message in core.take().messages if isinstance(message, Append)])
@@ -94,7 +94,7 @@ def test_the_paced_one_is_loaded_for_until_it_lacks_little_and_then_sent_what_is
     assert (2 in news, wanted) == (True, [])
 
 
-def test_nobody_is_paced_unless_it_is_said() -> None:
+def test_followers_are_unthrottled_by_default() -> None:
     core, _ = leader()
     refuse(core, [message for message in core.take().messages if isinstance(message, Append)])
     sent, wanted = appends(core)

@@ -1,4 +1,4 @@
-"""What a leader keeps of a follower."""
+"""The leader's replication progress for one follower."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def following(match: int) -> Progress:
     return progress
 
 
-def test_a_window_is_full_at_its_messages_and_at_its_bytes() -> None:
+def test_window_limits_messages_and_bytes() -> None:
     progress = following(10)
     progress.sent(11, 100, 1)
     assert not progress.full(messages=2, size_bytes=101)
@@ -24,7 +24,7 @@ def test_an_empty_window_lets_one_append_through_however_large() -> None:
     assert not following(10).full(messages=1, size_bytes=0)
 
 
-def test_an_answer_frees_every_append_that_it_covers() -> None:
+def test_a_response_frees_every_append_that_it_covers() -> None:
     progress = following(10)
     for last in (20, 30, 40):
         progress.sent(last, 5, 1)
@@ -32,7 +32,7 @@ def test_an_answer_frees_every_append_that_it_covers() -> None:
     assert (progress.match, progress.next, progress.window_bytes, len(progress.window)) == (30, 41, 5, 1)
 
 
-def test_an_older_answer_is_no_news_and_takes_nothing_back() -> None:
+def test_stale_response_does_not_reduce_progress() -> None:
     progress = following(10)
     progress.sent(20, 5, 1)
     progress.acknowledged(20, 2)
@@ -40,14 +40,14 @@ def test_an_older_answer_is_no_news_and_takes_nothing_back() -> None:
     assert progress.match == 20
 
 
-def test_what_was_sent_before_an_answer_is_known_and_what_comes_later_is_news() -> None:
+def test_acknowledgement_records_the_current_sequence() -> None:
     progress = following(10)
     progress.sequence = 7
     progress.acknowledged(11, 1)
     assert progress.confirmed_sequence == 7
 
 
-def test_probing_starts_over_behind_the_last_match() -> None:
+def test_probing_starts_over_after_the_last_match() -> None:
     progress = following(10)
     progress.sent(20, 5, 1)
     progress.probe()
@@ -59,7 +59,7 @@ def test_probing_starts_over_behind_the_last_match() -> None:
     )
 
 
-def test_a_follower_that_lost_entries_has_nothing_under_way() -> None:
+def test_follower_that_lost_entries_has_none_in_flight() -> None:
     progress = following(10)
     progress.sent(20, 5, 1)
     progress.mark_lost()

@@ -1,4 +1,4 @@
-"""Majorities, against a slow obvious count."""
+"""Quorum calculations against a brute-force count."""
 
 from __future__ import annotations
 
@@ -46,6 +46,6 @@ def test_a_majority_of_the_union_is_no_quorum() -> None:
     assert not has_quorum([old, new], lambda voter: voter in most)
 
 
-def test_nobody_agrees_where_there_are_no_voters() -> None:
+def test_empty_voter_set_has_no_quorum() -> None:
     assert quorum_value([], lambda _: 5) == 0
     assert quorum_value([{1}, set()], lambda _: 5) == 0

@@ -1,4 +1,4 @@
-"""Reads and the rounds that vouch for them."""
+"""ReadIndex requests and their confirmation rounds."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
     assert reads.confirmed(2) == [(second, 9)]
 
 
-def test_a_later_round_vouches_for_all_before_it_each_at_its_own_index() -> None:
+def test_later_round_confirms_earlier_reads_at_their_own_indexes() -> None:
     reads = PendingReads()
     first = reads.add()
     reads.begin(index=5)
@@ -35,7 +35,7 @@ def test_a_later_round_vouches_for_all_before_it_each_at_its_own_index() -> None
     assert reads.confirmed(2) == [(first, 5), (second, 9)]
 
 
-def test_dropped_reads_are_named_and_their_rounds_confirm_nothing_any_more() -> None:
+def test_dropped_reads_are_returned_and_never_confirmed() -> None:
     reads = PendingReads()
     first = reads.add()
     reads.begin(index=5)

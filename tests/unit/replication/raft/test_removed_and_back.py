@@ -1,4 +1,4 @@
-"""A replica that was told that it is no member any more takes part again when a membership names it."""
+"""A removed replica participates again when a later membership includes it."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_removed_replica_that_is_the_only_voter_of_a_later_membership_leads_th
     assert core.role is Role.LEADER
 
 
-def test_late_answers_of_its_former_time_are_not_taken_for_a_loss() -> None:
+def test_responses_from_before_removal_do_not_signal_data_loss() -> None:
     core, log = leading()
 
     def change(learners: dict[int, int]) -> None:

@@ -1,4 +1,4 @@
-"""A follower may have another entry where its leader's snapshot ends: then there is nothing earlier to ask for."""
+"""A follower whose log conflicts at the leader's snapshot index needs the snapshot."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def leader_of_term_3() -> RaftCore:
     return core
 
 
-def test_a_follower_that_contradicts_the_snapshots_own_entry_is_offered_the_snapshot() -> None:
+def test_conflict_at_snapshot_index_triggers_a_snapshot_offer() -> None:
     core = leader_of_term_3()
     asked = [each for each in core.take().messages if isinstance(each, Append) and each.target == 2]
     assert [(each.previous_index, each.previous_term) for each in asked] == [(4, 2)]

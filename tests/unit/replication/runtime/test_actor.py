@@ -1,4 +1,4 @@
-"""Actors: mailboxes drained in batches, alarms in order, failures that stay with the actor."""
+"""Actors: batched mailboxes, ordered alarms, promises and failure isolation."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def running_host() -> AsyncIterator[tuple[Host, list[tuple[str, Exception]
         nursery.cancel_scope.cancel()
 
 
-async def test_everything_that_waits_is_handled_in_one_call() -> None:
+async def test_queued_messages_are_handled_in_one_batch() -> None:
     async with running_host() as (host, _):
         recorder = Recorder(host)
         for number in range(3):
@@ -87,7 +87,7 @@ async def test_one_failing_actor_does_not_stop_the_others() -> None:
         assert [name for name, _ in failures] == ["bad"]
 
 
-async def test_a_failing_task_of_an_actor_is_its_failure_and_ends_nobody_else() -> None:
+async def test_failing_task_stops_only_its_actor() -> None:
     async def fails(number: int) -> None:
         await trio.lowlevel.checkpoint()
         raise ValueError(number)
@@ -179,7 +179,7 @@ async def test_an_alarm_rings_though_the_mailbox_is_full(monkeypatch: pytest.Mon
 
 
 async def test_an_actor_that_posts_to_itself_does_not_starve_the_loop() -> None:
-    class Restless(Actor):
+    class SelfPostingActor(Actor):
         turns = 0
 
         def handle(self, messages: list[Any]) -> None:
@@ -187,7 +187,7 @@ async def test_an_actor_that_posts_to_itself_does_not_starve_the_loop() -> None:
             self.post("again")
 
     async with running_host() as (host, _):
-        restless = Restless(host, "restless")
+        restless = SelfPostingActor(host, "restless")
         restless.post("begin")
         for _ in range(20):
             await trio.lowlevel.checkpoint()
@@ -195,7 +195,7 @@ async def test_an_actor_that_posts_to_itself_does_not_starve_the_loop() -> None:
         restless.stop()
 
 
-async def test_a_promise_is_answered_once_and_tells_everyone() -> None:
+async def test_promise_resolves_once_and_notifies_all_waiters() -> None:
     promise: Promise[int] = Promise()
     told: list[int] = []
     promise.then(lambda done: told.append(done.result()))
@@ -207,7 +207,7 @@ async def test_a_promise_is_answered_once_and_tells_everyone() -> None:
     assert await promise.wait() == 1
 
 
-async def test_a_callback_that_fails_harms_neither_the_others_nor_the_one_who_answers() -> None:
+async def test_failing_callback_is_isolated() -> None:
     promise: Promise[int] = Promise()
     told: list[int] = []
 
@@ -226,7 +226,7 @@ async def test_a_rejected_promise_raises_its_error() -> None:
         await rejected(KeyError("x")).wait()
 
 
-def test_whoever_holds_the_work_is_told_once_that_nobody_waits() -> None:
+def test_abandon_callback_fires_once() -> None:
     told: list[int] = []
     promise: Promise[int] = Promise()
     promise.when_abandoned(lambda: told.append(1))

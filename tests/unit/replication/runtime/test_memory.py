@@ -1,4 +1,4 @@
-"""How much memory this process may use: the machine's, or less in a container."""
+"""Detection of the machine's or container's memory limit."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ def test_the_tightest_limit_counts(own: str, files: dict[str, str], limit: int, 
     assert memory_limit_bytes(str(tmp_path / "own"), str(tmp_path / "tree")) == limit
 
 
-def test_where_nothing_is_known_there_is_no_limit() -> None:
+def test_no_limit_without_system_information() -> None:
     assert memory_limit_bytes("/nowhere", "/nowhere") == 0
 
 
-def test_this_process_uses_some_of_what_there_is() -> None:
+def test_process_usage_is_within_the_limit() -> None:
     memory = real_memory()
     assert 0 < memory.used_bytes < memory.machine_bytes

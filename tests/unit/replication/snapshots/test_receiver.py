@@ -1,4 +1,4 @@
-"""A snapshot travels over links that lose, from leaders that change, several at a time, and arrives as it was."""
+"""Snapshot transfer under message loss, leader changes and concurrency."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ async def test_a_new_replica_gets_the_state_and_all_live_entries(autojump_clock:
         assert await by_mark(follower.log(1)) == LIVE
 
 
-async def test_what_the_follower_has_is_not_sent(autojump_clock: MockClock) -> None:
+async def test_entries_the_follower_has_are_not_sent(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (_, (leader, follower)):
         await leading(leader)
         log = follower.log(1)
@@ -195,7 +195,7 @@ async def test_what_the_follower_has_is_not_sent(autojump_clock: MockClock) -> N
         assert await by_mark(log) == plain(batches(1, 15, 300))
 
 
-async def test_only_what_has_rotted_is_sent(autojump_clock: MockClock) -> None:
+async def test_only_corrupt_entries_are_sent(autojump_clock: MockClock) -> None:
     disks = new_disk(), new_disk()
     async with cluster(*disks) as (_, nodes):
         for node in nodes:
@@ -216,7 +216,7 @@ async def test_only_what_has_rotted_is_sent(autojump_clock: MockClock) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-async def test_lost_answers_are_asked_for_again(seed: int, autojump_clock: MockClock) -> None:
+async def test_lost_responses_are_retried(seed: int, autojump_clock: MockClock) -> None:
     random = Random(seed)
     async with cluster(new_disk(), new_disk()) as (net, (leader, follower)):
         await leading(leader)
@@ -233,7 +233,7 @@ async def test_lost_answers_are_asked_for_again(seed: int, autojump_clock: MockC
         assert follower.counters.entry_bytes_received <= 2 * 3_900
 
 
-async def test_another_attempt_goes_on_with_another_leader(autojump_clock: MockClock) -> None:
+async def test_transfer_resumes_from_a_new_leader(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk(), new_disk()) as (net, (one, two, follower)):
         for node in (one, two):
             await leading(node)
@@ -258,7 +258,7 @@ async def test_another_attempt_goes_on_with_another_leader(autojump_clock: MockC
         assert await by_mark(log) == LIVE
 
 
-async def test_a_snapshot_that_has_moved_on_is_taken_as_it_is_now(autojump_clock: MockClock) -> None:
+async def test_transfer_switches_to_a_newer_snapshot(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (net, (leader, follower)):
         source = await leading(leader, last=40)
         log = follower.log(1)
@@ -286,7 +286,7 @@ async def test_an_older_offer_gets_the_newer_snapshot(autojump_clock: MockClock)
         assert (index, follower.log(1).snapshot_index) == (20, 20)
 
 
-async def test_a_snapshot_before_the_one_that_was_offered_is_none(autojump_clock: MockClock) -> None:
+async def test_snapshot_older_than_the_offer_is_rejected(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (_, (leader, follower)):
         await leading(leader)
         with pytest.raises(Unavailable):
@@ -302,7 +302,7 @@ async def test_a_snapshot_before_the_one_that_was_offered_is_none(autojump_clock
 
 
 @pytest.mark.parametrize("what", ["state", "entries"])
-async def test_bytes_that_changed_on_the_way_are_never_installed(what: str, autojump_clock: MockClock) -> None:
+async def test_bytes_corrupted_in_transit_are_never_installed(what: str, autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (net, (leader, follower)):
         await leading(leader)
         log = follower.log(1)
@@ -322,7 +322,7 @@ async def test_bytes_that_changed_on_the_way_are_never_installed(what: str, auto
         assert await by_mark(log) == LIVE
 
 
-async def test_rot_at_the_sender_is_not_sent(autojump_clock: MockClock) -> None:
+async def test_sender_does_not_send_corrupt_data(autojump_clock: MockClock) -> None:
     disks = new_disk(), new_disk()
     async with cluster(*disks) as (_, (leader, _)):
         await leading(leader, state=b"the state" * 100)
@@ -337,7 +337,7 @@ async def test_rot_at_the_sender_is_not_sent(autojump_clock: MockClock) -> None:
         assert kind(leader.log(1)) == "repairable"
 
 
-async def test_the_sender_forgets_nothing_while_it_sends_and_a_moment_longer(autojump_clock: MockClock) -> None:
+async def test_sender_pins_entries_during_transfer_and_briefly_after(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (net, (leader, follower)):
         log = await leading(leader, last=40)
         source = log.source
@@ -356,7 +356,7 @@ async def test_the_sender_forgets_nothing_while_it_sends_and_a_moment_longer(aut
         assert log.snapshot_index == 35
 
 
-async def test_a_receiver_that_falls_silent_holds_nothing_for_long(autojump_clock: MockClock) -> None:
+async def test_silent_receiver_loses_its_pin(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (net, (leader, follower)):
         log = await leading(leader)
         net.loses = lambda head: head[0] == "entries"
@@ -367,7 +367,7 @@ async def test_a_receiver_that_falls_silent_holds_nothing_for_long(autojump_cloc
         assert log.pins == 0
 
 
-async def test_a_transfer_that_takes_too_long_holds_nothing_any_more(autojump_clock: MockClock) -> None:
+async def test_overlong_transfer_loses_its_pin(autojump_clock: MockClock) -> None:
     settings = replace(SETTINGS, hold_ms=1_000)
     async with cluster(new_disk(), new_disk(), settings=settings) as (net, (leader, follower)):
         log = await leading(leader)
@@ -395,7 +395,7 @@ async def test_many_transfers_take_turns_and_all_arrive(autojump_clock: MockCloc
         assert leader.counters.waits > 0
 
 
-async def test_replicas_that_are_added_share_a_rate_and_those_in_service_have_none(
+async def test_only_new_replicas_share_the_rate_limit(
     autojump_clock: MockClock,
 ) -> None:
     disks = [new_disk() for _ in range(4)]
@@ -420,7 +420,7 @@ async def test_replicas_that_are_added_share_a_rate_and_those_in_service_have_no
     assert max(ends.values()) > (2 * both - 2_000) / 1_000, "in simulated seconds"
 
 
-async def test_those_that_are_added_leave_room_for_those_in_service(autojump_clock: MockClock) -> None:
+async def test_new_replicas_leave_slots_for_active_ones(autojump_clock: MockClock) -> None:
     disks = [new_disk() for _ in range(4)]
     paced: set[int] = {3, 4}
     async with cluster(*disks, rate=100, is_paced=lambda group, node: node in paced) as (_, nodes):
@@ -428,7 +428,7 @@ async def test_those_that_are_added_leave_room_for_those_in_service(autojump_clo
         for group in (1, 2):
             await leading(leader, group)
         async with trio.open_nursery() as nursery:
-            for follower in added:  # as many as may be under way at a time, and more
+            for follower in added:  # more than the limit on concurrent transfers
                 for group in (1, 2):
                     nursery.start_soon(follower.transfers.fetch, follower.log(group), 1, offer(), 0)
             await trio.sleep(5)
@@ -442,7 +442,7 @@ async def test_those_that_are_added_leave_room_for_those_in_service(autojump_clo
         assert await by_mark(added[0].log(2)) == LIVE
 
 
-async def test_too_many_that_wait_are_refused(autojump_clock: MockClock) -> None:
+async def test_waiting_transfers_are_limited(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (_, (leader, follower)):
         for group in range(1, 9):
             await leading(leader, group)
@@ -463,7 +463,7 @@ async def test_too_many_that_wait_are_refused(autojump_clock: MockClock) -> None
         assert all(follower.log(group).snapshot_index == 20 for group in range(1, 9))
 
 
-async def test_what_failed_attempts_have_got_goes_with_the_group(autojump_clock: MockClock) -> None:
+async def test_deleting_a_group_discards_partial_transfers(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with cluster(new_disk(), disk) as (net, (leader, follower)):
         await leading(leader)
@@ -484,7 +484,7 @@ async def test_what_failed_attempts_have_got_goes_with_the_group(autojump_clock:
         assert not [name for name in disk.names() if name.startswith("segments")]
 
 
-async def test_a_replica_that_takes_the_place_of_one_whose_snapshot_comes_gets_one_of_its_own(
+async def test_replacement_replica_gets_its_own_transfer(
     autojump_clock: MockClock,
 ) -> None:
     """Both are fetched at once: the former one's node has not heard yet that it is taken away."""
@@ -504,7 +504,7 @@ async def test_a_replica_that_takes_the_place_of_one_whose_snapshot_comes_gets_o
         assert {log.group for log in logs} == {1, 2}
 
 
-async def test_questions_that_make_no_sense_are_refused(autojump_clock: MockClock) -> None:
+async def test_malformed_requests_are_rejected(autojump_clock: MockClock) -> None:
     async with cluster(new_disk(), new_disk()) as (net, (leader, _)):
         await leading(leader)
         for head in ([], ["state"], ["state", 1, 2, -3, 4], ["entries", 1, 20, 0, 9, [[3, 1]]], ["x", 1, 2, 3, 4]):
@@ -538,7 +538,7 @@ def test_entries_arrive_as_they_were_or_not_at_all(entries: list[Entry], bit: in
         assert decode_entries(memoryview(bytes(data))) is None
 
 
-def test_turns_come_in_order_and_the_silent_lose_theirs() -> None:
+def test_slots_are_granted_in_order_and_expire_when_idle() -> None:
     turns = TransferSlots(2, 3, idle_timeout_ns=100)
     keys = [(node, 1) for node in range(6)]
     assert [turns.try_acquire(key, 0) for key in keys[:5]] == [True, True, False, False, False]
@@ -553,7 +553,7 @@ def test_turns_come_in_order_and_the_silent_lose_theirs() -> None:
     assert not turns.try_acquire(keys[5], 200)
 
 
-async def test_a_disk_that_takes_longer_than_a_silent_receiver_is_waited_for(autojump_clock: MockClock) -> None:
+async def test_slow_disk_does_not_trigger_the_idle_timeout(autojump_clock: MockClock) -> None:
     settings = replace(SETTINGS, idle_ms=1_000, linger_ms=400)
     disk = new_disk()
     async with cluster(disk, new_disk(), settings=settings) as (_, (leader, follower)):
@@ -564,8 +564,8 @@ async def test_a_disk_that_takes_longer_than_a_silent_receiver_is_waited_for(aut
         assert await by_mark(follower.log(1)) == LIVE
 
 
-async def test_a_group_that_is_deleted_while_it_is_sent_slowly_harms_nobody(autojump_clock: MockClock) -> None:
-    """Its files go, too: whoever asks for more of them is told."""
+async def test_group_can_be_deleted_during_a_throttled_transfer(autojump_clock: MockClock) -> None:
+    """The group's files are deleted too, so further requests for them fail."""
     async with cluster(new_disk(), new_disk(), rate=4_000, is_paced=lambda *_: True) as (net, (leader, follower)):
         await leading(leader)
         asked = trio.Event()

@@ -1,4 +1,4 @@
-"""The rate of replicas that are being added: kept over any stretch, and changed at any time."""
+"""The catch-up throttle holds over any interval and can change at run time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PIECES = st.lists(st.tuples(st.integers(0, 3_000_000), st.integers(0, 2 * NS_PER
 
 
 @given(PIECES, st.integers(65_536, 10_000_000))
-def test_no_stretch_has_more_than_the_rate_and_one_piece(pieces: list[tuple[int, int]], rate: int) -> None:
+def test_no_interval_exceeds_the_rate_plus_one_chunk(pieces: list[tuple[int, int]], rate: int) -> None:
     pace = RateLimiter(lambda: rate)
     now_ns = 0
     sent: list[tuple[int, int]] = []
@@ -31,7 +31,7 @@ def test_no_stretch_has_more_than_the_rate_and_one_piece(pieces: list[tuple[int,
             total += size_bytes
 
 
-def test_a_piece_waits_for_those_before_it_and_a_pause_saves_nothing_up() -> None:
+def test_chunks_queue_and_idle_time_earns_no_credit() -> None:
     pace = RateLimiter(lambda: 1_000)
     assert [pace.reserve(500, 0), pace.reserve(500, 0), pace.reserve(500, 0)] == [0, NS_PER_S // 2, NS_PER_S]
     assert pace.wait_ns(NS_PER_S) == NS_PER_S // 2
@@ -41,19 +41,19 @@ def test_a_piece_waits_for_those_before_it_and_a_pause_saves_nothing_up() -> Non
     ]
 
 
-def test_a_smaller_piece_gives_its_time_back() -> None:
+def test_short_chunk_refunds_unused_time() -> None:
     pace = RateLimiter(lambda: 1_000)
     pace.reserve(1_000, 0)
     pace.refund(900)
     assert pace.reserve(1, 0) == NS_PER_S // 10
 
 
-def test_a_piece_is_no_larger_than_what_a_second_allows() -> None:
+def test_chunk_size_is_capped_at_one_second_of_rate() -> None:
     assert RateLimiter(lambda: 1_000).chunk_bytes(5_000) == 1_000
     assert RateLimiter(lambda: 10_000).chunk_bytes(5_000) == RateLimiter(lambda: None).chunk_bytes(5_000) == 5_000
 
 
-def test_the_rate_is_what_it_is_at_that_moment() -> None:
+def test_rate_change_applies_immediately() -> None:
     rates: list[int | None] = [1_000]
     pace = RateLimiter(lambda: rates[0])
     pace.reserve(1_000, 0)
@@ -65,7 +65,7 @@ def test_the_rate_is_what_it_is_at_that_moment() -> None:
     assert pace.reserve(1_000, 5) == 5
 
 
-async def test_pieces_take_turns_and_one_that_is_asked_for_twice_goes_once(autojump_clock: MockClock) -> None:
+async def test_chunks_are_sent_in_order_and_deduplicated(autojump_clock: MockClock) -> None:
     clock = TrioClock()
     pacing = Throttle(clock, lambda: 1_000)
     ends: list[tuple[int, int]] = []

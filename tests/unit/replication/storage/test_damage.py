@@ -1,4 +1,4 @@
-"""Rot: what is damaged is named and not served, what is whole stays, nothing is cut."""
+"""Corrupt data is reported and never served; intact data is kept and nothing is truncated."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def three_groups() -> SimDisk:
     return killed(disk)
 
 
-async def test_a_rotten_payload_damages_its_group_alone(autojump_clock: MockClock) -> None:
+async def test_a_corrupt_payload_damages_its_group_alone(autojump_clock: MockClock) -> None:
     disk = await three_groups()
     rot(disk, bytes(batch(5, 62).payload), "wal")
     for _ in range(2):  # and so it stays over a restart
@@ -86,7 +86,7 @@ async def test_a_lost_block_damages_the_groups_that_the_next_one_names(autojump_
             await store.log(2).read_from_offset(0, 1)
 
 
-async def test_where_nobody_names_what_was_lost_every_group_is_damaged(autojump_clock: MockClock) -> None:
+async def test_unattributed_loss_damages_every_group(autojump_clock: MockClock) -> None:
     disk = await three_groups()
     name, position = place_of(disk, bytes(batch(5, 61).payload), "wal")
     disk.spoil(name, position - position % 4096, bytes(5 * 4096))
@@ -146,7 +146,9 @@ async def flushed() -> SimDisk:
     return killed(disk)
 
 
-async def test_rot_in_a_segment_is_found_when_it_is_read_and_the_rest_is_served(autojump_clock: MockClock) -> None:
+async def test_corruption_in_a_segment_is_found_when_it_is_read_and_the_rest_is_served(
+    autojump_clock: MockClock,
+) -> None:
     disk = await flushed()
     rot(disk, bytes(batch(12, 300).payload), "segments")
     async with opened(disk) as store:
@@ -203,7 +205,7 @@ async def test_a_directory_has_a_second_copy(folder: str, end: str, autojump_clo
         assert await store.log(1).load_snapshot() == (20, 1, b"the state of group 1")
 
 
-async def test_a_rotten_snapshot_fences_its_group_alone(autojump_clock: MockClock) -> None:
+async def test_a_corrupt_snapshot_fences_its_group_alone(autojump_clock: MockClock) -> None:
     disk = await flushed()
     rot(disk, b"the state of group 1", "snapshots")
     async with opened(disk) as store:
@@ -215,7 +217,7 @@ async def test_a_rotten_snapshot_fences_its_group_alone(autojump_clock: MockCloc
 
 
 @pytest.mark.parametrize("folder", ["segments", "snapshots"])
-async def test_a_file_whose_directory_is_gone_is_kept_and_damages_who_may_be_in_it(
+async def test_segment_without_directory_is_kept_and_damages_possible_owners(
     folder: str, autojump_clock: MockClock
 ) -> None:
     disk = await flushed()
@@ -229,7 +231,7 @@ async def test_a_file_whose_directory_is_gone_is_kept_and_damages_who_may_be_in_
     assert set(names) <= set(disk.names())
 
 
-async def test_scrubbing_finds_rot_before_anybody_reads_it(autojump_clock: MockClock) -> None:
+async def test_scrub_finds_corruption_before_a_read(autojump_clock: MockClock) -> None:
     disk = await flushed()
     rot(disk, bytes(batch(12, 300).payload), "segments")
     async with opened(disk, replace(TINY, scrub_bytes_per_s=1 << 20, janitor_interval_ms=600_000)) as store:
@@ -240,7 +242,7 @@ async def test_scrubbing_finds_rot_before_anybody_reads_it(autojump_clock: MockC
         assert store.log(2).damage is None
 
 
-async def test_rot_in_what_is_cut_off_while_it_is_read_is_no_damage(autojump_clock: MockClock) -> None:
+async def test_corruption_in_concurrently_truncated_entries_is_ignored(autojump_clock: MockClock) -> None:
     disk = await flushed()
     for index in (22, 25):
         rot(disk, bytes(batch(index, 300).payload), "segments")

@@ -1,4 +1,4 @@
-"""What damage means for a replica: it is repaired from the leader, or goes on as another; nothing forgets it."""
+"""Kinds of storage damage: repairable from the leader, or requiring a new replica. Both survive restarts."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ LARGE = replace(TINY, wal_file_bytes=1 << 20)
 
 
 def lose(disk: SimDisk, content: bytes, blocks: int = 1) -> None:
-    """The block of the log that has this, and those behind it, are gone."""
+    """Destroy the WAL block that contains this, and the blocks after it."""
     name, position = place_of(disk, content, "wal")
     disk.spoil(name, position - position % 4096, bytes(blocks * 4096))
 
 
 async def written(*, later_entry: bool, later_vote: bool) -> SimDisk:
-    """Group 1: a block with entry 3 and a vote, and perhaps something behind it. Group 2 has the last word."""
+    """Group 1 writes a block with entry 3 and a vote, and optionally more. Group 2 writes last."""
     disk = new_disk()
     async with opened(disk, LARGE) as store:
         log, other = store.create(1), store.create(2)
@@ -55,7 +55,7 @@ async def written(*, later_entry: bool, later_vote: bool) -> SimDisk:
 
 
 @pytest.mark.parametrize(("later_entry", "later_vote"), [(False, False), (True, False), (False, True)])
-async def test_a_vote_or_an_end_that_nothing_names_is_lost_for_good(
+async def test_unrecorded_vote_or_log_end_is_permanently_lost(
     later_entry: bool, later_vote: bool, autojump_clock: MockClock
 ) -> None:
     disk = await written(later_entry=later_entry, later_vote=later_vote)
@@ -71,7 +71,7 @@ async def test_a_vote_or_an_end_that_nothing_names_is_lost_for_good(
         disk = killed(disk)
 
 
-async def test_what_a_later_vote_and_a_later_entry_replace_is_merely_missing(autojump_clock: MockClock) -> None:
+async def test_loss_superseded_by_later_vote_and_entry_is_repairable(autojump_clock: MockClock) -> None:
     disk = await written(later_entry=True, later_vote=True)
     lose(disk, bytes(batch(3, 77).payload))
     for _ in range(2):
@@ -103,7 +103,7 @@ async def test_what_a_later_vote_and_a_later_entry_replace_is_merely_missing(aut
         assert await by_mark(log) == plain([*batches(1, 3), batch(4, term=2)])
 
 
-async def test_a_loss_that_nobody_names_puts_all_in_doubt_and_later_words_settle_it(
+async def test_unattributed_loss_affects_all_groups_until_later_writes(
     autojump_clock: MockClock,
 ) -> None:
     disk = new_disk()
@@ -123,7 +123,7 @@ async def test_a_loss_that_nobody_names_puts_all_in_doubt_and_later_words_settle
         disk = killed(disk)
 
 
-async def test_a_lost_replica_becomes_another_one_by_a_snapshot_from_the_leader(autojump_clock: MockClock) -> None:
+async def test_lost_replica_is_replaced_through_a_snapshot(autojump_clock: MockClock) -> None:
     disk = await written(later_entry=False, later_vote=False)
     lose(disk, bytes(batch(3, 77).payload))
     async with opened(disk) as store:
@@ -142,7 +142,7 @@ async def test_a_lost_replica_becomes_another_one_by_a_snapshot_from_the_leader(
         assert await by_mark(log) == plain([*batches(1, 2), batch(3, term=5)])
 
 
-async def test_the_last_entrys_term_is_known_though_its_payload_has_rotted(autojump_clock: MockClock) -> None:
+async def test_last_term_survives_payload_corruption(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -164,7 +164,7 @@ async def test_the_last_entrys_term_is_known_though_its_payload_has_rotted(autoj
 
 
 @pytest.mark.parametrize("restart", [False, True])
-async def test_the_scrub_tells_of_rot_and_a_restart_knows_it_at_once(
+async def test_scrub_reports_corruption_and_it_persists_across_restart(
     restart: bool, autojump_clock: MockClock
 ) -> None:
     disk = await flushed()
@@ -194,7 +194,7 @@ async def test_the_scrub_tells_of_rot_and_a_restart_knows_it_at_once(
         assert (await by_mark(store.log(1)))[:20] == plain(batches(1, 20, 300))
 
 
-async def test_a_rotten_snapshot_stays_damage_when_a_flush_has_nothing_to_copy(autojump_clock: MockClock) -> None:
+async def test_a_corrupt_snapshot_stays_damage_when_a_flush_has_nothing_to_copy(autojump_clock: MockClock) -> None:
     disk = await flushed()
     rot(disk, b"the state of group 1", "snapshots")
     for _ in range(3):
@@ -209,7 +209,7 @@ async def test_a_rotten_snapshot_stays_damage_when_a_flush_has_nothing_to_copy(a
         disk = killed(disk)
 
 
-async def test_a_read_that_the_disk_refused_once_is_no_damage_for_ever(autojump_clock: MockClock) -> None:
+async def test_transient_read_error_is_not_permanent_damage(autojump_clock: MockClock) -> None:
     disk = await flushed()
     async with opened(disk) as store:
         disk.faults = PlannedFaults(
@@ -224,7 +224,7 @@ async def test_a_read_that_the_disk_refused_once_is_no_damage_for_ever(autojump_
         assert (await by_mark(store.log(1)))[:20] == plain(batches(1, 20, 300))
 
 
-async def test_nobody_stumbles_over_rot_that_was_repaired(autojump_clock: MockClock) -> None:
+async def test_repaired_corruption_is_not_reported_again(autojump_clock: MockClock) -> None:
     """Also where the entry before the rotten one was dead when its file was written."""
     disk, source = new_disk(), Source()
     async with opened(disk) as store:

@@ -1,4 +1,4 @@
-"""Runs of entries are encoded once, and are what a log ends with until their place is known."""
+"""Entry batches cache their encoding."""
 
 from __future__ import annotations
 
@@ -19,33 +19,33 @@ def entries(*payloads: bytes) -> list[Entry]:
     return [Entry(index, 1, 1, 0, 1, payload) for index, payload in enumerate(payloads, 1)]
 
 
-def test_a_run_is_encoded_once_and_a_list_each_time():
+def test_batch_is_encoded_once_and_a_list_each_time():
     run = EntryBatch(entries(b"one", b"two"))
     assert encode_entry_batch(7, run) is encode_entry_batch(7, run)
     assert encode_entry_batch(7, list(run)) is not encode_entry_batch(7, list(run))
     assert encode_entry_batch(7, list(run)) == encode_entry_batch(7, run)
 
 
-def test_what_came_encoded_stays_as_it_came():
+def test_received_encoding_is_reused():
     came = EncodedEntries(7, b"records", (b"onetwo",), 6)
     assert encode_entry_batch(7, EntryBatch(entries(b"one", b"two"), came)) is came
 
 
-def test_for_a_log_of_another_number_it_is_encoded_anew():
+def test_batch_is_reencoded_for_another_log():
     run = EntryBatch(entries(b"one", b"two"))
     sent = encode_entry_batch(7, run)
     assert encode_entry_batch(8 << 40 | 7, run) == encode_entry_batch(8 << 40 | 7, list(run)) != sent
     assert encode_entry_batch(7, run) == sent
 
 
-def test_what_is_cut_out_of_a_run_is_encoded_anew():
+def test_slice_is_reencoded():
     run = EntryBatch(entries(b"one", b"two", b"three"))
     encode_entry_batch(7, run)
     assert encode_entry_batch(7, run[1:]) == encode_entry_batch(7, entries(b"one", b"two", b"three")[1:])
 
 
 @pytest.mark.parametrize("payloads", [[b""], [b"one"], [b"one", b"", b"three"]])
-def test_its_bytes_are_counted(payloads: list[bytes]):
+def test_batch_counts_its_bytes(payloads: list[bytes]):
     found = entries(*payloads)
     size_bytes = sum(map(len, payloads))
     assert (

@@ -1,4 +1,4 @@
-"""A data directory counts its openings: the number never falls, whatever crashes or rots."""
+"""A data directory's incarnation rises on every open, despite crashes and corruption."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.sim.faults import CHANGES, Operation
 from tests.unit.replication.storage.world import TINY, append, batch, killed, new_disk, opened
 
 
-async def test_it_is_one_in_an_empty_directory_and_rises_by_one(autojump_clock: MockClock) -> None:
+async def test_incarnation_starts_at_one_and_increments(autojump_clock: MockClock) -> None:
     disk = new_disk()
     for life in (1, 2, 3):
         async with opened(disk) as store:
@@ -28,7 +28,7 @@ async def test_it_is_one_in_an_empty_directory_and_rises_by_one(autojump_clock: 
         assert (store.incarnation, store.empty_at_open) == (5, False)
 
 
-async def test_a_deleted_group_is_something_too(autojump_clock: MockClock) -> None:
+async def test_directory_with_only_a_deleted_group_is_not_empty(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         await append(store.create(1), [batch(1)])
@@ -38,7 +38,7 @@ async def test_a_deleted_group_is_something_too(autojump_clock: MockClock) -> No
         assert not store.empty_at_open
 
 
-async def test_a_directory_from_which_something_was_taken_is_refused(autojump_clock: MockClock) -> None:
+async def test_directory_with_missing_files_is_rejected(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         await append(store.create(1), [batch(1)])
@@ -51,7 +51,7 @@ async def test_a_directory_from_which_something_was_taken_is_refused(autojump_cl
 
 
 @pytest.mark.parametrize("copies", [(0,), (4_096,), (0, 4_096)])
-async def test_rot_does_not_let_it_fall(copies: tuple[int, ...], autojump_clock: MockClock) -> None:
+async def test_corruption_never_lowers_the_incarnation(copies: tuple[int, ...], autojump_clock: MockClock) -> None:
     disk = new_disk()
     for _ in range(4):
         async with opened(disk) as store:
@@ -65,7 +65,7 @@ async def test_rot_does_not_let_it_fall(copies: tuple[int, ...], autojump_clock:
         assert store.incarnation > before + 1
 
 
-async def test_a_full_disk_has_lives_too(autojump_clock: MockClock) -> None:
+async def test_incarnation_rises_on_a_full_disk(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         await append(store.create(1), [batch(1)])
@@ -99,7 +99,7 @@ def die_at(disk: SimDisk, number: int) -> None:
 
 
 @pytest.mark.parametrize("survival", list(Survival))
-async def test_wherever_an_opening_is_cut_short_no_number_comes_twice(
+async def test_crash_during_open_never_repeats_an_incarnation(
     survival: Survival, autojump_clock: MockClock
 ) -> None:
     disk = new_disk()

@@ -80,7 +80,7 @@ async def test_wal_file_is_listed_before_its_first_acknowledgement() -> None:
     assert "wal/000000000002.wal is missing" in await refusal(copies[0])
 
 
-async def test_deleting_manifest_and_life_accepts_a_lost_wal_file() -> None:
+async def test_deleting_manifest_and_incarnation_file_accepts_a_lost_wal_file() -> None:
     disk = await flushed()
     for name in (newest(disk, ".wal"), "manifest"):
         disk.unlink(name)

@@ -1,4 +1,4 @@
-"""Ranges and the stretches of segments made of them, against plain sets of numbers."""
+"""Index ranges and segment extents, checked against plain sets."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def numbers_of(ranges: list[Range]) -> set[int]:
 
 
 @given(st.sets(NUMBERS), NUMBERS, NUMBERS)
-def test_ranges_are_sets_of_numbers(numbers: set[int], one: int, other: int) -> None:
+def test_ranges_match_a_set_model(numbers: set[int], one: int, other: int) -> None:
     ranges = ranges_of(numbers)
     first, last = min(one, other), max(one, other)
     middle = set(range(first, last + 1))
@@ -40,7 +40,7 @@ def test_ranges_are_sets_of_numbers(numbers: set[int], one: int, other: int) -> 
     assert found is None or one in numbers_of([found])
 
 
-def test_a_part_brought_anew_stands_where_another_hides_something() -> None:
+def test_reinstalled_part_fills_a_hidden_range() -> None:
     old = Part(1, 5, 101, 200, first_offset=1_010, last_offset=2_009, record_count=1_000, visible=[(101, 200)])
     new = Part(
         1, 9, 150, 160, first_offset=1_500, last_offset=1_609, sequence=1, record_count=110, visible=[(150, 160)]
@@ -58,7 +58,7 @@ def test_a_part_brought_anew_stands_where_another_hides_something() -> None:
 
 
 @given(st.lists(st.tuples(NUMBERS, NUMBERS), max_size=6))
-def test_what_is_hidden_stays_hidden(hidden: list[tuple[int, int]]) -> None:
+def test_hidden_ranges_stay_hidden(hidden: list[tuple[int, int]]) -> None:
     part = Part(1, 1, 1, 40, visible=[(1, 40)])
     left = set(range(1, 41))
     for one, other in hidden:

@@ -1,4 +1,4 @@
-"""Segment files go when nothing in them is needed, and are rewritten when little is."""
+"""The segment cleaner deletes dead files and rewrites mostly dead ones."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def test_a_file_without_live_entries_is_unlinked(autojump_clock: MockClock
         assert [e.index for e in await log.read_from_offset(0, 1)] == [covered + 1]
 
 
-async def test_what_no_snapshot_covers_stays_even_if_no_mark_is_live(autojump_clock: MockClock) -> None:
+async def test_entries_not_covered_by_a_snapshot_are_kept(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -64,7 +64,7 @@ async def test_what_no_snapshot_covers_stays_even_if_no_mark_is_live(autojump_cl
         assert len(segments(disk)) == 1
 
 
-async def test_a_mostly_dead_file_is_rewritten_with_what_lives(autojump_clock: MockClock) -> None:
+async def test_mostly_dead_file_is_rewritten_with_its_live_entries(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
         log = store.create(1)
@@ -99,7 +99,7 @@ async def with_one_live_mark_in_each_entry(store: Store, source: Source) -> Grou
     return log
 
 
-async def test_entries_with_few_live_marks_are_condensed(autojump_clock: MockClock) -> None:
+async def test_entries_with_few_live_records_are_rewritten(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())
@@ -116,7 +116,7 @@ async def test_entries_with_few_live_marks_are_condensed(autojump_clock: MockClo
         assert [marks_left(entry) for entry in await log.read_from_offset(505, 1)] == [[500]]
 
 
-async def test_what_cannot_be_condensed_is_not_rewritten_for_ever(autojump_clock: MockClock) -> None:
+async def test_unshrinkable_file_is_not_rewritten_repeatedly(autojump_clock: MockClock) -> None:
     async with opened(new_disk()) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())
         for _ in range(20):
@@ -129,7 +129,7 @@ async def test_what_cannot_be_condensed_is_not_rewritten_for_ever(autojump_clock
         assert [entry.index for entry in await log.read_from_offset(0, 1)] == [1]
 
 
-async def test_compaction_reads_no_faster_than_it_may(autojump_clock: MockClock) -> None:
+async def test_compaction_reads_are_rate_limited(autojump_clock: MockClock) -> None:
     async with opened(new_disk(), replace(TINY, compact_bytes_per_s=10_000)) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())
         log.compact_entry = condensed
@@ -140,7 +140,7 @@ async def test_compaction_reads_no_faster_than_it_may(autojump_clock: MockClock)
         assert trio.current_time() - began >= figures.read_bytes / 10_000
 
 
-async def test_compaction_takes_no_room_that_the_disk_has_not(autojump_clock: MockClock) -> None:
+async def test_compaction_respects_free_disk_space(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = await with_one_live_mark_in_each_entry(store, Source())  # which looks like little, and is not
@@ -214,7 +214,7 @@ async def test_many_small_files_become_one(autojump_clock: MockClock) -> None:
         assert [index for index, *_ in await replayed(store.log(1))] == list(range(1, 21))
 
 
-async def test_a_deleted_groups_files_go(autojump_clock: MockClock) -> None:
+async def test_deleted_groups_files_are_removed(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -271,7 +271,7 @@ RANGES = st.lists(st.tuples(st.integers(0, 60), st.integers(0, 5)), max_size=8)
 
 
 @given(RANGES, st.integers(0, 60), st.integers(0, 20))
-def test_touches_is_what_it_says(drawn: list[tuple[int, int]], first: int, length: int) -> None:
+def test_range_overlap_check(drawn: list[tuple[int, int]], first: int, length: int) -> None:
     marks = sorted({mark for start, count in drawn for mark in range(start, start + count)})
     ranges: list[Range] = []
     for mark in marks:
@@ -282,7 +282,7 @@ def test_touches_is_what_it_says(drawn: list[tuple[int, int]], first: int, lengt
     assert overlaps(ranges, first, first + length) == any(first <= mark <= first + length for mark in marks)
 
 
-async def test_a_round_during_a_flush_takes_nothing_that_the_flush_has_just_written(
+async def test_cleaning_during_a_flush_spares_new_segments(
     autojump_clock: MockClock,
 ) -> None:
     disk = new_disk()

@@ -1,4 +1,4 @@
-"""A snapshot from elsewhere replaces the beginning of a log: at one moment, whatever happens around it."""
+"""Installing a snapshot atomically replaces a log's prefix."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def by_mark(log: GroupLog) -> list[tuple[int, int, int, int, int, bytes]]:
     return plain(found)
 
 
-async def test_a_log_that_lags_far_behind_becomes_the_snapshot(autojump_clock: MockClock) -> None:
+async def test_snapshot_replaces_a_lagging_log(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -86,7 +86,7 @@ async def test_a_log_that_lags_far_behind_becomes_the_snapshot(autojump_clock: M
         disk = killed(disk)
 
 
-async def test_what_follows_stays_where_the_log_has_the_snapshots_last_entry(autojump_clock: MockClock) -> None:
+async def test_suffix_is_kept_when_the_snapshots_last_entry_matches(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -127,7 +127,7 @@ async def test_entries_in_segments_that_the_leader_does_not_have_are_hidden(auto
         assert (await by_mark(log))[:32] == expected + plain(batches(31, 33, term=5))
 
 
-async def test_an_install_goes_on_where_a_former_one_stopped(autojump_clock: MockClock) -> None:
+async def test_install_resumes_from_staged_entries(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -146,7 +146,7 @@ async def test_an_install_goes_on_where_a_former_one_stopped(autojump_clock: Moc
         assert await by_mark(store.log(1)) == plain(batches(1, 5) + batches(10, 30))
 
 
-async def test_what_a_former_one_staged_beyond_the_snapshot_is_given_up(autojump_clock: MockClock) -> None:
+async def test_entries_staged_beyond_the_snapshot_are_discarded(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -209,9 +209,7 @@ async def test_many_staged_files_are_one_log(autojump_clock: MockClock, monkeypa
 
 
 @pytest.mark.parametrize("where", ["wal", "segments"])
-async def test_an_install_repairs_what_has_rotted_and_brings_nothing_else(
-    where: str, autojump_clock: MockClock
-) -> None:
+async def test_install_fetches_only_corrupt_entries(where: str, autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
         log = store.create(1)
@@ -252,7 +250,7 @@ async def test_an_install_repairs_what_has_rotted_and_brings_nothing_else(
             before = await by_mark(log)
 
 
-async def test_damage_behind_the_snapshot_stays(autojump_clock: MockClock) -> None:
+async def test_damage_after_the_snapshot_stays(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         await append(store.create(1), batches(1, 30))
@@ -271,7 +269,7 @@ async def test_damage_behind_the_snapshot_stays(autojump_clock: MockClock) -> No
         assert await by_mark(store.log(1)) == plain(batches(1, 30))
 
 
-async def test_a_rotten_snapshot_is_replaced_by_one_of_the_same_index(autojump_clock: MockClock) -> None:
+async def test_a_corrupt_snapshot_is_replaced_by_one_of_the_same_index(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
         log = store.create(1)
@@ -294,7 +292,7 @@ async def test_a_rotten_snapshot_is_replaced_by_one_of_the_same_index(autojump_c
         assert await log.load_snapshot() == (20, 1, b"the state of group 1")
 
 
-async def test_what_is_older_than_the_log_is_refused(autojump_clock: MockClock) -> None:
+async def test_stale_snapshot_is_rejected(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -306,7 +304,7 @@ async def test_what_is_older_than_the_log_is_refused(autojump_clock: MockClock) 
         assert log.last_index == 21
 
 
-async def test_a_later_snapshot_of_its_own_wins_over_an_install(autojump_clock: MockClock) -> None:
+async def test_newer_local_snapshot_wins_over_an_install(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
         log = store.create(1)
@@ -390,7 +388,7 @@ async def test_a_group_that_is_deleted_while_entries_are_staged_leaves_no_file(
         assert not [name for name in disk.names() if name.startswith("segments") and name.endswith(".tmp")]
 
 
-async def test_a_full_disk_refuses_and_the_log_is_what_it_was(autojump_clock: MockClock) -> None:
+async def test_full_disk_rejects_install_and_leaves_log_unchanged(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -463,7 +461,7 @@ async def test_an_install_that_a_full_disk_refused_is_not_refused_again_when_the
             await append(log, batches(1, 5))
 
             def refuse_at_sync(operation: Operation) -> None:
-                """The disk is full while what closes the log's file behind the install is being written."""
+                """The disk fills up while the WAL file is being sealed after the install."""
                 if operation.kind is OperationKind.SYNC and operation.name.startswith("wal"):
                     store._installs.on_disk_full()
 
@@ -481,7 +479,7 @@ async def test_an_install_that_a_full_disk_refused_is_not_refused_again_when_the
     assert errors
 
 
-async def test_what_follows_an_install_before_the_logs_former_end_is_flushed_in_its_time(
+async def test_appends_after_install_below_the_old_log_end_are_flushed(
     autojump_clock: MockClock,
 ) -> None:
     disk, source = new_disk(), Source()
@@ -499,7 +497,7 @@ async def test_what_follows_an_install_before_the_logs_former_end_is_flushed_in_
         assert await by_mark(store.log(1)) == plain(batches(1, 9) + batches(10, 18, term=5))
 
 
-async def test_a_truncated_tail_does_not_come_back_behind_an_install(autojump_clock: MockClock) -> None:
+async def test_a_truncated_tail_does_not_come_back_after_an_install(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -553,7 +551,7 @@ async def test_closing_ends_an_install_that_waits(autojump_clock: MockClock) -> 
         assert store.log(1).last_index in (5, 50)
 
 
-async def test_a_snapshot_can_be_asked_for(autojump_clock: MockClock) -> None:
+async def test_snapshot_can_be_requested(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
         log = store.create(1)

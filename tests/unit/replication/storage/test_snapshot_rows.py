@@ -1,4 +1,4 @@
-"""What a snapshot file says of a group: read back as it was written, also by an older version."""
+"""Per-group rows in snapshot files, in the current and the first format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A store keeps what it has confirmed: over restarts, flushes, deletions and failing disks."""
+"""The store keeps synced writes across restarts, flushes, deletions and disk failures."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from tests.unit.replication.storage.world import (
 )
 
 
-async def test_what_was_confirmed_is_there_after_the_power_went(autojump_clock: MockClock) -> None:
+async def test_synced_writes_survive_power_loss(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(5)
@@ -67,7 +67,7 @@ async def test_reads_see_an_append_at_once_and_its_confirmation_comes_when_it_is
         assert order == [1, 2, 3]
 
 
-async def test_what_was_appended_last_is_given_as_it_came_until_the_writer_takes_it(
+async def test_last_batch_is_reused_until_the_writer_takes_it(
     autojump_clock: MockClock,
 ) -> None:
     async with opened(new_disk()) as store:
@@ -86,7 +86,7 @@ async def test_what_was_appended_last_is_given_as_it_came_until_the_writer_takes
         assert plain(log.cached(6, 10_000)) == plain([batch(6)])
 
 
-async def test_what_was_cut_off_is_not_given_as_what_was_appended_last(autojump_clock: MockClock) -> None:
+async def test_truncated_batch_is_not_reused(autojump_clock: MockClock) -> None:
     async with opened(new_disk()) as store:
         log = store.create(1)
         log.append(EntryBatch(batches(1, 3)), None, lambda error: None)
@@ -107,7 +107,7 @@ async def test_many_appends_share_one_sync(autojump_clock: MockClock) -> None:
         assert store.statistics().wal_syncs <= before + 2
 
 
-async def test_what_a_checkpoint_makes_needless_is_not_written_again(autojump_clock: MockClock) -> None:
+async def test_flush_skips_entries_obsoleted_by_a_checkpoint(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     async with opened(disk) as store:
         log = store.create(1)
@@ -130,7 +130,7 @@ async def test_what_a_checkpoint_makes_needless_is_not_written_again(autojump_cl
         assert log.term_at(9) is None
 
 
-async def test_a_state_may_take_steps_in_which_others_have_their_turns(autojump_clock: MockClock) -> None:
+async def test_state_is_snapshotted_in_time_slices(autojump_clock: MockClock) -> None:
     disk, source = new_disk(), Source()
     turns = 0
 
@@ -266,7 +266,7 @@ async def test_a_failed_sync_fences_every_group(fault: OperationKind, autojump_c
         for group in answers:
             await append(store.create(group), [batch(1)])
         disk.faults = PlannedFaults([Fault(0, FaultKind.IO_ERROR, only=fault, name="wal/0000")])
-        for group, heard in answers.items():  # group 1 is on its way to the disk, the others wait behind it
+        for group, heard in answers.items():  # group 1 is being written and the others wait
             store.log(group).append([batch(2)], None, heard.append)
             await trio.lowlevel.checkpoint()
         await ended.wait()
@@ -339,7 +339,7 @@ async def test_a_flush_waits_for_space_and_appends_go_on(autojump_clock: MockClo
         assert len(await replayed(store.log(1))) == last
 
 
-async def test_a_disk_that_is_nearly_full_is_told_before_it_is_full(autojump_clock: MockClock) -> None:
+async def test_low_disk_is_reported_before_it_is_full(autojump_clock: MockClock) -> None:
     disk = SimDisk(Random(1), capacity_bytes=1_000_000)
     settings = replace(TINY, ballast_bytes=0, low_space_bytes=900_000)
     async with opened(disk, settings) as store:
@@ -360,14 +360,14 @@ async def test_a_directory_belongs_to_one_process(autojump_clock: MockClock) -> 
         assert store.groups() == []
 
 
-async def test_a_disk_that_cannot_be_read_is_an_error_of_opening(autojump_clock: MockClock) -> None:
+async def test_unreadable_disk_fails_open(autojump_clock: MockClock) -> None:
     disk = new_disk()
     disk.faults = PlannedFaults([Fault(0, FaultKind.IO_ERROR, only=OperationKind.SYNC_FOLDER)])
     with pytest.raises(StorageFailed):
         await Store.open(sim_environment(None, 2, disk).environment, TINY)  # type: ignore[arg-type]
 
 
-async def test_closing_writes_what_waits_and_seals(autojump_clock: MockClock) -> None:
+async def test_close_writes_pending_appends_and_seals(autojump_clock: MockClock) -> None:
     disk = new_disk()
     answers: list[Exception | None] = []
     async with opened(disk) as store:
@@ -403,7 +403,7 @@ async def test_what_is_appended_while_the_last_seal_is_written_is_kept(autojump_
 
 
 def test_closing_during_a_flush_is_no_failure() -> None:
-    """The flush waits for the log's word in the moment in which the log ends."""
+    """The WAL fails while the flush is waiting for it."""
 
     async def world(_: Random, turns: int) -> None:
         disk = new_disk()
@@ -452,7 +452,7 @@ async def test_restarting_again_and_again_leaves_few_files(autojump_clock: MockC
     assert len([name for name in disk.names() if name.startswith("wal/")]) <= 4
 
 
-async def test_busy_is_said_while_flushes_fall_behind(autojump_clock: MockClock) -> None:
+async def test_store_reports_busy_while_flushes_lag(autojump_clock: MockClock) -> None:
     disk = new_disk()
     async with opened(disk) as store:
         log = store.create(1)
@@ -466,7 +466,7 @@ async def test_busy_is_said_while_flushes_fall_behind(autojump_clock: MockClock)
         assert store.pressure == "none"
 
 
-async def test_on_a_real_disk(tmp_path: Path) -> None:
+async def test_store_works_on_a_real_disk(tmp_path: Path) -> None:
     memory = memoryview(bytearray(b"from a network buffer"))
     async with trio.open_nursery() as nursery:
         store = await Store.open(real_environment(str(tmp_path), nursery), TINY)
@@ -503,9 +503,7 @@ async def test_a_full_disk_can_be_opened_and_written_to_in_small_steps(autojump_
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_a_source_that_fails_costs_nothing_but_its_checkpoint(
-    at_once: bool, autojump_clock: MockClock
-) -> None:
+async def test_failing_source_only_skips_its_checkpoint(at_once: bool, autojump_clock: MockClock) -> None:
     def steps() -> Steps[bytes]:
         yield
         raise ValueError("a defect")

@@ -1,4 +1,4 @@
-"""Entries in memory: found by index and mark, moved between files as the writer decides."""
+"""The in-memory log tail: lookup by index and offset, and tracking of WAL files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def tail_of(last: int) -> Tail:
     return tail
 
 
-def test_reads_by_index_stop_after_the_bytes_asked_for_but_give_one_entry() -> None:
+def test_read_by_index_honours_byte_limit_but_returns_at_least_one_entry() -> None:
     tail = tail_of(9)
     assert indexes(tail.from_index(3, 1)) == [3]
     assert indexes(tail.from_index(3, 250)) == [3, 4, 5]
@@ -28,7 +28,7 @@ def test_reads_by_index_stop_after_the_bytes_asked_for_but_give_one_entry() -> N
     assert tail.from_index(10, 1) is None
 
 
-def test_reads_by_mark_begin_with_the_entry_that_covers_it_or_the_next() -> None:
+def test_read_by_offset_starts_at_the_covering_or_next_entry() -> None:
     tail = tail_of(3)
     tail.append([Entry(4, 1, 2, 40, 0, b"no marks"), batch(5)])
     assert indexes(tail.from_offset(15, 1)) == [1]
@@ -79,7 +79,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_a_tail_is_a_list_of_entries_with_a_file_each(steps: list[tuple[str, int]]) -> None:
+def test_tail_matches_a_list_model(steps: list[tuple[str, int]]) -> None:
     """Against the obvious model: (entry, file or None) in one list."""
     tail, number, term = Tail(), 1, 1
     model: list[tuple[Entry, int | None]] = []

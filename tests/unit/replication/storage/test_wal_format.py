@@ -1,4 +1,4 @@
-"""Blocks and file headers: what is written is read, and nothing else is."""
+"""WAL block and file header encoding, and corruption detection."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_file_header_survives_in_either_copy() -> None:
 
 
 @given(ENTRIES)
-def test_a_block_gives_back_its_entries(entries: list[Entry]) -> None:
+def test_block_round_trips(entries: list[Entry]) -> None:
     data = memoryview(bytes(FIRST_BLOCK) + block_of(entries))
     assert len(data) % SECTOR_BYTES == 0
     header = decode_block_header(data, FIRST_BLOCK, HEADER.seed)
@@ -82,7 +82,7 @@ def test_a_block_gives_back_its_entries(entries: list[Entry]) -> None:
     ]
 
 
-def test_a_block_is_none_under_another_salt_or_at_another_place() -> None:
+def test_block_is_invalid_with_another_salt_or_position() -> None:
     data = bytes(FIRST_BLOCK) + block_of([Entry(1, 1, 1, 0, 1, b"x")])
     assert decode_block_header(data, FIRST_BLOCK, HEADER.seed) is not None
     assert decode_block_header(data, FIRST_BLOCK, FileHeader(7, 1, 6, 41, 8192).seed) is None
@@ -126,7 +126,7 @@ def test_notes_carry_group_index_and_term() -> None:
 
 
 @given(ENTRIES)
-def test_a_segment_entry_is_none_under_another_seed(entries: list[Entry]) -> None:
+def test_segment_entry_is_invalid_with_another_seed(entries: list[Entry]) -> None:
     for entry in entries:
         record = memoryview(encode_entry(9, entry, seed=5))
         row = decode_entry(record, 0, seed=5)

@@ -1,4 +1,4 @@
-"""Torn or rotten: what a scan of a write-ahead log file decides."""
+"""The WAL scan distinguishes torn writes from corruption."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Builder:
         return scan_file(memoryview(bytes(data)), HEADER, successor, unreadable)
 
     def successor(self) -> FileHeader:
-        """The header of a file that was begun behind the last block."""
+        """Build the header of the file that follows the last block."""
         return FileHeader(4, 7, 3, self.seq, len(self.data))
 
 
@@ -123,14 +123,14 @@ def test_damage_before_a_later_block_is_a_hole_and_never_cut(offset: int) -> Non
 
 
 @pytest.mark.parametrize("offset", [0, BLOCK_HEADER_BYTES + 5, 5_000])
-def test_a_later_block_vouches_for_no_more_than_was_synced_when_it_was_written(offset: int) -> None:
+def test_later_block_proves_only_previously_synced_data_durable(offset: int) -> None:
     builder = blocks(2, 4_500).block(4_500, synced=11)
     builder.data[builder.starts[1] + offset] ^= 0x55
     scan = builder.scan()
     assert (seqs(scan), scan.torn, scan.end) == ([11], True, builder.starts[1])
 
 
-def test_a_rotten_payload_names_its_entry_and_spares_its_neighbours() -> None:
+def test_a_corrupt_payload_names_its_entry_and_spares_its_neighbours() -> None:
     builder = blocks(3)
     builder.data[builder.data.index(bytes([12]) * 100) + 4] ^= 1
     block = builder.scan().items[1]
@@ -140,7 +140,7 @@ def test_a_rotten_payload_names_its_entry_and_spares_its_neighbours() -> None:
     assert [(group, [entry.index for entry in entries]) for group, entries in whole] == [(12, [2])]
 
 
-def test_a_rotten_record_still_leaves_the_payload_places_of_the_others() -> None:
+def test_corrupt_record_preserves_other_payload_positions() -> None:
     builder = blocks(3)
     builder.data[builder.starts[1] + BLOCK_HEADER_BYTES + 8] ^= 1
     block = builder.scan().items[1]
@@ -157,7 +157,7 @@ def test_a_seal_turns_a_bad_last_block_into_a_hole() -> None:
     assert seqs(builder.scan()) == [11, (12, 12), 13]
 
 
-def test_a_torn_seal_takes_nothing_with_it() -> None:
+def test_torn_seal_loses_no_entries() -> None:
     builder = blocks(2).block(flags=FLAG_SEAL)
     builder.data[builder.starts[2]] ^= 0xFF
     scan = builder.scan()
@@ -165,7 +165,7 @@ def test_a_torn_seal_takes_nothing_with_it() -> None:
     assert scan.torn
 
 
-def test_a_successor_vouches_for_everything_before_it() -> None:
+def test_successor_file_proves_earlier_blocks_durable() -> None:
     builder = blocks(3)
     successor = builder.successor()
     builder.data[builder.starts[2]] ^= 0xFF
@@ -174,7 +174,7 @@ def test_a_successor_vouches_for_everything_before_it() -> None:
     assert seqs(builder.scan(successor)) == [11, (12, 13)]
 
 
-def test_what_stands_behind_the_end_that_a_successor_names_is_no_part_of_the_log() -> None:
+def test_data_past_the_end_recorded_by_successor_is_ignored() -> None:
     builder = blocks(2)
     successor = builder.successor()
     builder.block()
@@ -183,7 +183,7 @@ def test_what_stands_behind_the_end_that_a_successor_names_is_no_part_of_the_log
     assert scan.end == successor.previous_end
 
 
-def test_blocks_of_an_older_life_of_the_file_are_never_taken() -> None:
+def test_stale_blocks_in_a_recycled_file_are_ignored() -> None:
     builder = blocks(1)
     stale = FileHeader(2, salt=5, previous_number=1, previous_seq=11, previous_end=8192)
     header = BlockHeader(0, 12, 11, len(builder.data), 0, 0, 0, table_crc=0)
@@ -203,7 +203,7 @@ def test_sectors_that_cannot_be_read_are_never_called_torn() -> None:
     assert scan.end == FILE_BYTES
 
 
-def test_two_holes_are_two() -> None:
+def test_separate_holes_are_reported_separately() -> None:
     builder = blocks(5)
     builder.data[builder.starts[1]] ^= 1
     builder.data[builder.starts[3]] ^= 1

@@ -1,4 +1,4 @@
-"""A store on a simulated disk, for tests that say what happens to the disk."""
+"""Test harness for a store on a simulated disk with fault injection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How people write and read the cluster's settings."""
+"""Parsing and display of cluster settings in the CLI."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KNOWN = SharedSettings().describe()
 PAGE = Path(__file__).resolve().parents[5] / "docs/reference/settings.md"
 
 
-def test_values_have_units_or_none() -> None:
+def test_values_accept_optional_units() -> None:
     texts = split_settings(
         ["moves=4", "min-free-bytes=1GiB", "dead_after_s = 5m", "max_backlog_bytes=none", "memory_percent="]
     )
@@ -24,23 +24,23 @@ def test_values_have_units_or_none() -> None:
     )
 
 
-def test_a_name_that_nobody_knows_is_left_to_the_broker() -> None:
+def test_unknown_setting_is_passed_to_the_broker() -> None:
     assert parse_settings(split_settings(["movs=4"]), KNOWN) == ({"movs": 4}, [])
 
 
 @pytest.mark.parametrize("texts", [["moves"], ["=4"], ["moves=4", "moves=5"]])
-def test_what_is_no_setting_is_refused_before_anybody_is_asked(texts: list[str]) -> None:
+def test_malformed_setting_is_rejected_locally(texts: list[str]) -> None:
     with pytest.raises(ValueError, match=r"NAME=VALUE|given twice"):
         split_settings(texts)
 
 
 @pytest.mark.parametrize("text", ["moves=many", "min_free_bytes=1 furlong", "dead_after_s=5x"])
-def test_what_is_no_number_is_refused(text: str) -> None:
+def test_non_numeric_value_is_rejected(text: str) -> None:
     with pytest.raises(SettingInvalid, match="nothing was changed"):
         parse_settings(split_settings([text]), KNOWN)
 
 
-def test_what_was_changed_has_a_star() -> None:
+def test_overridden_settings_are_starred() -> None:
     shared = SharedSettings()
     shared.change({"min_free_bytes": 1 << 30, "moves": 4}, [])
     shown = {each["name"]: setting_row(each) for each in shared.describe()}
@@ -49,7 +49,7 @@ def test_what_was_changed_has_a_star() -> None:
     assert (shown["moves"]["value"], shown["max_backlog_bytes"]["value"]) == ("4 *", "none")
 
 
-def test_the_page_has_them_all_as_they_are() -> None:
+def test_docs_list_every_cluster_setting() -> None:
     text = PAGE.read_text()
     for each in map(setting_row, KNOWN):
         line = f"| `{each['name']}` | {each['default']} | {each['unit']} | {each['description']}. |"

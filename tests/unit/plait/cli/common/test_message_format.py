@@ -1,4 +1,4 @@
-"""Messages as lines, and lines as messages."""
+"""Conversion between messages and the CLI's input and output lines."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def received(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> Rece
 
 
 @given(VALUES, st.none() | VALUES, HEADERS)
-def test_what_consume_prints_publish_takes(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> None:
+def test_publish_accepts_consume_output(value: bytes, key: bytes | None, headers: dict[str, bytes]) -> None:
     message = message_of(to_json_line(received(value, key, headers)), 1)
     assert (message.value, message.key, message.timestamp_ms) == (value, key, 1_000)
     assert dict(message.headers or ()) == headers
@@ -75,7 +75,7 @@ def test_a_value_is_text_or_any_json(line: bytes, value: bytes) -> None:
         b'{"value": "x", "timestamp_ms": "now"}',
     ],
 )
-def test_a_line_that_is_no_message_is_named_by_its_number(line: bytes) -> None:
+def test_invalid_line_is_reported_by_number(line: bytes) -> None:
     with pytest.raises(LineInvalid, match="line 12 is"):
         message_of(line, 12)
 
@@ -87,7 +87,7 @@ def test_a_message_needs_no_key_and_no_headers() -> None:
     assert isinstance(message_of(b'{"value":"one"}', 1), Message)
 
 
-async def test_lines_come_whole_however_they_are_written() -> None:
+async def test_lines_are_reassembled_across_reads() -> None:
     reading, writing = os.pipe()
     lines = LineReader(reading)
     os.write(writing, b"one\ntw")
