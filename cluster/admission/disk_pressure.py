@@ -40,5 +40,4 @@ class DiskPressure:
 
 
 def at_least(storage: Storage, level: Storage) -> bool:
-    """Return whether the disk pressure is at `level` or worse."""
     return _SEVERITY.get(storage, 0) >= _SEVERITY[level]

@@ -22,8 +22,6 @@ WAITING_BYTES_MAX = 8 * 1_048_576
 
 @dataclass(slots=True, eq=False)
 class Waiter:
-    """A publish waiting for admission."""
-
     ticket: int
     owner: str
     producer: str
@@ -46,8 +44,6 @@ class _ProducerQueue:
 
 
 class FairQueue:
-    """The waiting publishes of one partition."""
-
     __slots__ = ("_deadlines", "_queues", "_round_robin", "_tickets", "waiting_bytes")
 
     def __init__(self) -> None:
@@ -62,7 +58,6 @@ class FairQueue:
         return len(self._tickets)
 
     def producer_full(self, producer: str) -> bool:
-        """Return whether the producer has reached its limit of waiting publishes."""
         queue = self._queues.get(producer)
         return queue is not None and len(queue.waiters) >= WAITING_PUBLISHES_PER_PRODUCER_MAX
 
@@ -91,7 +86,6 @@ class FairQueue:
         return queue.waiting_bytes if queue is not None else 0
 
     def add(self, waiter: Waiter) -> None:
-        """Append a publish to its producer's queue."""
         queue = self._queues.get(waiter.producer)
         if queue is None:
             queue = self._queues[waiter.producer] = _ProducerQueue()
@@ -151,7 +145,6 @@ class FairQueue:
         return list(self._tickets)
 
     def next_deadline_ns(self) -> int | None:
-        """Return the earliest deadline of any waiting publish."""
         while self._deadlines and self._deadlines[0][1] not in self._tickets:
             heapq.heappop(self._deadlines)
         return self._deadlines[0][0] if self._deadlines else None

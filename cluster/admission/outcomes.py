@@ -97,7 +97,6 @@ class Refuse:
     """Suggested retry delay, always positive."""
 
     def error(self, name: str, partition: int) -> PlaitError:
-        """Build the error to send to the client."""
         message = (
             f"{name}, partition {partition}, {_MESSAGES[self.reason]}; nothing was stored; "
             f"try again in {self.retry_after_ms} ms"

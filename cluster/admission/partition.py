@@ -53,8 +53,6 @@ _LONG_REASONS: tuple[Reason, ...] = ("backlog", "rate", "memory", "storage_full"
 
 
 class PartitionAdmission:
-    """Admission control for one partition, run by its leader."""
-
     def __init__(
         self,
         limits: PartitionLimits,
@@ -96,7 +94,6 @@ class PartitionAdmission:
 
     @property
     def permits_held(self) -> int:
-        """Number of publishes in flight."""
         return len(self._in_flight)
 
     @property
@@ -106,7 +103,6 @@ class PartitionAdmission:
 
     @property
     def waiting(self) -> int:
-        """Number of queued publishes."""
         return len(self._waiters)
 
     def next_deadline_ns(self) -> int | None:
@@ -207,7 +203,7 @@ class PartitionAdmission:
         """
         for permit in permits:
             self.release_permit(now_ns, permit)
-        return self._serve(now_ns, backlog) if self._shed or len(self._waiters) else []
+        return self.tick(now_ns, backlog) if self._shed or len(self._waiters) else []
 
     def release_permit(self, now_ns: int, permit: Permit) -> None:
         """Release a permit if it is still held. The queue is served on the next `tick`."""
@@ -215,10 +211,6 @@ class PartitionAdmission:
             self._in_flight.release(permit)
             self._drain.drained(permit.charged_bytes, now_ns, busy=len(self._in_flight) > 0)
             self._retry_ns = 0
-
-    def tick(self, now_ns: int, backlog: Backlog) -> list[WaitResult]:
-        """Admit the queued publishes that now fit, and refuse those that timed out."""
-        return self._serve(now_ns, backlog)
 
     def cancel(self, ticket: int) -> bool:
         """Cancel a queued publish. Return False if it was already resolved or cancelled."""
@@ -230,9 +222,7 @@ class PartitionAdmission:
         return len(self._shed) < shed
 
     def cancel_owner(self, owner: str) -> int:
-        """Cancel and count an owner's queued publishes. Admitted ones may still commit, so they keep their
-        permits.
-        """
+        """Cancel and count an owner's queued publishes. Admitted ones may commit, so they keep their permits."""
         tickets = [
             *self._waiters.tickets_of(owner),
             *(a.ticket for shed_owner, a in self._shed if shed_owner == owner),
@@ -249,7 +239,8 @@ class PartitionAdmission:
             self._in_flight.release(permit)
         return tickets
 
-    def _serve(self, now_ns: int, backlog: Backlog) -> list[WaitResult]:
+    def tick(self, now_ns: int, backlog: Backlog) -> list[WaitResult]:
+        """Admit the queued publishes that now fit, and refuse those that timed out."""
         results = [result for _, result in self._shed]
         self._shed.clear()
         for expired in self._waiters.pop_expired(now_ns):
@@ -292,7 +283,6 @@ class PartitionAdmission:
         return self._in_flight.blocks(size_bytes)
 
     def _disk_blocks(self, storage: Storage, backlog: Backlog) -> bool:
-        """Return whether this level of disk pressure blocks publishes to the partition."""
         return storage == "critical" or (storage == "low" and not self._frees_space(backlog))
 
     def _never_waits(self, reason: Reason) -> bool:

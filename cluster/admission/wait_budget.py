@@ -69,7 +69,6 @@ class WaitBudget:
         return None
 
     def charge(self, waiter: Waiter) -> None:
-        """Charge a newly queued publish to its budgets."""
         self.size_bytes += waiter.size_bytes
         usages = [self.clients.setdefault(waiter.owner, Usage())]
         if waiter.via_node:
@@ -79,7 +78,6 @@ class WaitBudget:
             usage.size_bytes += waiter.size_bytes
 
     def refund(self, waiter: Waiter) -> None:
-        """Refund a publish that has left the queue."""
         self.size_bytes -= waiter.size_bytes
         _subtract(self.clients, waiter.owner, waiter.size_bytes)
         if waiter.via_node:

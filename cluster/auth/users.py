@@ -31,8 +31,6 @@ _TAG = re.compile(r"[A-Za-z0-9._:-]+", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user account."""
-
     name: str
     password: str = field(repr=False)
     """The password hash. An empty string disables password login."""
@@ -127,7 +125,6 @@ class Users:
         return self._permissions.pop((command.user, command.host), None) is not None
 
     def drop_host(self, host: str) -> None:
-        """Remove all permissions for a deleted virtual host."""
         for key in [key for key in self._permissions if key[1] == host]:
             del self._permissions[key]
 
@@ -138,7 +135,6 @@ class Users:
         return user
 
     def to_snapshot(self) -> list[list[list[Any]]]:
-        """Return the users and permissions as canonical plain values."""
         users = [[user.name, user.password, list(user.tags)] for user in self._users.values()]
         rows = [
             [*key, granted.configure, granted.write, granted.read] for key, granted in self._permissions.items()

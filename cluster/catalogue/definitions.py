@@ -69,7 +69,6 @@ class Definitions:
                 return self.users.clear_permissions(command)
 
     def topic_deleted(self, name: str) -> None:
-        """Remove the bindings to a deleted queue or topic."""
         self.exchanges.drop_queue(name)
 
     def _delete_host(self, name: str) -> bool:
@@ -96,7 +95,6 @@ class Definitions:
             )
 
     def to_snapshot(self) -> list[list[Any]]:
-        """Return the definitions as canonical plain values."""
         return [self.hosts.to_snapshot(), self.exchanges.to_snapshot(), self.users.to_snapshot()]
 
     def restore(self, hosts: Sequence[Any], exchanges: Sequence[Any], users: Sequence[Any]) -> None:

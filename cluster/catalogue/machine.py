@@ -75,7 +75,6 @@ class ProducerBlock:
 
 
 Value = str | Node | Topic | ProducerBlock | None
-"""The return value of a command."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,18 +106,16 @@ class Catalogue:
         self._members = Nodes()
         self._assignments = Assignments()
         self._topics = Topics(METADATA_GROUP + 1)
-        self._shared = SharedSettings()
+        self.shared_settings = SharedSettings()
         self.definitions = Definitions(self._topics)
         """Virtual hosts, exchanges, bindings, users and permissions."""
         self.subscriptions = Subscriptions(self._topics)
-        """The shared subscriptions of all topics."""
         self.features_used = FIRST_FEATURE
         """The feature level in use. A node must support it to join."""
 
     # Queries
 
     def topic(self, name: str) -> Topic | None:
-        """Look up a topic or queue by name."""
         return self._topics.get(name)
 
     def topic_by_id(self, topic_id: int) -> Topic | None:
@@ -139,13 +136,7 @@ class Catalogue:
 
     @property
     def settings(self) -> ClusterSettings:
-        """The current cluster settings."""
-        return self._shared.values
-
-    @property
-    def shared_settings(self) -> SharedSettings:
-        """The cluster settings, including which ones are set explicitly."""
-        return self._shared
+        return self.shared_settings.values
 
     def node(self, node_id: int) -> Node | None:
         return self._members.get(node_id)
@@ -155,7 +146,6 @@ class Catalogue:
         return self._members.all()
 
     def node_was_removed(self, node_id: int) -> bool:
-        """Return whether a node was permanently removed from the cluster."""
         return self._members.was_removed(node_id)
 
     @property
@@ -225,9 +215,6 @@ class Catalogue:
             return self._bootstrap(command)
         if not self.cluster_id:
             raise Unavailable("the cluster is not bootstrapped yet; nothing was done; try again")
-        return self._dispatch(command)
-
-    def _dispatch(self, command: Command) -> Value:
         match command:
             case CreateTopic():
                 return self._create(command)
@@ -258,7 +245,6 @@ class Catalogue:
                 return None
         if isinstance(command, SubscriptionCommand):
             return self._change_subscriptions(command)
-        assert not isinstance(command, Bootstrap), "Bootstrap is handled by the caller"
         self._define(command)
         return None
 
@@ -338,13 +324,13 @@ class Catalogue:
                 "over its replicas first"
             )
         self._bump_version(command.log_time_ms)
-        return self._members.update(node)
+        return self._members.put(node)
 
     def _set_liveness(self, command: SetLiveness) -> Node:
         node = self._members.with_liveness(command)
         if node != self._members.get(command.node_id):
             self._bump_version(command.log_time_ms)
-            self._members.update(node)
+            self._members.put(node)
         return node
 
     def _remove_node(self, command: RemoveNode) -> Node:
@@ -435,7 +421,7 @@ class Catalogue:
         needed = feature_of(command)
         check_features(needed, self.features_supported)
         if isinstance(command, ChangeClusterSettings):
-            changed = self._shared.change(command.values, command.reset)
+            changed = self.shared_settings.change(command.values, command.reset)
         else:
             changed = self.definitions.apply(command)
         if changed:
@@ -512,7 +498,7 @@ class Catalogue:
         ]
         if self.features_used > FIRST_FEATURE:
             parts[0] = SNAPSHOT_FORMAT
-            parts += [self.features_used, self._shared.to_snapshot(), self.definitions.to_snapshot()]
+            parts += [self.features_used, self.shared_settings.to_snapshot(), self.definitions.to_snapshot()]
         if self.subscriptions:
             parts[0] = SECTIONS_SNAPSHOT_FORMAT
             parts.append({"subscriptions": self.subscriptions.to_snapshot()})
@@ -533,7 +519,7 @@ class Catalogue:
         self._topics.restore(next_topic_id, next_group, topics)
         self._assignments.become(assignments)
         self.features_used, settings, definitions, *sections = later or (FIRST_FEATURE, {}, EMPTY_DEFINITIONS)
-        self._shared.restore(settings)
+        self.shared_settings.restore(settings)
         self.definitions.restore(*definitions)
         self.subscriptions.restore(sections[0].get("subscriptions", []) if sections else [])
 

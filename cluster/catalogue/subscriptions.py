@@ -42,8 +42,6 @@ IsLive = Callable[[str], bool]
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """One shared subscription of a topic."""
-
     subscription_id: int
     """The catalogue version that created the subscription. Ids increase and are never reused."""
     topic_id: int
@@ -71,7 +69,6 @@ class Subscription:
 
 
 def subscription_from(row: Sequence[Any]) -> Subscription:
-    """Decode the result of `Subscription.to_snapshot`."""
     number, topic_id, name, settings, partitions, created_ms, consumers, registrations = row
     given = subscription_settings_from(settings)
     return Subscription(number, topic_id, name, given, partitions, created_ms, tuple(consumers), registrations)
@@ -90,7 +87,6 @@ class Subscriptions:
         return bool(self._by_id)
 
     def of_topic(self, topic_id: int) -> dict[str, Subscription]:
-        """Return a topic's subscriptions by name."""
         return dict(self._by_topic.get(topic_id, {}))
 
     def get(self, topic_id: int, name: str) -> Subscription | None:
@@ -130,7 +126,6 @@ class Subscriptions:
                 return self._remove(subscription)
 
     def topic_deleted(self, topic_id: int) -> None:
-        """Remove the subscriptions of a deleted topic."""
         for each in self._by_topic.pop(topic_id, {}).values():
             del self._by_id[each.subscription_id]
             self._ephemeral.pop(each.subscription_id, None)
@@ -211,7 +206,6 @@ class Subscriptions:
         return subscription.topic_id
 
     def to_snapshot(self) -> list[list[Any]]:
-        """Return the subscriptions as canonical plain values."""
         return [each.to_snapshot() for each in self._by_id.values()]
 
     def restore(self, rows: Sequence[Sequence[Any]]) -> None:

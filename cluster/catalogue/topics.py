@@ -106,7 +106,6 @@ class Topics:
         return kind, settings
 
     def check_delete(self, command: DeleteTopic) -> Topic:
-        """Return the topic to delete."""
         existing = self._by_name.get(command.name)
         if existing is None or command.topic_id not in (0, existing.topic_id):
             raise NotFound(f"there is no topic or queue {command.name!r}; nothing was deleted")
@@ -149,7 +148,6 @@ class Topics:
     # Updates
 
     def allocate_groups(self, count: int) -> tuple[int, ...]:
-        """Allocate `count` new Raft group ids."""
         groups = tuple(range(self._next_group, self._next_group + count))
         self._next_group += count
         return groups

@@ -28,8 +28,6 @@ def assign(
 
 
 class _Assignor:
-    """Working state of one assignment."""
-
     def __init__(self, members: Mapping[str, Iterable[int]], partitions: Mapping[int, int]) -> None:
         self._partitions = partitions
         self._held: dict[str, dict[int, set[int]]] = {name: {} for name in sorted(members)}

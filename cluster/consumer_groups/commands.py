@@ -86,7 +86,6 @@ _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
 
 def encode_group_command(command: GroupCommand) -> bytes:
-    """Encode a command as a canonical log entry payload."""
     return bytes((GROUP_COMMAND,)) + cbor2.dumps([_NUMBERS[type(command)], *astuple(command)], canonical=True)
 
 

@@ -25,13 +25,11 @@ class Deadlines(Generic[K]):
         return key in self._at
 
     def set(self, key: K, at_ns: int) -> None:
-        """Set or replace a key's deadline."""
         self._at[key] = at_ns
         if at_ns < self._queued.get(key, at_ns + 1):
             self._enqueue(key, at_ns)
 
     def drop(self, key: K) -> None:
-        """Cancel a key's deadline, if any."""
         self._at.pop(key, None)
 
     def clear(self) -> None:

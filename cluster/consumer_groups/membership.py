@@ -82,10 +82,10 @@ class Group:
     owners: dict[TopicPartition, str] = field(default_factory=dict)
     """The current owner of each partition: the inverse of `Member.held`."""
 
-    def assignee(self, topic_partition: TopicPartition) -> str | None:
+    def assignee(self, partition: TopicPartition) -> str | None:
         """Return a partition's owner, or None if the partition is unowned or being revoked."""
-        owner = self.owners.get(topic_partition)
-        return owner if owner is not None and self.targets.get(topic_partition) == owner else None
+        owner = self.owners.get(partition)
+        return owner if owner is not None and self.targets.get(partition) == owner else None
 
 
 ChangedMembers = list[tuple[str, str]]
@@ -131,8 +131,8 @@ class GroupMembership:
             return []
         self._advance_time(command.log_time_ms)
         self._members -= 1
-        for topic_partition in member.held:
-            del group.owners[topic_partition]
+        for partition in member.held:
+            del group.owners[partition]
         affected = self._rebalance(command.group, group, {})
         if not group.members:
             del self._groups[command.group]
@@ -145,13 +145,9 @@ class GroupMembership:
         if group is None or member is None or member.generation != command.generation:
             return []
         self._advance_time(command.log_time_ms)
-        freed = [
-            topic_partition
-            for topic_partition in member.held
-            if group.targets.get(topic_partition) != command.member
-        ]
-        for topic_partition in freed:
-            del member.held[topic_partition], group.owners[topic_partition]
+        freed = [partition for partition in member.held if group.targets.get(partition) != command.member]
+        for partition in freed:
+            del member.held[partition], group.owners[partition]
         return self._grant(command.group, group, set(), freed)
 
     def resize(self, command: PartitionsAdded) -> ChangedMembers:
@@ -167,16 +163,14 @@ class GroupMembership:
         """Remove a deleted topic from all groups."""
         affected: ChangedMembers = []
         for name, group in sorted(self._groups.items()):
-            gone = [topic_partition for topic_partition in group.owners if topic_partition[0] == topic_id]
+            gone = [partition for partition in group.owners if partition[0] == topic_id]
             if topic_id not in group.partitions and not gone:
                 continue
             for member in group.members.values():
                 member.topics = tuple(topic for topic in member.topics if topic != topic_id)
-            assigned = {
-                owner for topic_partition in gone if (owner := group.assignee(topic_partition)) is not None
-            }
-            for topic_partition in gone:
-                del group.members[group.owners.pop(topic_partition)].held[topic_partition]
+            assigned = {owner for partition in gone if (owner := group.assignee(partition)) is not None}
+            for partition in gone:
+                del group.members[group.owners.pop(partition)].held[partition]
             affected += self._rebalance(name, group, {}, assigned)
         return affected
 
@@ -222,7 +216,7 @@ class GroupMembership:
         found = self._groups.get(group)
         if found is None or member not in found.members:
             return False
-        return any(found.targets.get(topic_partition) != member for topic_partition in found.members[member].held)
+        return any(found.targets.get(partition) != member for partition in found.members[member].held)
 
     @property
     def untouched(self) -> bool:
@@ -279,9 +273,7 @@ class GroupMembership:
 
     def _assigned(self, group: Group, member: str) -> MemberAssignment:
         found = group.members[member]
-        assigned = sorted(
-            topic_partition for topic_partition in found.held if group.targets.get(topic_partition) == member
-        )
+        assigned = sorted(partition for partition in found.held if group.targets.get(partition) == member)
         return MemberAssignment(found.generation, tuple(assigned))
 
     def _rebalance(
@@ -294,19 +286,15 @@ class GroupMembership:
         group.partitions = {topic: known[topic] for topic in subscribed}
         self._partitions += sum(group.partitions.values())
         assigned = {
-            topic_partition: owner
-            for topic_partition in group.owners
-            if (owner := group.assignee(topic_partition)) is not None
+            partition: owner for partition in group.owners if (owner := group.assignee(partition)) is not None
         }
         members = {member: found.topics for member, found in group.members.items()}
         group.targets = assign(members, group.partitions, group.targets, group.owners)
-        changed = {
-            owner for topic_partition, owner in assigned.items() if group.assignee(topic_partition) != owner
-        }
+        changed = {owner for partition, owner in assigned.items() if group.assignee(partition) != owner}
         changed |= {
             owner
-            for topic_partition in group.owners
-            if (owner := group.assignee(topic_partition)) is not None and assigned.get(topic_partition) != owner
+            for partition in group.owners
+            if (owner := group.assignee(partition)) is not None and assigned.get(partition) != owner
         }
         changed.update(also)
         return self._grant(name, group, changed & group.members.keys(), group.targets)
@@ -347,18 +335,14 @@ class GroupMembership:
                     found.session_ms,
                     found.joined_ms,
                     found.generation,
-                    [
-                        number
-                        for topic_partition in sorted(found.held)
-                        for number in (*topic_partition, found.held[topic_partition])
-                    ],
+                    [number for partition in sorted(found.held) for number in (*partition, found.held[partition])],
                 ]
                 for member, found in sorted(group.members.items())
             ]
             targets = [
                 number
-                for topic_partition in sorted(group.targets)
-                for number in (*topic_partition, numbers[group.targets[topic_partition]])
+                for partition in sorted(group.targets)
+                for number in (*partition, numbers[group.targets[partition]])
             ]
             groups.append([name, sorted(group.partitions.items()), members, targets])
         return cbor2.dumps([SNAPSHOT_FORMAT, self._generation, self.log_time_ms, groups])
@@ -377,15 +361,12 @@ class GroupMembership:
                 group.members[member] = found
                 group.owners |= dict.fromkeys(found.held, member)
             names = [row[0] for row in members]
-            group.targets = {
-                topic_partition: names[number] for topic_partition, number in _decode_triples(targets).items()
-            }
+            group.targets = {partition: names[number] for partition, number in _decode_triples(targets).items()}
         self._members = sum(len(group.members) for group in self._groups.values())
         self._partitions = sum(sum(group.partitions.values()) for group in self._groups.values())
 
 
 def unknown_member_error(group: str, member: str) -> StaleGeneration:
-    """Build the error for a request from a client that is not in the group."""
     return StaleGeneration(
         f"{member} is not a member of group {group}, so its partitions may have been reassigned; nothing "
         "was done: join again"

@@ -53,15 +53,12 @@ class Bindings:
         return len(self._by_key)
 
     def all(self, host: str) -> list[Binding]:
-        """Return the bindings of a virtual host."""
         return [each for each in self._by_key.values() if each.host == host]
 
     def from_exchange(self, host: str, exchange: str) -> list[Binding]:
-        """Return the bindings whose source is `exchange`."""
         return list(self._by_source.get((host, exchange), {}).values())
 
     def to_exchange(self, host: str, exchange: str) -> list[Binding]:
-        """Return the bindings whose destination is `exchange`."""
         return list(self._by_destination.get((host, exchange), {}).values())
 
     def to_queue(self, name: str) -> list[Binding]:
@@ -103,7 +100,6 @@ class Bindings:
         return True
 
     def drop_host(self, host: str) -> None:
-        """Remove all bindings of a virtual host."""
         for each in self.all(host):
             self.remove(each)
 

@@ -78,7 +78,6 @@ class Exchanges:
         return self._declared.get((host, name))
 
     def find(self, host: str, name: str) -> Exchange:
-        """Return an exchange or raise NotFound."""
         found = self.get(host, name)
         if found is None:
             raise NotFound(
@@ -110,8 +109,8 @@ class Exchanges:
             )
         if len(self._declared) >= EXCHANGES_MAX:
             raise LimitReached(
-                f"exchange {requested.name!r} was not declared: a cluster has at most {EXCHANGES_MAX:,}; delete some "
-                "first"
+                f"exchange {requested.name!r} was not declared: a cluster has at most {EXCHANGES_MAX:,}; "
+                "delete some first"
             )
         self._store(requested)
         return True

@@ -42,7 +42,6 @@ class VirtualHosts:
         return self._hosts.get(name)
 
     def find(self, name: str) -> VirtualHost:
-        """Return a virtual host or raise NotFound."""
         host = self._hosts.get(name)
         if host is None:
             raise NotFound(f"there is no virtual host {name!r:.300}; nothing was done: create it first")
@@ -56,8 +55,8 @@ class VirtualHosts:
             if existing.namespace == command.namespace:
                 return False
             raise AlreadyExists(
-                f"virtual host {existing.name} has the namespace {existing.namespace!r}, not {command.namespace!r:.60}; "
-                "nothing was changed"
+                f"virtual host {existing.name} has the namespace {existing.namespace!r}, "
+                f"not {command.namespace!r:.60}; nothing was changed"
             )
         if not check_namespace(command.namespace):
             raise NameInvalid(f"virtual host {command.name} needs a namespace; only {ROOT} has none")

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field
-from typing import Any
+from typing import Any, get_origin, get_type_hints
 
 import cbor2
 
-from cluster.model.definition_commands import FIELD_TYPES, NUMBERS, ChangeClusterSettings, Definition
+from cluster.model.definition_commands import NUMBERS, ChangeClusterSettings, Definition
 from cluster.model.features import DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FIRST_FEATURE
-from cluster.model.subscription_commands import SUBSCRIPTION_FIELD_TYPES, SUBSCRIPTION_NUMBERS, SubscriptionCommand
+from cluster.model.subscription_commands import SUBSCRIPTION_NUMBERS, SubscriptionCommand
 from cluster.model.topic_settings import feature_of_settings
 from replication.machine.interface import NewerVersion
 from replication.runtime.environment import Buffer
@@ -229,24 +229,15 @@ _NUMBERS: dict[type[Command], int] = {
 _REQUIRED_FIELDS: dict[type[Command], int] = {Bootstrap: 2, RegisterNode: 3, CreateTopic: 4}
 """The original field count of commands that later gained optional fields."""
 _KINDS: dict[int, type[Command]] = {number: kind for kind, number in _NUMBERS.items()}
-_FIELD_TYPES: dict[type[Command], tuple[type, ...]] = {
-    Bootstrap: (str, int, dict, int),
-    RegisterNode: (int, str, int, int, str, str, str, int),
-    CreateTopic: (str, str, dict, int, list),
-    DeleteTopic: (str, int, int),
-    AllocateProducers: (int, int, int),
-    AddNode: (int, str, str, str, str, int, int),
-    ChangeNode: (int, str, int),
-    RemoveNode: (int, int),
-    ResizeTopic: (str, int, int, int, list),
-    Reassign: (int, int, list, list, int),
-    CompleteReassignment: (int, int, int),
-    SetLiveness: (int, int, bool, int),
-    ChangeTopic: (str, dict, int),
-    ActivateFeatures: (int, int),
-    **FIELD_TYPES,
-    **SUBSCRIPTION_FIELD_TYPES,
-}
+
+
+def _field_types(kind: type) -> tuple[type, ...]:
+    """Return the type that each of a command's fields has when decoded from CBOR."""
+    declared = (get_origin(hint) or hint for hint in get_type_hints(kind).values())
+    return tuple(dict if each is Mapping else each for each in declared)
+
+
+_FIELD_TYPES = {kind: _field_types(kind) for kind in _NUMBERS}
 
 
 def feature_of(command: Command) -> int:
@@ -259,7 +250,6 @@ def feature_of(command: Command) -> int:
 
 
 def encode_command(command: Command) -> bytes:
-    """Encode a command as a canonical log entry payload."""
     return cbor2.dumps([FORMAT, _NUMBERS[type(command)], *astuple(command)], canonical=True)
 
 

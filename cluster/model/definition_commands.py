@@ -12,8 +12,6 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class CreateVirtualHost:
-    """Create a virtual host whose queues are in `namespace`."""
-
     name: str
     namespace: str
     log_time_ms: int
@@ -145,7 +143,6 @@ Definition = (
     | SetPermissions
     | ClearPermissions
 )
-"""The commands applied by `cluster.catalogue.definitions`."""
 NUMBERS: dict[type[Any], int] = {
     CreateVirtualHost: 13,
     DeleteVirtualHost: 14,
@@ -158,17 +155,4 @@ NUMBERS: dict[type[Any], int] = {
     SetPermissions: 21,
     ClearPermissions: 22,
     ChangeClusterSettings: 23,
-}
-FIELD_TYPES: dict[type[Any], tuple[type, ...]] = {
-    CreateVirtualHost: (str, str, int),
-    DeleteVirtualHost: (str, int),
-    DeclareExchange: (str, str, str, bool, bool, bool, dict, int),
-    DeleteExchange: (str, str, bool, int),
-    Bind: (str, str, str, str, str, dict, int),
-    Unbind: (str, str, str, str, str, dict, int),
-    PutUser: (str, str, bool, list, int),
-    DeleteUser: (str, int),
-    SetPermissions: (str, str, str, str, str, int),
-    ClearPermissions: (str, str, int),
-    ChangeClusterSettings: (dict, list, int),
 }

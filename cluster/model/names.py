@@ -25,27 +25,22 @@ _NAMESPACE = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 
 
 def check_topic_name(name: str) -> str:
-    """Validate and return a topic name. Raises NameInvalid."""
     return _check_resource_name("topic", name)
 
 
 def check_queue_name(name: str) -> str:
-    """Validate and return a queue name. Raises NameInvalid."""
     return _check_resource_name("queue", name)
 
 
 def check_subscription_name(name: str) -> str:
-    """Validate and return a subscription name. Raises NameInvalid."""
     return _check_resource_name("subscription", name)
 
 
 def check_transaction_name(name: str) -> str:
-    """Validate and return a transactional id. Raises NameInvalid."""
     return _check_resource_name("transaction", name)
 
 
 def check_node_name(name: str) -> str:
-    """Validate and return a node name. Raises NameInvalid."""
     return _check("node", name, _NAME, "letters, digits, '.', '_' and '-'", NODE_NAME_CHARACTERS_MAX)
 
 
@@ -60,12 +55,10 @@ def check_namespace(namespace: str) -> str:
 
 
 def is_internal(name: str) -> bool:
-    """Return whether a name is reserved for the broker."""
     return name.startswith(INTERNAL_PREFIX)
 
 
 def qualified(namespace: str, name: str) -> str:
-    """Prefix a name with the client's namespace."""
     return f"{namespace}.{name}" if namespace else name
 
 

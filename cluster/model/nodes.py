@@ -31,8 +31,6 @@ STATES: tuple[State, ...] = ("active", "draining", "leaving")
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node's entry in the catalogue."""
-
     node_id: int
     name: str
     incarnation: int
@@ -68,7 +66,6 @@ class Nodes:
         return self._nodes.get(node_id)
 
     def all(self) -> list[Node]:
-        """Return all nodes, sorted by id."""
         return [self._nodes[node_id] for node_id in sorted(self._nodes)]
 
     def was_removed(self, node_id: int) -> bool:
@@ -87,10 +84,9 @@ class Nodes:
         for node_id in initial_members:
             _check_id(node_id)
         for node_id, disk in sorted(initial_members.items()):
-            self._store(Node(node_id, f"node-{node_id}", 0, log_time_ms, disk=disk))
+            self.put(Node(node_id, f"node-{node_id}", 0, log_time_ms, disk=disk))
 
     def by_disk(self, disk: int) -> Node | None:
-        """Return the node that owns a disk id, if any."""
         return next((node for node in self._nodes.values() if disk and node.disk == disk), None)
 
     def add(self, command: AddNode, log_time_ms: int) -> Node:
@@ -100,7 +96,7 @@ class Nodes:
             raise BadRequest(f"a joining node needs a positive disk id, not {command.disk}; it was not added")
         if len(self._nodes) >= NODES_MAX:
             raise LimitReached(f"the cluster already has the maximum of {NODES_MAX:,} nodes; remove one first")
-        return self._store(
+        return self.put(
             Node(
                 self._next,
                 command.name,
@@ -139,7 +135,7 @@ class Nodes:
     def register(self, command: RegisterNode, log_time_ms: int) -> Node:
         """Record a node's new incarnation. Call `check_registration` first."""
         existing = self._nodes.get(command.node_id) or Node(command.node_id, command.name, 0, log_time_ms)
-        return self._store(
+        return self.put(
             replace(
                 existing,
                 name=command.name,
@@ -159,7 +155,6 @@ class Nodes:
         return replace(node, dead=command.dead) if node.incarnation == command.incarnation else node
 
     def find(self, node_id: int) -> Node:
-        """Return a node or raise NotFound."""
         node = self._nodes.get(node_id)
         if node is None:
             raise NotFound(f"the cluster has no node {node_id}; nothing was done: see plait cluster status")
@@ -173,18 +168,13 @@ class Nodes:
                 return replace(node, state=state)
         raise BadRequest(f"node state must be one of {', '.join(STATES)}, not {command.state!r}")
 
-    def update(self, node: Node) -> Node:
-        """Store an updated node."""
-        return self._store(node)
-
     def remove(self, node_id: int) -> None:
-        """Remove a node permanently."""
         del self._nodes[node_id]
         self._removed[node_id] = None
         while len(self._removed) > REMOVED_MAX:
             del self._removed[min(self._removed)]
 
-    def _store(self, node: Node) -> Node:
+    def put(self, node: Node) -> Node:
         self._nodes[node.node_id] = node
         self._next = max(self._next, node.node_id + 1)
         return node

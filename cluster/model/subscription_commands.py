@@ -60,18 +60,10 @@ class ExpireSubscription:
 
 
 SubscriptionCommand = Subscribe | Unsubscribe | RegisterConsumer | UnregisterConsumer | ExpireSubscription
-"""The commands applied by `cluster.catalogue.subscriptions`."""
 SUBSCRIPTION_NUMBERS: dict[type[Any], int] = {
     Subscribe: 35,
     Unsubscribe: 36,
     RegisterConsumer: 37,
     UnregisterConsumer: 38,
     ExpireSubscription: 39,
-}
-SUBSCRIPTION_FIELD_TYPES: dict[type[Any], tuple[type, ...]] = {
-    Subscribe: (str, str, dict, int),
-    Unsubscribe: (str, str, int),
-    RegisterConsumer: (int, str, int),
-    UnregisterConsumer: (int, str, bool, int),
-    ExpireSubscription: (int, int, int),
 }

@@ -10,9 +10,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from cluster.model.names import check_queue_name
-from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX, integer_check
-from plait.wire.errors import AlreadyExists, NameInvalid, SettingInvalid
+from cluster.model.topic_settings import DELIVERIES_MAX, QUANTITY_MAX, check_optional_queue, integer_check
+from plait.wire.errors import AlreadyExists, SettingInvalid
 from plait.wire.filters import Filter, filter_from
 
 Start = str | int
@@ -66,8 +65,8 @@ def check_same(name: str, existing: SubscriptionSettings, given: Mapping[str, An
         current, other = getattr(existing, key), getattr(requested, key)
         if key not in _CREATION_ONLY and current != other:
             raise AlreadyExists(
-                f"subscription {name} exists with other settings: {key} is {current!r}, not {other!r}; nothing was "
-                "changed: leave it out, or choose another name"
+                f"subscription {name} exists with other settings: {key} is {current!r}, not {other!r}; "
+                "nothing was changed: leave it out, or choose another name"
             )
 
 
@@ -83,13 +82,6 @@ def _boolean(name: str, value: Any) -> Any:
     return value
 
 
-def _queue(name: str, value: Any) -> Any:
-    try:
-        return None if value is None else check_queue_name(value)
-    except NameInvalid as error:
-        raise SettingInvalid(f"setting {name}: {error.message}")
-
-
 def _filter(name: str, value: Any) -> Any:
     return None if value is None else filter_from(value)
 
@@ -99,6 +91,6 @@ _CHECKS = {
     "start_ms": integer_check(0, QUANTITY_MAX, "milliseconds", optional=True),
     "durable": _boolean,
     "max_deliveries": integer_check(1, DELIVERIES_MAX, "deliveries", optional=True),
-    "dead_letter": _queue,
+    "dead_letter": check_optional_queue,
     "filter": _filter,
 }

@@ -38,8 +38,6 @@ RETENTION_MS_DEFAULT = 7 * 24 * 3_600_000
 """Default retention time of a topic."""
 TOMBSTONE_MS_DEFAULT = 24 * 3_600_000
 """Default tombstone retention of a compacted topic, as in Kafka."""
-RECORD_BYTES_DEFAULT = 1_048_576
-"""Default record size limit of a broker."""
 RECORD_BYTES_MAX = 64 * 1_048_576
 """Highest configurable record size limit."""
 LEASE_MS_DEFAULT = 30_000
@@ -101,7 +99,6 @@ def _one_of(choices: tuple[str, ...]) -> Check:
 
 
 def check_boolean(name: str, value: Any) -> Any:
-    """Validate a boolean setting."""
     if type(value) is not bool:
         raise SettingInvalid(f"setting {name} must be true or false, not {value!r}")
     return value
@@ -115,7 +112,7 @@ def _connection(name: str, value: Any) -> Any:
     return value
 
 
-def _queue_name(name: str, value: Any) -> Any:
+def check_optional_queue(name: str, value: Any) -> Any:
     if value is None:
         return None
     try:
@@ -155,7 +152,7 @@ class TopicSettings:
     """Default lease duration for consumers of shared subscriptions."""
     max_deliveries: int | None = _setting(None, integer_check(1, DELIVERIES_MAX, "deliveries", optional=True))
     """Has no effect; see SUBSCRIPTION_ONLY."""
-    dead_letter: str | None = _setting(None, _queue_name)
+    dead_letter: str | None = _setting(None, check_optional_queue)
     """Has no effect; see SUBSCRIPTION_ONLY."""
     max_publish_bytes_per_s: int | None = _setting(
         None, integer_check(1, QUANTITY_MAX, "bytes per second", optional=True)
@@ -186,7 +183,7 @@ class QueueSettings:
     """Backlog limit per partition."""
     overflow: Overflow = _setting("refuse", _one_of(OVERFLOWS))  # noqa: RUF009 - returns a field()
     """Overflow policy when the backlog is full."""
-    dead_letter: str | None = _setting(None, _queue_name)
+    dead_letter: str | None = _setting(None, check_optional_queue)
     """The queue or topic that receives this queue's dead letters."""
     delay_ms: int = _setting(0, integer_check(0, DURATION_MS_MAX, "milliseconds"), ATTRIBUTES_FEATURE)
     """Default delivery delay, which a message can override."""
@@ -232,7 +229,6 @@ _CLASSES: dict[Kind, type[TopicSettings] | type[QueueSettings]] = {"topic": Topi
 
 
 def check_kind(kind: str) -> Kind:
-    """Validate and return a kind, "topic" or "queue". Raises SettingInvalid."""
     for known in KINDS:
         if kind == known:
             return known
@@ -318,7 +314,8 @@ def _check_consistency(settings: Settings, broker_limit_bytes: int) -> None:
     topic_limit = settings.max_record_bytes
     if topic_limit is not None and topic_limit > broker_limit_bytes:
         raise SettingInvalid(
-            f"setting max_record_bytes is {topic_limit:,}, but this broker takes records of at most {broker_limit_bytes:,}"
+            f"setting max_record_bytes is {topic_limit:,}, but this broker takes records of "
+            f"at most {broker_limit_bytes:,}"
         )
     if isinstance(settings, QueueSettings) and settings.overflow == "dead-letter" and settings.dead_letter is None:
         raise SettingInvalid(

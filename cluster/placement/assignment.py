@@ -25,8 +25,6 @@ class Placement(NamedTuple):
 
 
 class Replica(NamedTuple):
-    """One replica of a Raft group."""
-
     replica: int
     node: int
     votes: bool
@@ -35,8 +33,6 @@ class Replica(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """The initial, target and leaving replicas of a Raft group."""
-
     initial: tuple[Replica, ...]
     """The members that the group began with."""
     target: tuple[Replica, ...]
@@ -44,7 +40,6 @@ class Assignment:
     leaving: tuple[Replica, ...]
     """Replicas being removed. Their data stays until the reassignment completes."""
     next_replica: int
-    """The next replica id to allocate."""
     epoch: int = 1
     """Starts at 1 and increases with each reassignment."""
     settled: bool = True
@@ -116,12 +111,10 @@ class Assignment:
         )
 
     def completed(self) -> Assignment:
-        """Return the assignment with its reassignment marked complete."""
         return replace(self, leaving=(), settled=True)
 
 
 def initial_assignment(placements: Sequence[Placement]) -> Assignment:
-    """Build the assignment of a new Raft group."""
     replicas = tuple(Replica(number, node, votes) for number, (node, votes) in enumerate(placements, start=1))
     return Assignment(replicas, replicas, (), INITIAL_REPLICAS_MAX + 1)
 

@@ -49,7 +49,6 @@ class Assignments:
         ]
 
     def put(self, group: int, assignment: Assignment) -> None:
-        """Set a Raft group's assignment."""
         self._count(group, -1)
         self._by_group[group] = assignment
         self._count(group, 1)
@@ -60,7 +59,6 @@ class Assignments:
         self._encoded[group] = _encode(group, assignment)
 
     def drop(self, group: int) -> None:
-        """Remove a deleted Raft group."""
         self._count(group, -1)
         del self._by_group[group], self._encoded[group]
         self._unsettled.pop(group, None)
@@ -96,8 +94,6 @@ def _encode(group: int, assignment: Assignment) -> bytes:
 
 
 def _decode(encoded: bytes) -> tuple[int, Assignment]:
-    group, initial_members, target, leaving, next_replica, epoch, settled = cbor2.loads(encoded)
-    first, now, former = (
-        tuple(Replica(*replica) for replica in each) for each in (initial_members, target, leaving)
-    )
-    return group, Assignment(first, now, former, next_replica, epoch, settled)
+    group, *lists, next_replica, epoch, settled = cbor2.loads(encoded)
+    initial, target, leaving = (tuple(Replica(*replica) for replica in each) for each in lists)
+    return group, Assignment(initial, target, leaving, next_replica, epoch, settled)

@@ -65,7 +65,6 @@ class LeaderTable:
         self._terms: dict[int, int] = {}
 
     def leader(self, group: int) -> Leader | None:
-        """Return the group's leader, or None if unknown."""
         return self._leaders.get(group)
 
     def record_hint(self, group: int, leader: Leader) -> bool:
@@ -89,7 +88,6 @@ class LeaderTable:
             self._leaders.pop(group, None)
 
     def forget(self, group: int) -> None:
-        """Remove a deleted Raft group."""
         self._leaders.pop(group, None)
         self._terms.pop(group, None)
 

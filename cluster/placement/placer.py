@@ -47,7 +47,6 @@ def replica_counts(replicas: int | None, nodes: int, default: int = REPLICAS_DEF
 
 
 def metadata_voters(nodes: int) -> int:
-    """Return the number of metadata voters for a cluster of this size."""
     return replica_counts(METADATA_VOTERS_MAX, nodes)[0]
 
 

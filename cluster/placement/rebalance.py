@@ -42,7 +42,6 @@ class ClusterLoad:
         return sum(state != "leaving" for state in self._states.values())
 
     def replica_counts(self, replicas: int | None, nodes: int) -> tuple[int, int]:
-        """Return (voters, learners) for a replication factor (None for the default) and a node count."""
         return replica_counts(replicas, nodes, self._default_replicas)
 
     def may_keep(self, node: int) -> bool:
@@ -131,10 +130,8 @@ def _best_swap(chosen: list[int], cluster: ClusterLoad) -> list[int]:
             continue
         rack_counts = Counter(load.rack for load in _loads(cluster, (other for other in chosen if other != node)))
         for load in free:
-            overlap, load_gap = (
-                _rack_overlap_delta(load, cluster.loads[node], rack_counts),
-                cluster.loads[node].replicas - load.replicas,
-            )
+            overlap = _rack_overlap_delta(load, cluster.loads[node], rack_counts)
+            load_gap = cluster.loads[node].replicas - load.replicas
             rank = overlap, -load_gap, load.preferred, load.node
             if (overlap < 0 or (overlap == 0 and load_gap >= IMBALANCE_THRESHOLD)) and (
                 best is None or rank < best[0]

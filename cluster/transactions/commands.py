@@ -105,7 +105,6 @@ _NUMBERS = {kind: number for number, (kind, _) in _KINDS.items()}
 
 
 def encode_transaction_command(command: TransactionCommand) -> bytes:
-    """Encode a command as a canonical log entry payload."""
     fields = [_NUMBERS[type(command)], *astuple(command)]
     return bytes((TRANSACTION_COMMAND,)) + cbor2.dumps(fields, canonical=True)
 

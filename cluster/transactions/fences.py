@@ -21,8 +21,7 @@ from replication.machine.snapshot_rows import pack_rows, unpack_rows
 LATE_MS = 60_000
 """Grace period after a transaction's timeout in which it may still open on a partition, in log time."""
 CLEANUP_BATCH = 10
-"""Fences checked for expiry each time one is added. Live fences rotate to the back, so they never block cleanup.
-"""
+"""Fences checked for expiry per added fence. Live ones rotate to the back, so they never block cleanup."""
 
 
 class Fences:

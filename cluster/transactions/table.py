@@ -68,8 +68,6 @@ class ProducerEpoch(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """Whether a transaction commits or aborts."""
-
     committed: bool
     why: str
     """The reason for an abort."""

@@ -62,8 +62,6 @@ BOOTSTRAP_TERM = 1
 
 
 class SnapshotFetcher(Protocol):
-    """Fetches snapshots from other nodes."""
-
     async def fetch(
         self,
         log: GroupLog,
@@ -180,7 +178,6 @@ class Group(Actor):
 
     @property
     def term(self) -> int:
-        """The replica's current Raft term."""
         return self.core.term if self.core is not None else self._log.hard_state.term
 
     @property
@@ -299,7 +296,6 @@ class Group(Actor):
             self.core.throttled = replicas
 
     def is_paced(self, replica: int) -> bool:
-        """Return whether catch-up traffic to `replica` is throttled."""
         return self.core is not None and replica in self.core.throttled
 
     def retire(self) -> None:
@@ -357,16 +353,13 @@ class Group(Actor):
     # ---- network events
 
     def receive(self, node_id: int, message: Message) -> None:
-        """Queue a Raft message received from `node_id`."""
         self._transport.record_sender(message.source, node_id)
         self.post(message)
 
     def node_down(self, node_id: int) -> None:
-        """Notify the Raft core that a node stopped responding."""
         self.post((RaftCore.node_down, node_id))
 
     def node_up(self, node_id: int) -> None:
-        """Notify the Raft core that a node is responding again."""
         self.post((RaftCore.node_up, node_id))
 
     def wake(self) -> None:
@@ -437,9 +430,8 @@ class Group(Actor):
             self.fence(_write_failure(error))
         elif self.core is not None and not self.stopped:
             self.core.persisted(self.host.clock.monotonic_ns(), io)
-            if (
-                self.core.damaged and self._log.damage is None and not self._needs_snapshot
-            ):  # the damage was truncated
+            # A truncation may have removed the damaged entries.
+            if self.core.damaged and self._log.damage is None and not self._needs_snapshot:
                 self.core.repaired(self.host.clock.monotonic_ns())
             self._process_output()
 

@@ -31,18 +31,15 @@ class PendingRequests:
         return self._leader_known
 
     def add_read(self, ticket: int) -> Promise[int]:
-        """Register a linearizable read under its ReadIndex ticket."""
         promise = self._reads[ticket] = Promise()
         return promise
 
     def add_change(self) -> Promise[None]:
-        """Register a membership change in progress."""
         promise: Promise[None] = Promise()
         self._changes.append(promise)
         return promise
 
     def add_transfer(self) -> Promise[None]:
-        """Register a leadership transfer in progress."""
         promise: Promise[None] = Promise()
         self._transfers.append(promise)
         return promise

@@ -52,11 +52,9 @@ class GroupTransport:
         return self._nodes.get(replica, 0)
 
     def replicas_on(self, node: int) -> Iterator[int]:
-        """Return the replicas known to be on `node`."""
         return (replica for replica, node_id in list(self._nodes.items()) if node_id == node)
 
     def record_sender(self, replica: int, node: int) -> None:
-        """Record which node a replica's message came from."""
         self._nodes[replica] = node
 
     def update_members(self, membership: Membership) -> None:

@@ -54,7 +54,6 @@ class ClusterKey:
         self._key = _derive_key(secret)
 
     def proof(self, role: str, transcript: bytes) -> bytes:
-        """Return the HMAC of a handshake transcript for the given role."""
         return hmac.digest(self._key, b"%b\0%b" % (role.encode(), transcript), "sha256")
 
     def verify(self, role: str, transcript: bytes, proof: object) -> bool:

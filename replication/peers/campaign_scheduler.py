@@ -28,7 +28,6 @@ class CampaignScheduler(Actor):
         return granted
 
     def release(self, group: int) -> None:
-        """Release the group's slot or remove it from the queue."""
         self._callbacks.pop(group, None)
         self._campaigns.release(group)
         if self._campaigns.waiting and not self._scheduled:

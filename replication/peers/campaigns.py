@@ -17,12 +17,10 @@ class CampaignLimiter:
 
     @property
     def running(self) -> int:
-        """Number of slots in use."""
         return len(self._running)
 
     @property
     def waiting(self) -> int:
-        """Number of groups waiting for a slot."""
         return len(self._queue)
 
     def may_start(self, group: int, now_ns: int) -> bool:

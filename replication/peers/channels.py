@@ -127,8 +127,6 @@ class _Incoming:
 
 
 class _PendingRequest:
-    """An outgoing request that awaits its response."""
-
     __slots__ = ("outgoing", "promise", "size_bytes")
 
     def __init__(self, promise: Promise[ReceivedResponse], outgoing: _Outgoing) -> None:

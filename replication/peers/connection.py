@@ -97,7 +97,8 @@ class Connection:
 
     async def _read(self, handler: FrameHandler) -> None:
         size_bytes = READ_BYTES_MIN
-        self._dispatch_buffered(handler)  # frames that arrived with the handshake
+        for head, payload in self._reader.frames():  # frames that arrived with the handshake
+            handler.on_frame(self, head, payload)
         while data := await self._stream.receive_some(size_bytes):
             size_bytes = min(max(2 * len(data), READ_BYTES_MIN), READ_BYTES_MAX)
             self.received_ns = began_ns = self._clock.monotonic_ns()
@@ -108,10 +109,6 @@ class Connection:
                 if self._clock.monotonic_ns() - began_ns > HOLD_NS:
                     await trio.lowlevel.checkpoint()
                     began_ns = self._clock.monotonic_ns()
-
-    def _dispatch_buffered(self, handler: FrameHandler) -> None:
-        for head, payload in self._reader.frames():
-            handler.on_frame(self, head, payload)
 
     async def _write(self, handler: FrameHandler) -> None:
         if self._first:

@@ -90,7 +90,6 @@ class QuiescedGroups:
             self._count(group, -1, -mix(group, term))
 
     def in_buckets(self, buckets: Collection[int]) -> list[int]:
-        """Return the sorted ids of the groups in these buckets."""
         return sorted(group for group in self.terms if group % BUCKETS in buckets)
 
     def _count(self, group: int, delta: int, mixed: int) -> None:

@@ -21,7 +21,6 @@ from replication.peers.auth import Authenticator
 from replication.peers.connection import receive_handshake, send_handshake
 from replication.peers.protocol import (
     CLUSTER_ID_LENGTH_MAX,
-    NUMBER_MAX,
     REFUSED,
     VERSION_MAX,
     VERSION_MIN,
@@ -29,6 +28,8 @@ from replication.peers.protocol import (
     Refusal,
     RemoteRefusal,
     confirm_header,
+    in_range,
+    version_refusal,
 )
 
 MAGIC = "plait join"
@@ -64,7 +65,6 @@ class Join:
     extras: dict[str, Any] = field(default_factory=dict)
 
     def to_header(self) -> list[Any]:
-        """Encode as a frame header."""
         head: list[Any] = [JOIN, MAGIC, self.min_version, self.max_version, self.disk, self.name, self.peer]
         return [*head, self.native, self.rack, self.features, self.cluster, self.node, self.extras]
 
@@ -83,18 +83,15 @@ class Joined:
     extras: dict[str, Any] = field(default_factory=dict)
 
     def to_header(self) -> list[Any]:
-        """Encode as a frame header."""
         nodes = [[node, address] for node, address in sorted(self.addresses.items())]
         return [JOINED, self.version, self.cluster, self.node, nodes, self.extras]
 
 
 def challenge_header() -> list[Any]:
-    """Return the frame header of a CHALLENGE."""
     return [CHALLENGE, {}]
 
 
 def is_join(head: list[Any]) -> bool:
-    """Return whether a connection's first message is a JOIN."""
     return len(head) > 1 and head[0] == JOIN and head[1] == MAGIC
 
 
@@ -102,11 +99,7 @@ def read_join(head: list[Any]) -> Join:
     """Parse a JOIN. Raises Refusal."""
     match head[2:]:
         case [int(min_version), int(max_version), *_] if min_version > VERSION_MAX or max_version < VERSION_MIN:
-            mine = f"{VERSION_MIN} to {VERSION_MAX}"
-            raise Refusal(
-                "version",
-                f"you speak versions {min_version} to {max_version} of the peer protocol, I speak {mine}",
-            )
+            raise version_refusal(min_version, max_version)
         case [
             int(min_version),
             int(max_version),
@@ -121,7 +114,7 @@ def read_join(head: list[Any]) -> Join:
             dict(extras),
         ]:
             texts, numbers = (name, peer, native, rack, cluster), (min_version, max_version, disk, features, node)
-            if _in_range(numbers) and max(map(len, texts)) <= TEXT_CHARACTERS_MAX:
+            if in_range(numbers) and max(map(len, texts)) <= TEXT_CHARACTERS_MAX:
                 return Join(
                     disk, name, peer, native, rack, features, cluster, node, min_version, max_version, extras
                 )
@@ -149,7 +142,7 @@ def read_joined(head: list[Any]) -> Joined:
         case [int(kind), int(version), str(cluster), int(node), [*nodes], dict(extras)] if kind == JOINED:
             addresses = _addresses(nodes)
             named = 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
-            if named and addresses is not None and _in_range((version, node)) and node:
+            if named and addresses is not None and in_range((version, node)) and node:
                 return Joined(version, cluster, node, addresses, extras)
     raise Refusal("malformed", "expected a valid JOINED message; the connection ends")
 
@@ -158,15 +151,11 @@ def _addresses(nodes: list[Any]) -> dict[int, str] | None:
     found: dict[int, str] = {}
     for each in nodes[: NODES_MAX + 1]:
         match each:
-            case [int(node), str(address)] if _in_range((node,)) and len(address) <= TEXT_CHARACTERS_MAX:
+            case [int(node), str(address)] if in_range((node,)) and len(address) <= TEXT_CHARACTERS_MAX:
                 found[node] = address
             case _:
                 return None
     return found if len(nodes) <= NODES_MAX else None
-
-
-def _in_range(numbers: tuple[int, ...]) -> bool:
-    return all(type(number) is int and 0 <= number <= NUMBER_MAX for number in numbers)
 
 
 async def request_join(stream: trio.abc.Stream, join: Join, auth: Authenticator) -> Joined:

@@ -99,10 +99,8 @@ class PeerLink(Actor):
         self._beats_to_send = dict.fromkeys(KINDS, False)
         self._tick_ns = 0  # when the current alarm is due
         self._unreachable: dict[int, None] = {}
-        self._recent_senders: tuple[dict[int, None], dict[int, None]] = (
-            {},
-            {},
-        )  # append senders: this period, the last
+        # Groups that sent appends in the current period and in the previous one.
+        self._recent_senders: tuple[dict[int, None], dict[int, None]] = {}, {}
         self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
 
     # sending

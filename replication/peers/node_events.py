@@ -60,15 +60,12 @@ class NodeEvents(Actor):
         self._schedule_delivery()
 
     def unreachable(self, node: int, groups: Iterable[int]) -> None:
-        """Queue an `unreachable` event for these groups."""
         self._enqueue(groups, lambda member: member.unreachable(node))
 
     def wake(self, groups: Iterable[int]) -> None:
-        """Queue a `wake` event for these groups."""
-        self._enqueue(groups, _wake)
+        self._enqueue(groups, lambda member: member.wake())
 
     def handle(self, messages: list[Any]) -> None:
-        """Deliver the next batch of events."""
         for _ in range(SLICE_GROUPS):
             if not self._pending and not self._next_change():
                 return
@@ -90,7 +87,7 @@ class NodeEvents(Actor):
     def _next_change(self) -> bool:
         while self._changes and not self._pending:
             node, up = self._changes.popleft()
-            notify = _up(node) if up else _down(node)
+            notify = _node_event(node, up)
             self._pending.extend((group, notify) for group in self._members)
         return bool(self._pending)
 
@@ -99,13 +96,5 @@ class NodeEvents(Actor):
             self.post(None)
 
 
-def _wake(member: GroupMember) -> None:
-    member.wake()
-
-
-def _up(node: int) -> Callable[[GroupMember], None]:
-    return lambda member: member.node_up(node)
-
-
-def _down(node: int) -> Callable[[GroupMember], None]:
-    return lambda member: member.node_down(node)
+def _node_event(node: int, up: bool) -> Callable[[GroupMember], None]:
+    return lambda member: member.node_up(node) if up else member.node_down(node)

@@ -90,9 +90,8 @@ class Peers:
         self._events = NodeEvents(host, self._members)
         self._handlers: dict[str, Handler] = {}
         self._removed: dict[int, None] = {}
-        self._quiesced_by_node: dict[
-            int, tuple[QuiescedGroups, QuiescedGroups]
-        ] = {}  # node -> (led here, led there)
+        # node -> (led here, led there)
+        self._quiesced_by_node: dict[int, tuple[QuiescedGroups, QuiescedGroups]] = {}
         self._quiesced_by_group: dict[int, list[QuiescedGroups]] = {}  # group -> the sets that contain it
         self._campaigns = CampaignScheduler(
             host, CampaignLimiter(self.settings.campaigns_max, self.settings.campaign_ms * NS_PER_MS)
@@ -152,7 +151,6 @@ class Peers:
         return sorted(node for node, link in self._links.items() if link.up)
 
     def link(self, node_id: int) -> PeerLink:
-        """Return the link to a node. Raises KeyError if the node is unknown."""
         return self._links[node_id]
 
     def nodes_known(self) -> list[int]:

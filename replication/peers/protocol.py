@@ -83,7 +83,6 @@ class Identity:
 
     @property
     def incarnation(self) -> Incarnation:
-        """The node's current incarnation."""
         return Incarnation(self.store_incarnation, self.past.get(self.store_incarnation, 0))
 
 
@@ -102,7 +101,6 @@ class Hello:
     extras: dict[str, Any] = field(default_factory=dict)
 
     def to_header(self) -> list[Any]:
-        """Encode as a frame header."""
         identity = self.identity
         head: list[Any] = [HELLO, MAGIC, self.min_version, self.max_version]
         extras = {**self.extras, PAST: encode_history(identity.past)} if identity.past else self.extras
@@ -128,7 +126,6 @@ class Welcome:
     extras: dict[str, Any] = field(default_factory=dict)
 
     def to_header(self) -> list[Any]:
-        """Encode as a frame header."""
         identity = self.identity
         extras = {**self.extras, PAST: encode_history(identity.past)} if identity.past else self.extras
         return [
@@ -151,7 +148,6 @@ class Refusal(Exception):
         self.message = message
 
     def to_header(self) -> list[Any]:
-        """Encode as a frame header."""
         return [REFUSED, self.code, self.message, {}]
 
 
@@ -163,12 +159,10 @@ class RemoteRefusal(Refusal):
 
 
 def confirm_header() -> list[Any]:
-    """Return the frame header of a CONFIRM."""
     return [CONFIRM, {}]
 
 
 def encode_handshake(message: list[Any]) -> bytes:
-    """Encode a handshake message as a frame."""
     return b"".join(encode_frame(message))
 
 
@@ -207,11 +201,7 @@ def read_hello(head: list[Any]) -> Hello:
             raise _malformed("expected a HELLO message; this port is for the nodes of a cluster")
     match head[2:]:
         case [int(min_version), int(max_version), *_] if min_version > VERSION_MAX or max_version < VERSION_MIN:
-            mine = f"{VERSION_MIN} to {VERSION_MAX}"
-            raise Refusal(
-                "version",
-                f"you speak versions {min_version} to {max_version} of the peer protocol, I speak {mine}",
-            )
+            raise version_refusal(min_version, max_version)
         case [
             int(min_version),
             int(max_version),
@@ -262,9 +252,17 @@ def read_confirm(head: list[Any]) -> dict[str, Any]:
     raise _malformed("expected a CONFIRM message")
 
 
+def version_refusal(low: int, high: int) -> Refusal:
+    mine = f"{VERSION_MIN} to {VERSION_MAX}"
+    return Refusal("version", f"you speak versions {low} to {high} of the peer protocol, I speak {mine}")
+
+
+def in_range(numbers: tuple[int, ...]) -> bool:
+    return all(type(number) is int and 0 <= number <= NUMBER_MAX for number in numbers)
+
+
 def _is_valid(cluster: str, *numbers: int) -> bool:
-    in_range = all(type(number) is int and 0 <= number <= NUMBER_MAX for number in numbers)
-    return in_range and 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
+    return in_range(numbers) and 0 < len(cluster) <= CLUSTER_ID_LENGTH_MAX
 
 
 def _past(extras: dict[str, Any]) -> dict[int, int]:

@@ -17,8 +17,6 @@ FRAME_MESSAGES_MAX = 1_024
 
 
 class SendQueue:
-    """Raft messages waiting to be sent to one node."""
-
     def __init__(self, settings: PeerSettings) -> None:
         self._settings = settings
         self._urgent: deque[tuple[int, Addressed]] = deque()
@@ -63,7 +61,7 @@ class SendQueue:
             left_bytes -= size_bytes
             batch.append((number, addressed))
         if 0 < urgent_count < len(batch):
-            batch.sort(key=_number)
+            batch.sort(key=lambda item: item[0])
         return [addressed for _, addressed in batch]
 
     def clear(self) -> list[int]:
@@ -74,7 +72,3 @@ class SendQueue:
         self._appends.clear()
         self.waiting_bytes = 0
         return sorted(groups)
-
-
-def _number(item: tuple[int, Addressed]) -> int:
-    return item[0]

@@ -218,7 +218,6 @@ class RaftCore:
 
     @property
     def membership_index(self) -> int:
-        """Log index of the effective membership."""
         return self.memberships[-1][0] if self.memberships else 0
 
     @property
@@ -439,7 +438,6 @@ class RaftCore:
 
     @property
     def output(self) -> Output:
-        """The output accumulated for the next `take`."""
         return self._output
 
     def send(self, message: Message) -> None:
@@ -483,7 +481,6 @@ class RaftCore:
             written[1] = min(written[1], self.log.last_index)
 
     def follow(self, now_ns: int, term: int, leader_id: int) -> None:
-        """Become a follower in `term`."""
         assert term >= self.term, "the term must not decrease"
         led = self.role is Role.LEADER
         if term > self.term:
@@ -510,7 +507,6 @@ class RaftCore:
         self.asleep = False
 
     def committed(self, index: int) -> None:
-        """Advance the commit index to `index`."""
         assert self.commit <= index <= self.log.last_index, "the commit index must advance within the log"
         self.commit = index
         while len(self.memberships) > 1 and self.memberships[1][0] <= index:

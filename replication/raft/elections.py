@@ -39,7 +39,6 @@ def wait(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
 
 
 def on_election_timeout(core: RaftCore, now_ns: int) -> None:
-    """Start an election if this replica may campaign."""
     if core.candidate == "real" and core.durable_term < core.term:
         core.election_ns = now_ns + core.election_timeout_ns()  # slow disk: a new term would wait just as long
         return
@@ -95,7 +94,6 @@ def record_vote(core: RaftCore, now_ns: int, voter: int, *, granted: bool) -> No
 
 
 def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
-    """Grant or reject a vote or pre-vote."""
     conf_change.resend_removed(core, request)
     granted = _would_vote(core, now_ns, request)
     if request.pre:
@@ -159,13 +157,12 @@ def _has_active_leader(core: RaftCore, now_ns: int, request: VoteRequest) -> boo
 
 
 def _is_sole_voter(core: RaftCore) -> bool:
-    """Return whether this replica is the only voter and may campaign."""
     membership = core.membership
     return list(membership.voters) == [core.replica] and not membership.joint and may_campaign(core)
 
 
 def _campaign_really(core: RaftCore, *, transfer: bool) -> None:
-    """Start a new term. Counting the own vote and sending the requests both wait until the vote is durable."""
+    """Start a new term. The candidate counts its own vote and sends requests only once that vote is durable."""
     core.term += 1
     core.vote, core.vote_unsaved = core.replica, True
     core.candidate, core.votes = "real", {}

@@ -16,13 +16,11 @@ MAGIC = b"PRS1"
 
 
 def wrap(membership: Membership, state: Buffer) -> bytes:
-    """Encode a membership and serialized state as a snapshot."""
     members = membership.encode()
     return b"".join((_HEADER.pack(MAGIC, len(members)), members, state))
 
 
 def wrap_incrementally(membership: Membership, state: Steps[bytes]) -> Steps[bytes]:
-    """Serialize the state incrementally, then encode it with the membership as a snapshot."""
     return wrap(membership, (yield from state))
 
 

@@ -12,9 +12,8 @@ def check(core: RaftCore) -> None:
     if core.role is Role.FENCED:
         return  # a fenced replica sends nothing, so its log no longer matters
     log = core.log
-    snapshot_committed = (
-        log.snapshot_index <= core.commit or core.installing is not None
-    )  # until `installed` is called
+    # The snapshot may be ahead of the commit index until `installed` is called.
+    snapshot_committed = log.snapshot_index <= core.commit or core.installing is not None
     _require(core, snapshot_committed and core.commit <= log.last_index, "snapshot <= commit <= last")
     _require(core, core.applied_index <= core.commit, "applied <= commit")
     _require(core, core.stable_index <= log.last_index, "stable <= last")

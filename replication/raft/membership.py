@@ -30,7 +30,6 @@ class Membership:
 
     @property
     def joint(self) -> bool:
-        """Whether the group is in joint consensus."""
         return bool(self.outgoing)
 
     def voter_sets(self) -> tuple[Mapping[int, int], ...]:
@@ -38,7 +37,6 @@ class Membership:
         return (self.voters, self.outgoing) if self.outgoing else (self.voters,)
 
     def is_voter(self, replica: int) -> bool:
-        """Return whether the replica is in either voter set."""
         return replica in self.voters or replica in self.outgoing
 
     def members(self) -> dict[int, int]:

@@ -12,8 +12,6 @@ from enum import Enum
 
 
 class ReplicationMode(Enum):
-    """The replication mode for a follower."""
-
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"

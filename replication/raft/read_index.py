@@ -10,8 +10,6 @@ from collections import deque
 
 
 class PendingReads:
-    """A leader's pending ReadIndex requests."""
-
     __slots__ = ("_asked", "_rounds", "_tickets", "round")
 
     def __init__(self) -> None:

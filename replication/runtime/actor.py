@@ -141,7 +141,6 @@ class Promise(Generic[T]):
 
 
 def rejected(error: Exception) -> Promise[Any]:
-    """Return an already rejected promise."""
     promise: Promise[Any] = Promise()
     promise.reject(error)
     return promise
@@ -176,7 +175,6 @@ class Actor:
 
     @property
     def mailbox_size(self) -> int:
-        """Number of messages in the mailbox."""
         return len(self._mailbox)
 
     def drain(self) -> None:
@@ -219,7 +217,6 @@ class Host:
         self.overflows = 0
         """Number of messages rejected by full mailboxes."""
         self.failures = 0
-        """Number of actor failures."""
 
     @property
     def ready(self) -> int:
@@ -227,7 +224,6 @@ class Host:
         return len(self._ready)
 
     def schedule(self, actor: Actor) -> None:
-        """Add an actor to the run queue."""
         self._ready.append(actor)
         self._wake.set()
 

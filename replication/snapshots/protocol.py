@@ -27,8 +27,6 @@ Handler = Callable[[int, list[Any], memoryview], Promise[Response]]
 
 @dataclass(frozen=True, slots=True)
 class TransferSettings:
-    """Limits and timeouts for a node's snapshot transfers."""
-
     chunk_bytes: int = 1 << 20
     """Payload size per response. A larger entry is sent on its own."""
     chunks_in_flight: int = 4
@@ -57,8 +55,6 @@ class TransferSettings:
 
 @dataclass(slots=True)
 class TransferCounters:
-    """Snapshot transfer counters since the node started."""
-
     state_bytes_sent: int = 0
     entry_bytes_sent: int = 0
     state_bytes_received: int = 0
@@ -79,15 +75,9 @@ def encode_entries(entries: Iterable[Entry]) -> list[Buffer]:
     parts: list[Buffer] = []
     for entry in entries:
         payload = entry.payload
-        row = _ROW.pack(
-            entry.index, entry.term, entry.kind, entry.record_count, entry.base_offset, len(payload), 0
-        )
-        crc = crc32c(payload, crc32c(row))
-        parts.append(
-            _ROW.pack(
-                entry.index, entry.term, entry.kind, entry.record_count, entry.base_offset, len(payload), crc
-            )
-        )
+        fields = entry.index, entry.term, entry.kind, entry.record_count, entry.base_offset, len(payload)
+        crc = crc32c(payload, crc32c(_ROW.pack(*fields, 0)))
+        parts.append(_ROW.pack(*fields, crc))
         if len(payload):
             parts.append(payload)
     return parts
@@ -168,15 +158,12 @@ class PartialState:
 
     @property
     def complete(self) -> bool:
-        """Whether all bytes have been received."""
         return len(self.data) >= self.size_bytes
 
     def same_as(self, other: PartialState) -> bool:
-        """Return whether both downloads are of the same snapshot."""
         return (self.index, self.size_bytes, self.crc) == (other.index, other.size_bytes, other.crc)
 
     def intact(self) -> bool:
-        """Return whether the downloaded state has the expected size and checksum."""
         return len(self.data) == self.size_bytes and crc32c(self.data) == self.crc
 
 

@@ -19,7 +19,7 @@ from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailabl
 from replication.machine.interface import Entry, PrepareRestore
 from replication.raft.messages import SnapshotOffer
 from replication.runtime.actor import Promise
-from replication.runtime.environment import Buffer, Clock, Environment
+from replication.runtime.environment import Buffer, Environment
 from replication.snapshots.protocol import (
     CHANNEL,
     NS_PER_MS,
@@ -58,26 +58,37 @@ class Peers(Protocol):
         """Send a request to a node. On failure, the promise rejects with a PlaitError."""
 
 
-class SnapshotReceiver:
-    """Fetches snapshots from other nodes into this node's logs."""
+class SnapshotTransfers:
+    """A node's snapshot sender and receiver."""
 
     def __init__(
         self,
+        environment: Environment,
         peers: Peers,
-        clock: Clock,
-        group_of: Callable[[GroupLog], int],
-        settings: TransferSettings,
-        counters: TransferCounters,
+        log_of: Callable[[int], GroupLog | None],
+        group_of: Callable[[GroupLog], int] = lambda log: log.group,
+        settings: TransferSettings | None = None,
+        pacing: Throttle | None = None,
+        is_paced: Callable[[int, int], bool] = lambda group, node: False,
     ) -> None:
+        """Start serving snapshot requests.
+
+        `log_of` and `group_of` map between cluster-wide group ids and local logs. `is_paced(group, node)` is true
+        for a replica that is being added, which `pacing` throttles.
+        """
+        pacing = pacing or Throttle(environment.clock)
+        settings = settings or TransferSettings()
+        self.counters = TransferCounters()
+        self._sender = SnapshotSender(environment, log_of, settings, self.counters, pacing.rate, is_paced)
         self._peers = peers
-        self._clock = clock
+        self._clock = environment.clock
         self._group_of = group_of
         self._settings = settings
-        self._counters = counters
         self._slots = trio.CapacityLimiter(settings.transfers_max)
         # New replicas may be throttled, so they get separate slots and do not delay other transfers.
         self._new_replica_slots = trio.CapacityLimiter(settings.transfers_max)
         self._partials: dict[GroupLog, PartialState] = {}  # from failed and running transfers
+        peers.serve(CHANNEL, self._sender.serve)
 
     async def fetch(
         self,
@@ -87,7 +98,14 @@ class SnapshotReceiver:
         agreed_index: int,
         prepare: PrepareRestore | None = None,
     ) -> tuple[int, bytes]:
-        """Wait for a transfer slot, then fetch a snapshot as described in `SnapshotTransfers.fetch`."""
+        """Fetch and install the offered snapshot, or a newer one, and return its (index, state).
+
+        The local log is known to match the leader's up to `agreed_index`. `prepare(index, state)` runs before the
+        install, and the callback it returns runs atomically with the install.
+
+        On failure, raises PlaitError and leaves the log unchanged. A retry resumes the download, even from another
+        node.
+        """
         slots = self._slots if log.last_index else self._new_replica_slots
         if slots.statistics().tasks_waiting >= self._settings.waiting_max:
             raise Overloaded("too many snapshots are being fetched; nothing was done; try again")
@@ -95,16 +113,13 @@ class SnapshotReceiver:
             transfer = _Download(self, log, node_id, self._group_of(log), agreed_index, prepare)
             try:
                 result = await transfer.run(offer.index)
-            except InstallRefused as error:
-                self._counters.failed += 1
-                raise Unavailable(f"the snapshot was not installed: {error}")
-            except StorageFailed as error:  # the store stops the node
-                self._counters.failed += 1
+            except (InstallRefused, StorageFailed) as error:  # after StorageFailed, the store stops the node
+                self.counters.failed += 1
                 raise Unavailable(f"the snapshot was not installed: {error}")
             except PlaitError:
-                self._counters.failed += 1
+                self.counters.failed += 1
                 raise
-            self._counters.received += 1
+            self.counters.received += 1
             return result
 
 
@@ -113,18 +128,18 @@ class _Download:
 
     def __init__(
         self,
-        receiver: SnapshotReceiver,
+        transfers: SnapshotTransfers,
         log: GroupLog,
         node_id: int,
         group: int,
         agreed_index: int,
         prepare: PrepareRestore | None,
     ) -> None:
-        self._peers = receiver._peers
-        self._clock = receiver._clock
-        self._settings = receiver._settings
-        self._counters = receiver._counters
-        self._partials = receiver._partials
+        self._peers = transfers._peers
+        self._clock = transfers._clock
+        self._settings = transfers._settings
+        self._counters = transfers.counters
+        self._partials = transfers._partials
         self._log = log
         self._node_id = node_id
         self._group = group
@@ -155,7 +170,8 @@ class _Download:
 
     async def _fetch_state(self, index: int) -> PartialState:
         """Download the sender's snapshot state at or after `index`, resuming any partial download."""
-        first, chunk = await self._first_chunk(index)
+        head, chunk = await self._call(self._state_request(index, 0))
+        first = parse_state_header(head)
         state = self._partials.get(self._log)
         if state is None or not state.same_as(first):
             state = first
@@ -209,10 +225,6 @@ class _Download:
 
     def _state_request(self, index: int, position: int) -> list[Any]:
         return ["state", self._group, index, position, self._settings.chunk_bytes]
-
-    async def _first_chunk(self, index: int) -> tuple[PartialState, memoryview]:
-        head, chunk = await self._call(self._state_request(index, 0))
-        return parse_state_header(head), chunk
 
     def _add_chunk(self, state: PartialState, chunk: memoryview) -> None:
         state.data += chunk
@@ -294,51 +306,6 @@ class _Download:
 
 
 def _abandon_all(promises: deque[Promise[ReceivedResponse]]) -> None:
-    """Abandon requests in flight."""
     for promise in promises:
         promise.abandon()
     promises.clear()
-
-
-class SnapshotTransfers:
-    """A node's snapshot sender and receiver."""
-
-    def __init__(
-        self,
-        environment: Environment,
-        peers: Peers,
-        log_of: Callable[[int], GroupLog | None],
-        group_of: Callable[[GroupLog], int] = lambda log: log.group,
-        settings: TransferSettings | None = None,
-        pacing: Throttle | None = None,
-        is_paced: Callable[[int, int], bool] = lambda group, node: False,
-    ) -> None:
-        """Start serving snapshot requests.
-
-        `log_of` and `group_of` map between cluster-wide group ids and local logs. `is_paced(group, node)` is true
-        for a replica that is being added, which `pacing` throttles.
-        """
-        pacing = pacing or Throttle(environment.clock)
-        settings = settings or TransferSettings()
-        self.counters = TransferCounters()
-        self._sender = SnapshotSender(environment, log_of, settings, self.counters, pacing.rate, is_paced)
-        self._receiver = SnapshotReceiver(peers, environment.clock, group_of, settings, self.counters)
-        peers.serve(CHANNEL, self._sender.serve)
-
-    async def fetch(
-        self,
-        log: GroupLog,
-        node_id: int,
-        offer: SnapshotOffer,
-        agreed_index: int,
-        prepare: PrepareRestore | None = None,
-    ) -> tuple[int, bytes]:
-        """Fetch and install the offered snapshot, or a newer one, and return its (index, state).
-
-        The local log is known to match the leader's up to `agreed_index`. `prepare(index, state)` runs before the
-        install, and the callback it returns runs atomically with the install.
-
-        On failure, raises PlaitError and leaves the log unchanged. A retry resumes the download, even from another
-        node.
-        """
-        return await self._receiver.fetch(log, node_id, offer, agreed_index, prepare)

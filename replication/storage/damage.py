@@ -84,7 +84,6 @@ class Damage:
         return replace(self, last_index=min(self.last_index, index))
 
     def error(self, group: int) -> StorageDamaged:
-        """Build the error for a read of the damaged data."""
         return StorageDamaged(
             f"group {group}: {self}; nothing was served from there. Restore the file from a backup or a replica",
             group=group,
@@ -102,7 +101,6 @@ def incomplete(file: str, problem: str) -> StorageFailed:
 
 
 def newer_format(file: str, version: int) -> StorageFailed:
-    """Build the error for a file written by a newer version."""
     return StorageFailed(
         f"{file} has storage format {version}, but this version of Plait reads only format {FORMAT_VERSION}. "
         "Nothing was changed. Use a newer version of Plait"

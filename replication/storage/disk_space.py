@@ -10,8 +10,7 @@ from replication.storage.settings import StorageSettings
 
 BALLAST = "ballast"
 Pressure = Literal["none", "busy", "low", "critical"]
-"""Disk pressure: "busy" if flushing lags, "low" to stop publishes, "critical" to allow only work that frees space.
-"""
+"""Disk pressure: "busy" if flushing lags, "low" to stop publishes, "critical" to allow only freeing space."""
 
 
 class DiskSpace:

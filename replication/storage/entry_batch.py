@@ -42,7 +42,6 @@ class EntryBatch(list[Entry]):
 
 
 def payload_bytes_of(entries: Sequence[Entry]) -> int:
-    """Return the total payload size of the entries."""
     return entries.payload_bytes if type(entries) is EntryBatch else _sum(entries)
 
 

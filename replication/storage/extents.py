@@ -28,8 +28,6 @@ class Extent:
 
 
 class Extents:
-    """The sorted extents of one group's log."""
-
     def __init__(self, parts: Iterable[Part] = ()) -> None:
         self.parts = [part for part in parts if part.visible]
         """The visible parts, in index order."""
@@ -37,11 +35,9 @@ class Extents:
         self.all = [Extent(part, first, last) for part in self.parts for first, last in part.visible]
         self.all.sort(key=lambda extent: extent.first)
         self.with_records = [extent for extent in self.all if extent.part.record_count]
-        """The extents whose parts contain records."""
         next_offset: int | None = None
-        for extent in reversed(
-            self.with_records
-        ):  # offsets of a truncated part may have been reused by later parts
+        # offsets of a truncated part may have been reused by later parts
+        for extent in reversed(self.with_records):
             part = extent.part
             extent.max_offset = part.last_offset if next_offset is None else min(part.last_offset, next_offset - 1)
             if extent.first == part.first_index:  # the first offset is known only at the start of a part

@@ -46,7 +46,6 @@ class DirectoryHeader:
 
 
 def seed_of(salt: int, number: int) -> int:
-    """Derive a file's checksum seed from its salt and number."""
     return crc32c(_SEED.pack(salt, number))
 
 
@@ -55,16 +54,8 @@ def write_directory(
 ) -> DirectoryHeader:
     """Write both copies of the directory and header (blocking, not synced). Raises OSError."""
     second = align(content_end + len(directory))
-    header = DirectoryHeader(
-        magic,
-        rows,
-        number,
-        salt,
-        content_end,
-        second,
-        len(directory),
-        crc32c(directory, seed_of(salt, number)),
-    )
+    crc = crc32c(directory, seed_of(salt, number))
+    header = DirectoryHeader(magic, rows, number, salt, content_end, second, len(directory), crc)
     encoded = _encode(header)
     file.pwrite([directory], content_end)
     file.pwrite([directory, encoded], second)
@@ -74,7 +65,7 @@ def write_directory(
 
 def read_directory(file: File, magic: bytes) -> tuple[DirectoryHeader, memoryview]:
     """Read an intact copy of the header and directory (blocking). Raises UnreadableDirectory."""
-    for at in (0, _size(file) - HEADER_BYTES):
+    for at in (0, max(file.size() - HEADER_BYTES, 0)):
         header = _decode(_read(file, HEADER_BYTES, at), magic)
         if header is None:
             continue
@@ -83,10 +74,6 @@ def read_directory(file: File, magic: bytes) -> tuple[DirectoryHeader, memoryvie
             if len(directory) == header.size_bytes and crc32c(directory, header.seed) == header.crc:
                 return header, memoryview(directory)
     raise UnreadableDirectory("both copies of the header or directory are damaged")
-
-
-def _size(file: File) -> int:
-    return max(file.size(), HEADER_BYTES)
 
 
 def _read(file: File, size_bytes: int, position: int) -> bytes:

@@ -193,15 +193,8 @@ class Flusher:
     def _capture_log(self, log: GroupLog, through: int, *, new_snapshot: bool = True) -> GroupCapture:
         """Capture one group. If `new_snapshot` is set, also try to checkpoint its state machine."""
         if log.deleted:
-            return GroupCapture(
-                log,
-                SnapshotRow(log.group, log.hard_state, deleted=True),
-                b"",
-                [],
-                0,
-                (),
-                live_version=log.live_version,
-            )
+            row = SnapshotRow(log.group, log.hard_state, deleted=True)
+            return GroupCapture(log, row, b"", [], 0, (), live_version=log.live_version)
         if log.install is not None and log.install.due(through):
             install = log.install
             entries = install.surviving_entries(through)
@@ -230,7 +223,7 @@ class Flusher:
         state = checkpoint.state if checkpoint is not None else None
         if old is None and state is None:
             state = b""
-        live = _live(log, checkpoint)
+        live = checkpoint.live if checkpoint is not None else log.live
         return GroupCapture(log, row, state, entries, row.index, live, live_version=log.live_version)
 
     # ---- segments
@@ -436,7 +429,3 @@ def _checkpoint(log: GroupLog) -> Checkpoint | None:
 
 def _report(log: GroupLog, error: Exception) -> None:
     _logger.error("a group cannot be checkpointed", group=log.group, exc_info=error)
-
-
-def _live(log: GroupLog, checkpoint: Checkpoint | None) -> Sequence[Range] | None:
-    return checkpoint.live if checkpoint is not None else log.live

@@ -45,16 +45,12 @@ REPLAY_BYTES = 256 * 1024
 
 
 class CheckpointSource(Protocol):
-    """Provides the checkpoints used to compact a log."""
-
     def checkpoint(self) -> Checkpoint | None:
         """Return the state as of the last applied entry, or None if unavailable. Called on each WAL flush."""
 
 
 @dataclass(frozen=True, slots=True)
 class LogStatistics:
-    """Size and offset range of one log."""
-
     memory_bytes: int
     memory_entries: int
     segments: int
@@ -102,8 +98,7 @@ class GroupLog:
         """Counts the calls of `retain`."""
         self.source: CheckpointSource | None = None
         self.compact_entry: CompactEntry | None = None
-        """Removes dead records from an entry covered by the snapshot, keeping its index and offsets. Runs in a
-        thread.
+        """Removes dead records from an entry that the snapshot covers, in a thread. Keeps its index and offsets.
         """
         self.pins = 0
         """Number of snapshot transfers reading this log. While nonzero, no new snapshot is taken."""
@@ -117,9 +112,8 @@ class GroupLog:
         self._touched = 0
         self.truncation_count = 0
         """Counts truncations and installs, so that a read can detect that its result is stale."""
-        self._newest: EntryBatch | None = (
-            None  # the last batch, cached for replication until the WAL writer takes it
-        )
+        # the last batch, cached for replication until the WAL writer takes it
+        self._newest: EntryBatch | None = None
 
     # ---- state
 
@@ -223,7 +217,6 @@ class GroupLog:
             self.tail.assign_file(number, last_index)
 
     def attach(self, source: CheckpointSource) -> None:
-        """Set the source of this log's checkpoints."""
         self.source = source
 
     def retain(self, live: Sequence[Range]) -> None:
@@ -498,7 +491,6 @@ class GroupLog:
         return index
 
     def advance_offset(self, entry: Entry) -> None:
-        """Advance `last_offset` to cover `entry`."""
         self.last_offset = max(self.last_offset, entry.base_offset + (entry.record_count or 1) - 1)
 
     async def _read_extent(self, extent: Extent, offset: int, max_bytes: int) -> list[Entry]:

@@ -16,7 +16,6 @@ THE_SNAPSHOT = "the snapshot"
 
 
 def restore_row(log: GroupLog, row: SnapshotRow) -> None:
-    """Initialize a log from its snapshot metadata."""
     log.hard_state = row.hard_state
     log.deleted = row.deleted
     log.snapshot_index, log.snapshot_term = row.index, row.term
@@ -29,7 +28,6 @@ def restore_row(log: GroupLog, row: SnapshotRow) -> None:
 
 
 def restore_parts(log: GroupLog, parts: list[Part]) -> None:
-    """Add the segment parts found on disk to a log."""
     log.install_parts(parts)
     last = log.extents.last
     if last is not None and last.last > log.last_index:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from struct import Struct
 from typing import NamedTuple
@@ -63,11 +64,8 @@ class ManifestWriter:
 def read_manifest(disk: Disk) -> Manifest | None:
     """Read the manifest (blocking); None if it is absent or damaged. Raises StorageFailed for a newer format."""
     try:
-        file = disk.open(NAME)
-        try:
+        with closing(disk.open(NAME)) as file:
             data = file.pread(file.size(), 0)
-        finally:
-            file.close()
     except OSError:
         return None
     if len(data) < _HEADER.size:
@@ -88,12 +86,9 @@ def _write(disk: Disk, manifest: Manifest) -> bool:
     data += _CRC.pack(crc32c(data))
     exists = NAME in disk.list("")
     try:
-        file = disk.open(NAME) if exists else disk.create(NAME, align(len(data)))
-        try:
+        with closing(disk.open(NAME) if exists else disk.create(NAME, align(len(data)))) as file:
             file.pwrite([data], 0)
             file.sync()
-        finally:
-            file.close()
     except OSError as error:
         if error.errno != errno.ENOSPC:
             raise

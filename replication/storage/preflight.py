@@ -30,9 +30,8 @@ def check_directory(disk: Disk) -> Manifest | None:
         for n in file_numbers(disk, snapshots.FOLDER, ".snap" + end)
     }
     expected = manifest.wal_number if manifest else 0
-    if incarnation := read_incarnation(
-        disk
-    ):  # an operator accepts a loss by deleting both `life` and the manifest
+    # an operator accepts a loss by deleting both `life` and the manifest
+    if incarnation := read_incarnation(disk):
         # Every start begins a WAL file, and snapshot file N is written after WAL file N + 1 is begun.
         expected = max(expected, incarnation, max(present, default=0) + 1)
     if newest < expected:

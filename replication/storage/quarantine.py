@@ -28,8 +28,6 @@ class UnreadableFile:
 
 
 class Quarantine:
-    """The unreadable files of a node."""
-
     def __init__(self, snapshot_files: SnapshotFiles) -> None:
         self._snapshot_files = snapshot_files
         self._since = 0

@@ -9,7 +9,6 @@ from replication.machine.interface import Range
 
 
 def overlaps(ranges: Sequence[Range], first: int, last: int) -> bool:
-    """Return whether any range overlaps [first, last]."""
     at = bisect_right(ranges, last, key=lambda item: item[0]) - 1
     return at >= 0 and ranges[at][1] >= first
 
@@ -45,6 +44,5 @@ def within(ranges: Iterable[Range], first: int, last: int) -> list[Range]:
 
 
 def range_of(ranges: Sequence[Range], number: int) -> Range | None:
-    """Return the range containing `number`, or None."""
     at = bisect_right(ranges, number, key=lambda item: item[0]) - 1
     return ranges[at] if at >= 0 and ranges[at][1] >= number else None

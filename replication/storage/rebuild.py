@@ -239,7 +239,6 @@ class LogBuilder:
             for first, last in missing_ranges(log):
                 if not any(known.first_index <= first and last <= known.last_index for known in log.damages):
                     log.record_damage(Damage("segments", 0, "entries are missing", first, last, lost=False))
-        if (
-            self.unattributed_loss and self.touched
-        ):  # the flush that removes the damaged file must persist every log's damage
+        # the flush that removes the damaged file must persist every log's damage
+        if self.unattributed_loss and self.touched:
             self.touched[min(self.touched)].update(self.logs)

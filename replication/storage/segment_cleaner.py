@@ -49,8 +49,6 @@ SURVEY_RANGES = 1_000
 
 @dataclass(slots=True)
 class CompactionStats:
-    """Segment compaction metrics."""
-
     removed: int = 0
     """Number of segment files deleted."""
     rewritten: int = 0

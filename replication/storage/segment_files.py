@@ -37,7 +37,7 @@ THREAD_QUEUE = "segments"
 class SegmentFile:
     """In-memory metadata of one segment file."""
 
-    __slots__ = ("number", "parts", "pins", "salt_seed", "unreadable")
+    __slots__ = ("number", "parts", "pins", "salt_seed")
 
     def __init__(self, number: int, seed: int, parts: list[Part]) -> None:
         self.number = number
@@ -139,10 +139,7 @@ class SegmentFiles:
         return len(removed)
 
     async def close(self) -> None:
-        """Close all cached file handles."""
         await self._tasks.offload(THREAD_QUEUE, self._close_all)
-
-    # ---- on the thread queue
 
     async def _read(self, part: Part, read: partial[list[Entry]]) -> list[Entry]:
         file = self.files.get(part.number) or self.retired.get(part.number)

@@ -32,7 +32,6 @@ class NewSegment:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the file so far."""
         return self._writer.size_bytes if self._writer is not None else 0
 
     def add(

@@ -135,7 +135,6 @@ class SegmentWriter:
         self._pending_points = 0  # trailing index points whose offset is not known yet
 
     def begin(self, group: int, origin: int, sequence: int = 0) -> None:
-        """Start a new part for `group`."""
         self._end_part()
         self._parts.append(
             Part(group, origin, 0, 0, sequence=sequence, position=self._position, number=self._number)
@@ -175,7 +174,6 @@ class SegmentWriter:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the file so far."""
         return self._position
 
     def sync(self) -> None:
@@ -227,7 +225,6 @@ class SegmentWriter:
 
 
 def encode_part(part: Part) -> bytes:
-    """Encode a part's directory row."""
     fixed = _PART.pack(
         part.group,
         part.origin,

@@ -55,7 +55,6 @@ class SnapshotInstall:
         self.live: Sequence[Range] | None = None
         self.committing = False
         self.staged_bytes = 0
-        """Payload bytes staged so far."""
         self.last_staged = 0
         """Index of the last entry that was staged."""
         self.next_offset: int | None = None
@@ -313,11 +312,9 @@ class SnapshotInstall:
     def resume(self, previous: SnapshotInstall) -> None:
         """Take over the files staged by an earlier attempt."""
         self.files, previous.files = previous.files, []
-        self.staged_bytes, self.last_staged, self.next_offset = (
-            previous.staged_bytes,
-            previous.last_staged,
-            previous.next_offset,
-        )
+        self.staged_bytes = previous.staged_bytes
+        self.last_staged = previous.last_staged
+        self.next_offset = previous.next_offset
         self._part_starts = previous._part_starts
         previous.broken = True
 
@@ -385,7 +382,6 @@ class InstallCoordinator:
         )
 
     def remove(self, install: SnapshotInstall) -> None:
-        """Remove a finished or rejected install from the queue."""
         self._waiting.remove(install)
 
     def _close_file(self, log: GroupLog, written: Callable[[int], None], reject: Callable[[], None]) -> None:
@@ -436,11 +432,9 @@ class InstallCoordinator:
             synced.set()
 
     def new_file(self) -> NewSegment:
-        """Create a segment for staging entries."""
         return NewSegment(self._environment, self._settings, self._segment_files, THREAD_QUEUE)
 
     async def offload(self, work: Callable[[], None]) -> None:
-        """Run blocking work on the install thread queue."""
         await self._environment.tasks.offload(THREAD_QUEUE, work)
 
     def fail(self, error: OSError) -> StorageFailed:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
 from struct import Struct
@@ -92,8 +93,6 @@ class SnapshotRow:
 
 
 class SnapshotFiles:
-    """All snapshot files of a node."""
-
     def __init__(self, environment: Environment) -> None:
         self._disk = environment.disk
         self._tasks = environment.tasks
@@ -104,7 +103,7 @@ class SnapshotFiles:
         self.unreadable: dict[int, None] = {}
         """Files whose directory is damaged. They are kept."""
         self.retired: Sequence[int] = ()
-        """Files that the last flush made obsolete. They may not be deleted yet."""
+        """Files that the last flush made obsolete. They may still be on disk."""
 
     @property
     def flushed_through(self) -> int:
@@ -133,9 +132,8 @@ class SnapshotFiles:
         """Return the rows to copy into the next snapshot file, and the old files that this makes obsolete."""
         rows: list[SnapshotRow] = []
         files: list[int] = []
-        remaining = (
-            0 if self.unreadable else CARRY_BYTES_MAX
-        )  # a copied row would look newer than the unreadable file
+        # a copied row would look newer than the unreadable file
+        remaining = 0 if self.unreadable else CARRY_BYTES_MAX
         for number, found in self.files.items():
             if number in self.unreadable:
                 continue
@@ -215,11 +213,8 @@ class SnapshotFiles:
     def _read_state(self, row: SnapshotRow, position: int, size_bytes: int) -> bytes:
         if not size_bytes:
             return b""  # the position belongs to other data, which may be unreadable
-        file = self._disk.open(file_name(row.number))
-        try:
+        with closing(self._disk.open(file_name(row.number))) as file:
             return file.pread(size_bytes, row.state_position + position)
-        finally:
-            file.close()
 
 
 def _write(file: File, number: int, salt: int, rows: Sequence[tuple[SnapshotRow, Buffer]]) -> list[SnapshotRow]:
@@ -241,7 +236,6 @@ def _write(file: File, number: int, salt: int, rows: Sequence[tuple[SnapshotRow,
 
 
 def encode_row(row: SnapshotRow) -> bytes:
-    """Encode a group's directory row."""
     fixed = _ROW.pack(
         row.group,
         (DELETED if row.deleted else 0) | (HAS_STATE if row.has_state else 0) | HAS_EXTENSION,

@@ -66,30 +66,18 @@ class Log(Protocol):
         """Record that entries up to `last_index` (0 for none) go to WAL file `number`."""
 
 
+@dataclass(slots=True, eq=False)
 class Append:
     """Records that are written to the WAL atomically."""
 
-    __slots__ = ("deletes", "done", "last_index", "log", "payload_bytes", "payloads", "records", "table")
-
-    def __init__(
-        self,
-        log: Log | None,
-        table: list[bytes],
-        records: int,
-        payloads: Sequence[Buffer] = (),
-        payload_bytes: int = 0,
-        last_index: int = 0,
-        done: Done | None = None,
-        deletes: bool = False,
-    ) -> None:
-        self.log = log
-        self.table = table
-        self.records = records
-        self.payloads = payloads
-        self.payload_bytes = payload_bytes
-        self.last_index = last_index
-        self.done = done
-        self.deletes = deletes
+    log: Log | None
+    table: list[bytes]
+    records: int
+    payloads: Sequence[Buffer] = ()
+    payload_bytes: int = 0
+    last_index: int = 0
+    done: Done | None = None
+    deletes: bool = False
 
     @property
     def size_bytes(self) -> int:
@@ -443,9 +431,8 @@ class Wal:
         """Write and sync a new file's header and first block, then rename the file durably (blocking)."""
         disk = self._environment.disk
         file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes)
-        for (
-            position
-        ) in FILE_HEADER_PLACES:  # separate writes, so that one misdirected write cannot lose both copies
+        # separate writes, so that one misdirected write cannot lose both copies
+        for position in FILE_HEADER_PLACES:
             file.pwrite([encode_file_header(header)], position)
         if parts:
             file.pwrite(parts, FIRST_BLOCK)

@@ -89,14 +89,11 @@ class FileHeader:
 
     @property
     def seed(self) -> int:
-        """The seed for this file's checksums."""
         return crc32c(_SEED.pack(self.salt, self.number))
 
 
 @dataclass(slots=True)
 class BlockHeader:
-    """The fixed-size header of a WAL block."""
-
     flags: int
     seq: int
     durable_seq: int
@@ -133,7 +130,6 @@ class ControlRecord:
 
 
 def align(size_bytes: int) -> int:
-    """Round up to a multiple of SECTOR_BYTES."""
     return (size_bytes + SECTOR_BYTES - 1) & -SECTOR_BYTES
 
 

@@ -49,8 +49,6 @@ class BadPayload:
 
 @dataclass(slots=True)
 class Block:
-    """A decoded WAL block."""
-
     position: int
     seq: int
     items: list[tuple[int, list[Entry]] | ControlRecord | BadPayload]
@@ -91,8 +89,6 @@ class Hole:
 
 @dataclass(slots=True)
 class Scan:
-    """The result of scanning one WAL file."""
-
     items: list[Block | Hole] = field(default_factory=list)
     end: int = FIRST_BLOCK
     """Position at which the log ends in this file."""
