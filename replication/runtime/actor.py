@@ -140,6 +140,13 @@ class Promise(Generic[T]):
             _logger.error("answer not taken", exc_info=error)
 
 
+def resolved(value: T) -> Promise[T]:
+    """Return an already resolved promise."""
+    promise: Promise[T] = Promise()
+    promise.resolve(value)
+    return promise
+
+
 def rejected(error: Exception) -> Promise[Any]:
     promise: Promise[Any] = Promise()
     promise.reject(error)
