@@ -1,0 +1,1 @@
+"""A broker node: partitions, coordinators, routing and the facade that gateways use."""

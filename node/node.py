@@ -158,7 +158,6 @@ class Node:
 
     @property
     def node_id(self) -> int:
-        """This node's id in the cluster."""
         return self._identity.identity.node_id
 
     async def hand_over(self) -> None:
@@ -219,7 +218,8 @@ class Node:
             return
         if self.store.unattributed_loss is not None:
             raise StorageDamaged(
-                f"{self.store.unattributed_loss}, so acknowledged messages may be lost. Restore the file from a backup"
+                f"{self.store.unattributed_loss}, so acknowledged messages may be lost. "
+                "Restore the file from a backup"
             )
 
     # identity and peers
@@ -379,9 +379,8 @@ class Node:
         for node in metadata.catalogue.nodes():
             start = node.incarnation  # a node marked dead may only be partitioned, and return in this incarnation
             if start > self.peers.last_incarnation(node.node_id).number and node.node_id != identity.node_id:
-                self.peers.incarnations[node.node_id] = Incarnation(
-                    start
-                )  # rejects a peer with a stale data directory
+                # Rejects a peer with a stale data directory.
+                self.peers.incarnations[node.node_id] = Incarnation(start)
         own = (identity.node_id, join_address(*self._peer) if self._peer is not None else "")
         self.peers.on_join = JoinHandler(metadata, identity.cluster, own).admit
 

@@ -107,7 +107,7 @@ class Replicas:
         """
         await self._reconcile_all()
         for group_id, _ in self._groups.stored_replicas():
-            if group_id and not self._is_in_catalogue(group_id):
+            if group_id and self._catalogue.partition_of(group_id) is None:
                 # Never delete data because metadata is missing: the catalogue may be stale.
                 self._logger.warning("group is in no catalogue, its data is kept", group=group_id)
         if self._context.alone():
@@ -160,7 +160,6 @@ class Replicas:
                 await self._nodes_changed()
 
     async def _reconcile_all(self) -> None:
-        """Reconcile all local replicas with the catalogue."""
         for number, topic in enumerate(list(self._catalogue.topics())):
             if self._catalogue.topic_by_id(topic.topic_id) is not None:  # it may have been deleted since
                 await self._open(topic)
@@ -177,9 +176,6 @@ class Replicas:
         for group_id in list(self._catalogue.assignments.unsettled):
             self.on_assignment(group_id)  # resume reassignments that arrived in a snapshot
 
-    def _is_in_catalogue(self, group_id: int) -> bool:
-        return self._catalogue.partition_of(group_id) is not None
-
     # Topics
 
     def partitions(self, topic_id: int) -> Mapping[int, Partition] | None:
@@ -188,11 +184,9 @@ class Replicas:
         return local.partitions if local is not None and local.ready.is_set() else None
 
     def all_partitions(self) -> Iterator[Partition]:
-        """Iterate over all local partitions."""
         return iter(list(self._by_group.values()))
 
     def by_topic(self) -> Iterator[list[Partition]]:
-        """Iterate over the local partitions, grouped by topic."""
         return iter([list(local.partitions.values()) for local in self._topics.values() if local.partitions])
 
     def partition_of(self, group_id: int) -> Partition | None:

@@ -22,8 +22,6 @@ class HttpError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A parsed HTTP request."""
-
     method: str
     path: str
     """The path without the query string."""
@@ -45,9 +43,7 @@ class RequestReader:
         self._reset()
 
     def feed(self, data: bytes | bytearray | memoryview) -> list[Request]:
-        """Parse `data` and return the completed requests. Once HttpError is raised, every later call raises it
-        too.
-        """
+        """Parse `data` and return the completed requests. After an HttpError, every later call raises it too."""
         if self._error is not None:
             raise self._error
         if self._upgraded:
@@ -78,18 +74,15 @@ class RequestReader:
     # httptools callbacks
 
     def on_message_begin(self) -> None:
-        """Reset the per-request state."""
         self._reset()
         self.begun = True
 
     def on_url(self, url: bytes) -> None:
-        """Append a fragment of the request target."""
         self._target += url
         if len(self._target) > self._limits.target_bytes_max:
             self._reject(414, f"a target may have at most {self._limits.target_bytes_max} bytes")
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Count Host headers and reject a request body."""
         name = name.lower()
         if name == b"host":
             self._hosts += 1
@@ -97,7 +90,6 @@ class RequestReader:
             self._reject(413, "requests with a body are not supported")
 
     def on_headers_complete(self) -> None:
-        """Validate the HTTP version and the Host header."""
         version = self._parser.get_http_version()
         if version not in VERSIONS:
             self._reject(505, f"HTTP/{version} is not supported: use HTTP/1.1")
@@ -105,7 +97,6 @@ class RequestReader:
             self._reject(400, "an HTTP/1.1 request must have exactly one Host header")
 
     def on_message_complete(self) -> None:
-        """Record the request unless it was rejected."""
         self.begun = False
         self._head_bytes = 0
         if self._error is None:

@@ -33,7 +33,6 @@ class HttpRoutes:
         }
 
     async def respond(self, method: str, path: str) -> Response:
-        """Return the route's response, or a 404 or 405 error."""
         handler = self._handlers.get(path)
         if handler is None:
             return json_response(404, {"error": f"there is no page {path}", "pages": list(self._handlers)})

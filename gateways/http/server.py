@@ -48,7 +48,6 @@ class HttpGateway:
 
     @property
     def connections(self) -> int:
-        """The number of open connections."""
         return len(self._connections)
 
     async def start(self) -> tuple[str, int]:

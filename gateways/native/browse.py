@@ -8,9 +8,8 @@ from plait.wire import browse
 
 
 def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
-    """Reply with a page of messages."""
     query = PeekQuery(
-        _subscription(session, request),
+        session.namespace.qualify(request.subscription),
         request.order,
         request.priority,
         request.offset,
@@ -26,26 +25,23 @@ def peek(session: Session, request: browse.Peek, _: memoryview) -> None:
 
 
 def pending(session: Session, request: browse.Pending, _: memoryview) -> None:
-    """Reply with a page of leased ranges."""
     query = PendingQuery(
-        _subscription(session, request), request.offset, request.limit, request.consumer, request.idle_ms
+        session.namespace.qualify(request.subscription),
+        request.offset,
+        request.limit,
+        request.consumer,
+        request.idle_ms,
     )
     name = session.namespace.qualify(request.name)
     session.reply(request.correlation, session.broker.reader.pending(name, request.partition, query))
 
 
 def trace(session: Session, request: browse.Trace, _: memoryview) -> None:
-    """Reply with the delivery history of a message."""
     names = session.namespace
 
-    query = TraceQuery(_subscription(session, request), request.offset)
+    query = TraceQuery(session.namespace.qualify(request.subscription), request.offset)
     promise = session.broker.reader.trace(names.qualify(request.name), request.partition, query)
     session.reply(request.correlation, promise)
-
-
-def _subscription(session: Session, request: browse.Peek | browse.Pending | browse.Trace) -> str:
-    """Return the qualified subscription name, or "" for a queue."""
-    return session.namespace.qualify(request.subscription) if request.subscription else ""
 
 
 HANDLERS: dict[int, Handler] = {

@@ -45,20 +45,15 @@ class ConnectionOwner(Protocol):
     limits: GatewayLimits
     counters: Counters
 
-    def new_session(self, connection: Connection) -> Session:
-        """Create the session for a connection."""
+    def new_session(self, connection: Connection) -> Session: ...
 
-    def on_established(self, connection: Connection) -> None:
-        """Cancel the connection's handshake timeout."""
+    def on_established(self, connection: Connection) -> None: ...
 
-    def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
-        """Record a heartbeat timeout."""
+    def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None: ...
 
-    def on_closed(self, connection: Connection) -> None:
-        """Unregister a closed connection."""
+    def on_closed(self, connection: Connection) -> None: ...
 
-    def on_internal_error(self, connection: Connection, error: Exception) -> None:
-        """Record an unexpected exception."""
+    def on_internal_error(self, connection: Connection, error: Exception) -> None: ...
 
 
 class Connection:
@@ -134,12 +129,10 @@ class Connection:
     # session.Driver callbacks
 
     def output_ready(self) -> None:
-        """Wake the writer task."""
         if self._writer_wake is not None:
             self._writer_wake.set()
 
     def reading_resumed(self) -> None:
-        """Wake the reader task."""
         if self._reader_wake is not None:
             self._reader_wake.set()
 
@@ -149,7 +142,6 @@ class Connection:
         self.output_ready()
 
     def on_internal_error(self, error: Exception) -> None:
-        """Report an unexpected exception to the gateway."""
         self._owner.on_internal_error(self, error)
 
     # before HELLO

@@ -5,7 +5,7 @@ All consumers pause while the write buffer is full. However a consumer ends, its
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from gateways.native.context import SessionContext
@@ -43,7 +43,6 @@ class _Consumer:
         """The client answers an empty DELIVER when its program is ready for more."""
 
     def attached(self, promise: Promise[Attachment]) -> None:
-        """Handle the result of the attach request."""
         attachment = promise.value
         if attachment is None:
             self.closed = True
@@ -79,8 +78,6 @@ class _Consumer:
 
 
 class SessionConsumers:
-    """All consumers of one connection."""
-
     __slots__ = ("_by_tag", "_client", "_deliver_bytes_max", "_session", "_stalled", "paused")
 
     def __init__(self, session: SessionContext, client: str, max_frame_bytes: int) -> None:
@@ -109,7 +106,7 @@ class SessionConsumers:
         consumer.probe = options.pop("probe", False)
         promise = session.broker.consumers.attach(
             session.namespace.qualify(request.name),
-            session.namespace.qualify(request.subscription) if request.subscription else "",
+            session.namespace.qualify(request.subscription),
             ConsumerOptions(request.prefetch, request.lease_ms, self._client, **options),
             consumer.deliver,
             consumer.on_closed,
@@ -159,7 +156,10 @@ class SessionConsumers:
                     request.partition, request.ranges, request.idle_ms, request.limit, request.counts
                 ).then(claimed.complete_from)
 
-        self._session.reply_with(request.correlation, claimed, _claimed(request.correlation))
+        def encode(value: tuple[int, Sequence[Sequence[int]]]) -> list[Buffer]:
+            return messages.ok(request.correlation, {"ranges": [[first, last] for first, last, _ in value[1]]})
+
+        self._session.reply_with(request.correlation, claimed, encode)
         consumer.promise.then(attached)
 
     def cancel(self, request: messages.Cancel) -> None:
@@ -217,20 +217,17 @@ class SessionConsumers:
                 self._stalled.pop(consumer).alive()
 
     def forget(self, consumer: _Consumer) -> None:
-        """Free the consumer's tag."""
         self._stalled.pop(consumer, None)
         if self._by_tag.get(consumer.tag) is consumer:
             del self._by_tag[consumer.tag]
 
     def pause(self) -> None:
-        """Pause deliveries to all consumers."""
         self.paused = True
         for consumer in self._by_tag.values():
             if consumer.attachment is not None:
                 consumer.attachment.pause()
 
     def resume(self) -> None:
-        """Resume deliveries to all consumers."""
         self.paused = False
         for consumer in list(self._by_tag.values()):  # a delivery can happen synchronously and end a consumer
             if consumer.attachment is not None:
@@ -282,13 +279,6 @@ def _options(options: dict[str, Any]) -> dict[str, Any]:
         except ValueError as error:
             raise BadRequest(f"CONSUME: option {name} {error}; nothing was done") from None
     return options
-
-
-def _claimed(correlation: int) -> Callable[[tuple[int, Sequence[Sequence[int]]]], list[Buffer]]:
-    def encode(value: tuple[int, Sequence[Sequence[int]]]) -> list[Buffer]:
-        return messages.ok(correlation, {"ranges": [[first, last] for first, last, _ in value[1]]})
-
-    return encode
 
 
 def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:

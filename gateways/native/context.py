@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class SessionContext(Protocol):
-    """Shared connection state and the ways to respond. Implemented by `Session`."""
+    """Shared connection state and the ways to respond. Implemented by `Session`, which documents the members."""
 
     broker: Broker
     limits: GatewayLimits
@@ -26,8 +26,7 @@ class SessionContext(Protocol):
     write_buffer: WriteBuffer
     closing: bool
 
-    def reply_empty(self, correlation: int, promise: Promise[Any]) -> None:
-        """Send an OK without fields when the promise resolves."""
+    def reply_empty(self, correlation: int, promise: Promise[Any]) -> None: ...
 
     def reply_with(
         self,
@@ -35,17 +34,12 @@ class SessionContext(Protocol):
         promise: Promise[T],
         encode: Callable[[T], Sequence[Buffer]],
         long_poll: bool = False,
-    ) -> None:
-        """Send the frame that `encode` builds from the promise's result."""
+    ) -> None: ...
 
-    def reply_error(self, correlation: int, error: Exception) -> None:
-        """Send an ERROR response."""
+    def reply_error(self, correlation: int, error: Exception) -> None: ...
 
-    def on_replied(self) -> None:
-        """Re-evaluate backpressure and shutdown after a response."""
+    def on_replied(self) -> None: ...
 
-    def throttle(self, throttle_ms: int) -> None:
-        """Stop reading requests for `throttle_ms`."""
+    def throttle(self, throttle_ms: int) -> None: ...
 
-    def fail(self, error: Exception) -> None:
-        """Close the connection after an unexpected exception."""
+    def fail(self, error: Exception) -> None: ...

@@ -32,11 +32,9 @@ class Counters:
     errors: int = 0
     """ERROR frames."""
     errors_by_code: dict[str, int] = field(default_factory=dict)
-    """ERROR frames by error code."""
     internal_errors: int = 0
     """Unexpected exceptions in sessions; each one is in the log."""
 
     def count_error(self, code: str) -> None:
-        """Count an ERROR frame."""
         self.errors += 1
         self.errors_by_code[code] = self.errors_by_code.get(code, 0) + 1

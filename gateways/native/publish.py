@@ -8,6 +8,7 @@ gateway, validates batches.
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Any
 
 from gateways.native.context import SessionContext
@@ -24,15 +25,11 @@ would keep the whole buffer in memory.
 """
 
 
+@dataclass(slots=True)
 class _PendingPublish:
-    """A publish that awaits its response."""
-
-    __slots__ = ("correlation", "promise", "size_bytes")
-
-    def __init__(self, correlation: int, promise: Promise[Published], size_bytes: int) -> None:
-        self.correlation = correlation
-        self.promise = promise
-        self.size_bytes = size_bytes
+    correlation: int
+    promise: Promise[Published]
+    size_bytes: int
 
 
 class _ResponseQueue:

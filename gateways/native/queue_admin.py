@@ -9,12 +9,10 @@ from plait.wire.queue_admin import Claim, Purge, Redrive, Redrives
 
 
 def claim(session: Session, request: Claim, _: memoryview) -> None:
-    """Transfer other consumers' leases to a consumer."""
     session.consumers.claim(request)
 
 
 def purge(session: Session, request: Purge, _: memoryview) -> None:
-    """Purge a queue and reply with the number of removed messages."""
     name = session.namespace.qualify(request.name)
 
     def purged(records: int) -> list[Buffer]:
@@ -29,8 +27,8 @@ def redrive(session: Session, request: Redrive, _: memoryview) -> None:
     names = session.namespace
     order = RedriveSpec(
         request.token,
-        names.qualify(request.target) if request.target else "",
-        names.qualify(request.origin) if request.origin else "",
+        names.qualify(request.target),
+        names.qualify(request.origin),
         names.prefix,
         request.limit or NO_LIMIT,
     )

@@ -61,12 +61,10 @@ def hello(session: Session, request: messages.Hello, _: memoryview) -> None:
 
 
 def ping(session: Session, request: messages.Ping, _: memoryview) -> None:
-    """Reply with OK immediately."""
     session.write_buffer.append(messages.ok(request.correlation))
 
 
 def create(session: Session, request: messages.Create, _: memoryview) -> None:
-    """Create a topic or queue."""
     names, settings = session.namespace, request.settings
     if settings.get("exclusive") is True:
         settings = {**settings, "exclusive": session.register_owner()}
@@ -77,13 +75,11 @@ def create(session: Session, request: messages.Create, _: memoryview) -> None:
 
 
 def describe(session: Session, request: messages.Describe, _: memoryview) -> None:
-    """Describe a topic or queue."""
     promise = session.broker.admin.describe(session.namespace.qualify(request.name), request.known)
     session.reply(request.correlation, promise)
 
 
 def delete(session: Session, request: messages.Delete, _: memoryview) -> None:
-    """Delete a topic or queue."""
     promise = session.broker.admin.delete(session.namespace.qualify(request.name), request.topic_id)
     session.reply_empty(request.correlation, promise)
 
@@ -107,7 +103,6 @@ def resize(session: Session, request: messages.Resize, _: memoryview) -> None:
 
 
 def change(session: Session, request: messages.Change, _: memoryview) -> None:
-    """Change the settings of a topic or queue."""
     names = session.namespace
     promise = session.broker.admin.change(names.qualify(request.name), names.qualify_settings(request.settings))
     session.reply(request.correlation, promise)
@@ -120,7 +115,6 @@ def change_node(session: Session, request: messages.ChangeNode, _: memoryview) -
 
 
 def cluster_settings(session: Session, request: messages.ClusterSettings, _: memoryview) -> None:
-    """List the cluster-wide settings."""
     session.reply(request.correlation, session.broker.cluster.settings())
 
 
@@ -131,14 +125,12 @@ def change_cluster_settings(session: Session, request: messages.ChangeClusterSet
 
 
 def subscriptions(session: Session, request: messages.Subscriptions, _: memoryview) -> None:
-    """Describe the subscriptions of a topic or queue."""
     names = session.namespace
 
     session.reply(request.correlation, session.broker.admin.subscriptions(names.qualify(request.name)))
 
 
 def new_producer(session: Session, request: messages.NewProducer, _: memoryview) -> None:
-    """Allocate a producer id."""
 
     def encode(value: tuple[int, int]) -> list[Buffer]:
         return messages.ok(request.correlation, *value)
@@ -147,7 +139,6 @@ def new_producer(session: Session, request: messages.NewProducer, _: memoryview)
 
 
 def publish(session: Session, request: messages.Publish, batch: memoryview) -> None:
-    """Store a batch."""
     name = session.namespace.qualify(request.name)
     session.publishing.publish(request.correlation, name, request.partition, batch, request.wait_ms)
 
@@ -196,7 +187,6 @@ def within(batches: Sequence[Buffer], next_offset: int, remaining_bytes: int) ->
 
 
 def locate(session: Session, request: messages.Locate, _: memoryview) -> None:
-    """Find an offset."""
 
     def located(value: Located) -> list[Buffer]:
         return messages.ok(request.correlation, value.offset, value.start, value.end)
@@ -208,7 +198,6 @@ def locate(session: Session, request: messages.Locate, _: memoryview) -> None:
 
 
 def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
-    """Commit offsets of a stream subscription."""
     name = session.namespace.qualify(request.name)
     subscription = session.namespace.qualify(request.subscription)
     promise = session.broker.offsets.commit(subscription, name, list(request.positions), request.sought)
@@ -216,7 +205,6 @@ def commit(session: Session, request: messages.Commit, _: memoryview) -> None:
 
 
 def committed(session: Session, request: messages.Committed, _: memoryview) -> None:
-    """Read the committed offsets of a stream subscription."""
 
     def found(positions: list[tuple[int, int]]) -> list[Buffer]:
         return messages.ok(request.correlation, [list(position) for position in positions])
@@ -230,30 +218,25 @@ def committed(session: Session, request: messages.Committed, _: memoryview) -> N
 
 
 def consume(session: Session, request: messages.Consume, _: memoryview) -> None:
-    """Start a consumer."""
     session.consumers.consume(request)
     session.cover_lease(request.lease_ms)
 
 
 def settle(session: Session, request: messages.Settle, _: memoryview) -> None:
-    """Settle leases."""
     session.consumers.settle(request)
     if request.action == "extend":
         session.cover_lease(request.span_ms)
 
 
 def flow(session: Session, request: messages.Flow, _: memoryview) -> None:
-    """Stop or resume new leases to a consumer."""
     session.consumers.flow(request)
 
 
 def cancel(session: Session, request: messages.Cancel, _: memoryview) -> None:
-    """End a consumer."""
     session.consumers.cancel(request)
 
 
 def join(session: Session, request: messages.Join, _: memoryview) -> None:
-    """Join a consumer group."""
     names = session.namespace
     promise = session.broker.groups.join(
         names.qualify(request.subscription),
@@ -281,13 +264,11 @@ def heartbeat(session: Session, request: messages.Heartbeat, _: memoryview) -> N
 
 
 def leave(session: Session, request: messages.Leave, _: memoryview) -> None:
-    """Leave a consumer group."""
     promise = session.broker.groups.leave(session.namespace.qualify(request.subscription), request.member)
     session.reply_empty(request.correlation, promise)
 
 
 def member_commit(session: Session, request: messages.MemberCommit, _: memoryview) -> None:
-    """Commit offsets as a member of a consumer group."""
     promise = session.broker.groups.commit(
         session.namespace.qualify(request.subscription),
         request.member,
@@ -300,12 +281,10 @@ def member_commit(session: Session, request: messages.MemberCommit, _: memoryvie
 
 
 def groups(session: Session, request: messages.Groups, _: memoryview) -> None:
-    """List the consumer groups that the client can see."""
     session.reply_visible(request.correlation, session.broker.groups.names())
 
 
 def describe_group(session: Session, request: messages.DescribeGroup, _: memoryview) -> None:
-    """Describe a consumer group."""
     names = session.namespace
 
     promise = session.broker.groups.describe(names.qualify(request.subscription))

@@ -91,7 +91,6 @@ class NativeGateway:
     # ConnectionOwner callbacks
 
     def new_session(self, connection: Connection) -> Session:
-        """Create the session for a connection."""
         return Session(
             self._broker, self.limits, self.counters, f"native/{connection.number}", connection, HANDLERS
         )
@@ -101,12 +100,10 @@ class NativeGateway:
         self._handshakes.pop(connection.number, None)
 
     def on_heartbeat_timeout(self, connection: Connection, timeout_s: float) -> None:
-        """Count and log a heartbeat timeout."""
         self.counters.heartbeat_timeouts += 1
         self._log.info("heartbeat timeout", connection=connection.number, timeout_s=timeout_s)
 
     def on_closed(self, connection: Connection) -> None:
-        """Unregister a closed connection."""
         self._handshakes.pop(connection.number, None)
         self._connections.pop(connection.number, None)
         self.counters.connections_now = len(self._connections)
@@ -114,7 +111,6 @@ class NativeGateway:
             self._empty.set()
 
     def on_internal_error(self, connection: Connection, error: Exception) -> None:
-        """Count and log an unexpected exception."""
         self.counters.internal_errors += 1
         self._log.error("session failed", connection=connection.number, exc_info=error)
 

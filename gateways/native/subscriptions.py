@@ -18,7 +18,6 @@ def subscribe(session: Session, request: subscribing.Subscribe, _: memoryview) -
 
 
 def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryview) -> None:
-    """Delete a subscription."""
     names = session.namespace
     name, subscription = names.qualify(request.name), names.qualify(request.subscription)
     promise = session.broker.subscriptions.unsubscribe(name, subscription, request.shared)
@@ -26,7 +25,6 @@ def unsubscribe(session: Session, request: subscribing.Unsubscribe, _: memoryvie
 
 
 def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
-    """Move a subscription to another offset."""
     names = session.namespace
 
     def encode(positions: list[tuple[int, int]]) -> list[Buffer]:

@@ -45,7 +45,6 @@ def join(session: Session, request: transactions.JoinTransaction, _: memoryview)
 
 
 def acknowledge(session: Session, request: transactions.TakeInTransaction, _: memoryview) -> None:
-    """Acknowledge leased records in a transaction."""
 
     def settled(value: Settled) -> list[Buffer]:
         return messages.ok(request.correlation, value.records, [list(lost) for lost in value.lost])
@@ -54,14 +53,13 @@ def acknowledge(session: Session, request: transactions.TakeInTransaction, _: me
         _key(session, request),
         session.namespace.qualify(request.name),
         request.partition,
-        session.namespace.qualify(request.subscription) if request.subscription else "",
+        session.namespace.qualify(request.subscription),
         request.ranges,
     )
     session.reply_with(request.correlation, promise, settled)
 
 
 def commit(session: Session, request: transactions.CommitInTransaction, _: memoryview) -> None:
-    """Commit offsets in a transaction."""
     full = session.namespace.qualify
     promise = session.broker.transactions.commit(
         _key(session, request),
@@ -76,7 +74,6 @@ def commit(session: Session, request: transactions.CommitInTransaction, _: memor
 
 
 def end(session: Session, request: transactions.EndTransaction, _: memoryview) -> None:
-    """Commit or abort a transaction."""
 
     def decided(value: Decision) -> list[Buffer]:
         return messages.ok(request.correlation, {**value._asdict(), "fenced": value.why == FENCED})

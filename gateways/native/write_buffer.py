@@ -68,11 +68,6 @@ class WriteBuffer:
             self.on_drained()
         return taken
 
-    def clear(self) -> None:
-        """Drop everything; no callback is called."""
-        self._buffers.clear()
-        self.size_bytes = 0
-
     def _take_one(self) -> Buffer:
         buffer = self._buffers.popleft()
         if len(buffer) <= SEND_BYTES:

@@ -7,16 +7,10 @@ from typing import Any
 from msgspec import convert
 
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import (
-    QueueSettings,
-    settings_from,
-)
+from cluster.model.topic_settings import QueueSettings, settings_from
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
-from node.broker.results import (
-    SubscriptionInfo,
-    TopicInfo,
-)
+from node.broker.results import SubscriptionInfo, TopicInfo
 from node.broker.subscriptions import TopicSubscriptions
 from node.coordinator.registry import coordinator_groups
 from node.metadata.service import Metadata
@@ -35,13 +29,7 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.groups import FetchOffsetsRpc
 from node.rpc.partition import DescribeRpc, IdempotentCommandRpc, SettingsBarrierRpc
 from plait.wire.batch import BatchLimits
-from plait.wire.errors import (
-    AlreadyExists,
-    NotFound,
-    OutcomeUnknown,
-    PlaitError,
-    Unavailable,
-)
+from plait.wire.errors import AlreadyExists, NotFound, OutcomeUnknown, PlaitError, Unavailable
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Clock, Tasks
 
@@ -189,10 +177,8 @@ class TopicAdmin:
     async def _describe(self, name: str, local: bool) -> TopicInfo:
         await self._metadata.read_barrier()
         topic = self._resolver.find(name)
-        return convert(
-            describe_topic(topic, self._local_stats(topic) if local else await self._leader_stats(topic)),
-            TopicInfo,
-        )
+        stats = self._local_stats(topic) if local else await self._leader_stats(topic)
+        return convert(describe_topic(topic, stats), TopicInfo)
 
     async def _names(self, kind: str) -> list[TopicInfo]:
         await self._metadata.read_barrier()

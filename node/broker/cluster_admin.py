@@ -8,10 +8,7 @@ from typing import Any
 from msgspec import convert
 
 from node.broker.requests import map_result, spawn_request
-from node.broker.results import (
-    ClusterStatus,
-    SettingInfo,
-)
+from node.broker.results import ClusterStatus, SettingInfo
 from node.metadata.service import Metadata
 from node.monitoring.status import StatusService
 from replication.runtime.actor import Promise
@@ -27,7 +24,6 @@ class ClusterAdmin:
         self._status = status
 
     def status(self) -> Promise[ClusterStatus]:
-        """Collect the status of all nodes."""
         collected = spawn_request(self._tasks, "status", self._status.cluster())
         return map_result(collected, lambda fields: convert(fields, ClusterStatus))
 
@@ -36,7 +32,6 @@ class ClusterAdmin:
         return spawn_request(self._tasks, "change node", self._change_node(node_id, state))
 
     def settings(self) -> Promise[list[SettingInfo]]:
-        """List the cluster-wide settings."""
         return spawn_request(self._tasks, "settings", self._settings())
 
     def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:

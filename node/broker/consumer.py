@@ -71,9 +71,8 @@ class Attachment:
             self.detach(excused=True)
             try:
                 self._on_closed(error)
-            except (
-                Exception
-            ) as unexpected:  # this can run while the catalogue applies an entry, and would fence it
+            # This can run while the catalogue applies an entry, and would fence it.
+            except Exception as unexpected:
                 structlog.get_logger("plait.node").error("request failed", exc_info=unexpected)
 
     def settle(
@@ -196,7 +195,10 @@ class Attachment:
         self._update_paused()
 
     def _admits(self, partition: int, leased: LeasedRun) -> bool:
-        """Each leader isolates suspects in its own partition. Let one through, and requeue those of the others."""
+        """Return whether a suspected poison message may be delivered, and requeue it if not.
+
+        Each leader isolates suspects only within its partition, so one partition's suspect is admitted at a time.
+        """
         if self._claims_uncounted or not self._proxies[partition].prefetch:
             return True
         proxy, offset = self._proxies[partition], leased.run.first_offset
@@ -271,11 +273,9 @@ class Attachments:
         self._all: dict[Attachment, None] = {}
 
     def add(self, attachment: Attachment) -> None:
-        """Register an attachment."""
         self._all[attachment] = None
 
     def remove(self, attachment: Attachment) -> None:
-        """Unregister an attachment, if it is registered."""
         self._all.pop(attachment, None)
 
     def reconcile(self) -> None:

@@ -8,41 +8,25 @@ from typing import TypeVar
 
 from msgspec import convert
 
-from cluster.consumer_groups.membership import (
-    MEMBER_TOPICS_MAX,
-    SESSION_MS_MAX,
-    SESSION_MS_MIN,
-    MemberAssignment,
-)
+from cluster.consumer_groups.membership import MEMBER_TOPICS_MAX, SESSION_MS_MAX, SESSION_MS_MIN, MemberAssignment
 from cluster.model.features import GROUPS_FEATURE, check_features
 from cluster.model.names import check_subscription_name
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
-from node.broker.results import (
-    GroupInfo,
-    GroupSummary,
-)
+from node.broker.results import GroupInfo, GroupSummary
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.metadata.service import Metadata
 from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.groups import DescribeGroupsRpc, HeartbeatRpc, JoinGroupRpc, LeaveGroupRpc, MemberCommitRpc
-from plait.wire.errors import (
-    BadRequest,
-    LimitReached,
-    NotFound,
-    PlaitError,
-    SettingInvalid,
-)
+from plait.wire.errors import BadRequest, LimitReached, NotFound, PlaitError, SettingInvalid
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
 
 T = TypeVar("T")
 MEMBER_CHARACTERS_MAX = 100
-"""Maximum length of a member id."""
 MEMBER_CLIENT_CHARACTERS_MAX = 200
-"""Maximum length of a member's client name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,11 +60,10 @@ class ConsumerGroups:
     def heartbeat(
         self, group: str, member: str, acknowledged: int, known: int, wait_ms: int
     ) -> Promise[GroupAssignment]:
-        """Renew a member's session and return its assignment, waiting up to `wait_ms` while the generation is
-        `known`.
+        """Renew a member's session and return its assignment.
 
-        `acknowledged` is the last generation whose assignment the member has applied. Rejects with StaleGeneration
-        for a non-member, or with NotLeader.
+        Waits up to `wait_ms` while the generation is `known`. `acknowledged` is the last generation whose
+        assignment the member has applied. Rejects with StaleGeneration for a non-member, or with NotLeader.
         """
         return self._named(self._call(group, HeartbeatRpc(group, member, acknowledged, known, wait_ms)))
 

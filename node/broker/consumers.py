@@ -8,11 +8,7 @@ from functools import partial
 
 from cluster.catalogue.topics import Topic
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
-from cluster.model.topic_settings import (
-    LEASE_MS_MAX,
-    LEASE_MS_MIN,
-    QueueSettings,
-)
+from cluster.model.topic_settings import LEASE_MS_MAX, LEASE_MS_MIN, QueueSettings
 from node.broker.consumer import Attachment, Attachments
 from node.broker.exclusive_queues import ExclusiveQueues
 from node.broker.requests import spawn_request
@@ -23,12 +19,7 @@ from node.metadata.service import Metadata
 from node.routing.consumer_proxy import ConsumerProxy, ConsumerRouter
 from node.routing.rpc_client import RpcClient
 from node.state.machine import QUEUE_SUBSCRIPTION
-from plait.wire.errors import (
-    BadRequest,
-    InUse,
-    PlaitError,
-    SettingInvalid,
-)
+from plait.wire.errors import BadRequest, InUse, PlaitError, SettingInvalid
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
 
@@ -41,8 +32,7 @@ class ConsumerOptions:
     """Options that a gateway passes when it attaches a consumer."""
 
     prefetch: int
-    """Maximum unacknowledged records, divided among the partitions. With 0, the consumer gets only what it claims.
-    """
+    """Maximum unacknowledged records, divided among the partitions. With 0, the consumer can only claim."""
     lease_ms: int
     """Lease duration, or 0 for the queue's default."""
     client: str
@@ -109,10 +99,8 @@ class ConsumerService:
         prefetch = min(options.prefetch, PREFETCH_RECORDS_MAX)
         lease_ms, dispatch_options = options.lease_ms or topic.settings.lease_ms, DEFAULT_DISPATCH_OPTIONS
         if self._metadata.catalogue.features >= EXTENDED_OPERATIONS_FEATURE:
-            lease_ms, dispatch_options = (
-                options.lease_ms,
-                DispatchOptions(options.priority, UNRANKED, options.exclusive),
-            )
+            lease_ms = options.lease_ms
+            dispatch_options = DispatchOptions(options.priority, UNRANKED, options.exclusive)
 
         def consumer(number: int, group: int, count: int) -> ConsumerProxy:
             return ConsumerProxy(

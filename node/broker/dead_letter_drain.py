@@ -22,7 +22,7 @@ from replication.runtime.environment import Tasks
 
 
 class DeadLetterProbe:
-    """Asks partition leaders whether dead letters are pending."""
+    """Asks partition leaders whether dead letters are pending or still possible. An error counts as pending."""
 
     def __init__(self, metadata: Metadata, rpc: RpcClient) -> None:
         self._metadata = metadata
@@ -30,14 +30,10 @@ class DeadLetterProbe:
         self._rpc = rpc
 
     async def pending_in_queue(self, topic_id: int) -> bool:
-        """Return whether a queue has pending dead letters or could still produce some. True if unknown."""
         topic = self._catalogue.topic_by_id(topic_id)
         return topic is not None and await self._pending(topic, QUEUE_SUBSCRIPTION)
 
     async def pending_in_subscription(self, subscription_id: int) -> bool:
-        """Return whether a shared subscription has pending dead letters or could still produce some. True if
-        unknown.
-        """
         found = self._catalogue.subscriptions.by_id(subscription_id)
         topic = self._catalogue.topic_by_id(found.topic_id) if found is not None else None
         if found is None or topic is None or found.settings.dead_letter is None:

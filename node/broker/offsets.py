@@ -12,10 +12,7 @@ from node.coordinator.registry import coordinator_of
 from node.metadata.service import Metadata
 from node.routing.rpc_client import RpcClient
 from node.rpc.groups import CommitOffsetsRpc, FetchOffsetsRpc
-from plait.wire.errors import (
-    NotFound,
-    PlaitError,
-)
+from plait.wire.errors import NotFound, PlaitError
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Tasks
 

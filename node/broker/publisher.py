@@ -5,9 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from cluster.catalogue.topics import Topic
-from cluster.model.topic_settings import (
-    record_limit_bytes,
-)
+from cluster.model.topic_settings import record_limit_bytes
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
 from node.metadata.service import Metadata
@@ -19,11 +17,7 @@ from node.routing.publish_forwarder import PublishForwarder
 from node.routing.rpc_client import RpcClient
 from node.state.dead_letter_outbox import OUTBOX_PRODUCERS
 from plait.wire.batch import BatchHeader, BatchLimits, read_header, validate
-from plait.wire.errors import (
-    BatchInvalid,
-    NotFound,
-    PlaitError,
-)
+from plait.wire.errors import BatchInvalid, NotFound, PlaitError
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
 

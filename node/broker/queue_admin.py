@@ -11,9 +11,7 @@ from cluster.catalogue.topics import Topic
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE, check_features
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
-from node.broker.results import (
-    RedriveProgress,
-)
+from node.broker.results import RedriveProgress
 from node.metadata.service import Metadata
 from node.records.entries import Command
 from node.routing.rpc_client import RpcClient

@@ -8,11 +8,7 @@ from msgspec import convert
 
 from node.broker.requests import map_result
 from node.broker.resolver import NameResolver
-from node.broker.results import (
-    MessageTrace,
-    PeekPage,
-    PendingPage,
-)
+from node.broker.results import MessageTrace, PeekPage, PendingPage
 from node.metadata.service import Metadata
 from node.partition.browse import PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery
@@ -21,9 +17,7 @@ from node.routing.rpc_client import RpcClient
 from node.rpc.base import Rpc
 from node.rpc.browse import PeekRpc, PendingRpc, TraceRpc
 from node.rpc.partition import FetchRpc, FindOffsetRpc
-from plait.wire.errors import (
-    PlaitError,
-)
+from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise, rejected
 
 T = TypeVar("T")

@@ -7,10 +7,7 @@ from typing import TypeVar
 
 import structlog
 
-from plait.wire.errors import (
-    InternalError,
-    PlaitError,
-)
+from plait.wire.errors import InternalError, PlaitError
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 

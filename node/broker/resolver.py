@@ -8,10 +8,7 @@ from typing import TypeVar
 from cluster.catalogue.topics import Topic
 from node.broker.requests import spawn_request
 from node.metadata.service import Metadata
-from plait.wire.errors import (
-    NotFound,
-    WrongKind,
-)
+from plait.wire.errors import NotFound, WrongKind
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Tasks
 

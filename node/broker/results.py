@@ -139,8 +139,6 @@ class GroupSummary:
 
 @dataclass(frozen=True, slots=True)
 class GroupMember:
-    """A member of a consumer group."""
-
     member: str
     client: str
     session_ms: int
@@ -160,16 +158,12 @@ class GroupPartition:
 
 @dataclass(frozen=True, slots=True)
 class GroupTopic:
-    """A topic that a consumer group reads."""
-
     name: str
     partitions: list[GroupPartition]
 
 
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
-    """A consumer group with its members and assignments."""
-
     name: str
     members: list[GroupMember]
     topics: list[GroupTopic]
@@ -177,8 +171,6 @@ class GroupInfo:
 
 @dataclass(frozen=True, slots=True)
 class TopicPartition:
-    """A partition of a named topic or queue."""
-
     name: str
     partition: int
 

@@ -26,9 +26,7 @@ from node.broker.dead_letter_drain import DeadLetterProbe
 from node.broker.filtered_fetch import FetchFrom, fetch_filtered
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver, SubscriptionMissing
-from node.broker.results import (
-    SubscriptionInfo,
-)
+from node.broker.results import SubscriptionInfo
 from node.coordinator.offsets import ANY_SEEK, NO_SEEK_BASE, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.coordinator.seek_watchers import Position
@@ -130,9 +128,8 @@ class TopicSubscriptions:
             try:
                 await self._metadata.submit_nowait(RegisterConsumer(found.subscription_id, consumer, 0)).wait()
             except PlaitError:
-                self._unregister(
-                    found.subscription_id, consumer, False
-                )  # the registration may still have committed
+                # The registration may still have committed.
+                self._unregister(found.subscription_id, consumer, False)
                 raise
         return await attachment.attach(groups)
 
@@ -202,10 +199,8 @@ class TopicSubscriptions:
             stored = await self._rpc.call(coordinator, FetchOffsetsRpc(subscription, topic.topic_id)).wait()
             return Position(0, list(stored[subscription].items()))
         try:
-            last_seek, recreated = (
-                resolve_seek_epoch(known, topic.topic_id, self._metadata.catalogue.features),
-                False,
-            )
+            last_seek = resolve_seek_epoch(known, topic.topic_id, self._metadata.catalogue.features)
+            recreated = False
         except StaleGeneration:
             last_seek, recreated = UNKNOWN_SEEK, True
         request = WatchSeekRpc(subscription, topic.topic_id, last_seek, wait_ms)

@@ -18,9 +18,7 @@ from cluster.transactions.fences import LATE_MS
 from cluster.transactions.table import FENCED, TRANSACTION_MS_MAX, TRANSACTION_MS_MIN, Decision, ProducerEpoch
 from node.broker.requests import spawn_request
 from node.broker.resolver import NameResolver
-from node.broker.results import (
-    TransactionInfo,
-)
+from node.broker.results import TransactionInfo
 from node.coordinator.offsets import ANY_SEEK, resolve_seek_epoch
 from node.coordinator.registry import coordinator_groups, coordinator_of
 from node.delivery.subscription import Settled

@@ -284,20 +284,16 @@ class Coordinator(Actor):
         topics = []
         for topic_id, count in sorted(group.partitions.items()):
             stored = dict(self.state.positions.positions(name, topic_id))
-            topics.append(
-                [
-                    topic_id,
-                    [
-                        {
-                            "partition": number,
-                            "member": group.owners.get((topic_id, number), ""),
-                            "meant_for": group.targets.get((topic_id, number), ""),
-                            "position": stored.get(number, -1),
-                        }
-                        for number in range(count)
-                    ],
-                ]
-            )
+            partitions = [
+                {
+                    "partition": number,
+                    "member": group.owners.get((topic_id, number), ""),
+                    "meant_for": group.targets.get((topic_id, number), ""),
+                    "position": stored.get(number, -1),
+                }
+                for number in range(count)
+            ]
+            topics.append([topic_id, partitions])
         return {"name": name, "members": members, "topics": topics}
 
     # Heartbeats
@@ -432,7 +428,7 @@ class Coordinator(Actor):
     def forget_topic(self, topic_id: int) -> None:
         """Remove a deleted topic's state if this node leads. On failure, the next leader removes it."""
         if self.replica.ready:
-            self.replica.submit(encode_command(ForgetTopic(topic_id))).then(_ignore)
+            self.replica.submit(encode_command(ForgetTopic(topic_id)))
             self._seek_watchers.topic_deleted(topic_id)
 
     def forget_deleted(self) -> None:
@@ -455,7 +451,3 @@ class Coordinator(Actor):
                 else encode_command(ForgetTopic(topic_id))
             )
             self.replica.submit(command).then(lambda _, each=topic_id: self._topics_changing.discard(each))  # type: ignore[misc]  # bound now
-
-
-def _ignore(_: Promise[Any]) -> None:
-    """Ignore the result of a cleanup command, which the next leader repeats if needed."""

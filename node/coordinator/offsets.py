@@ -168,7 +168,6 @@ class OffsetStore:
         self._snapshot_views: TableViews[str] = TableViews()
 
     def __len__(self) -> int:
-        """Return the number of stored offsets."""
         return self._count
 
     # Commands

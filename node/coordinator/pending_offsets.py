@@ -111,7 +111,6 @@ class StagedOffsets:
 
     @classmethod
     def from_snapshot(cls, snapshot: list[Any], positions: OffsetStore) -> Steps[StagedOffsets]:
-        """Decode a snapshot in steps."""
         found = cls(positions)
         found.log_time_ms, rows, fences = snapshot
         for producer_id, epoch, commits in rows:

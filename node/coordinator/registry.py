@@ -24,8 +24,6 @@ from replication.runtime.environment import Clock
 
 @dataclass(frozen=True, slots=True)
 class _OpenCoordinator:
-    """An open coordinator and its replica id."""
-
     replica: int
     coordinator: Coordinator
 
@@ -90,7 +88,6 @@ class CoordinatorRegistry:
             entry.coordinator.forget_topic(topic_id)
 
     def on_partitions_added(self) -> None:
-        """Notify the coordinators that partitions were added to a topic."""
         for entry in self._open.values():
             entry.coordinator.on_partitions_added()
 

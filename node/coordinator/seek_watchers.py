@@ -70,7 +70,6 @@ class SeekWatchers:
             self.notify(key)
 
     def expire(self, now_ns: int) -> None:
-        """Complete the long polls that have timed out."""
         for number in self._deadlines.due(now_ns):
             self._complete(number)
 

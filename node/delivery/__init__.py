@@ -1,0 +1,1 @@
+"""Delivery state of one shared subscription: leases, acknowledgements and expiry. No I/O."""

@@ -144,9 +144,7 @@ class InflightWindow:
 
     @property
     def filtered_range_count(self) -> int:
-        """The number of runs already checked against the filter. Later runs come from open or aborted
-        transactions.
-        """
+        """The number of runs already filtered. Later runs come from open or aborted transactions."""
         return self.states.count_before(self.filtered_until)
 
     @property

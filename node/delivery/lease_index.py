@@ -29,8 +29,6 @@ class Lease:
 
 
 class LeaseIndex:
-    """Leases by id and by consumer."""
-
     __slots__ = ("_by_consumer", "_records", "by_id")
 
     def __init__(self) -> None:

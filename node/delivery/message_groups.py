@@ -24,7 +24,6 @@ class MessageGroups:
         return len(self._waiting)
 
     def add(self, group: str, first: int, last: int) -> None:
-        """Append records to a group."""
         self._waiting.setdefault(group, deque()).extend(range(first, last + 1))
 
     def head(self, group: str) -> int | None:

@@ -59,7 +59,6 @@ class ReadyQueue:
                 return
 
     def remove_at_priority(self, priority: int, first: int, last: int) -> None:
-        """Remove a range whose priority is known."""
         if priority == 0:
             self.default_level.remove(first, last)
         elif (level := self._higher_levels.get(priority)) is not None:

@@ -19,8 +19,7 @@ class LeasedRun(NamedTuple):
     deliveries: int
     run: RecordRun
     isolation_ms: int = 0
-    """For a suspected poison message leased alone, how long the consumer should get nothing from other partitions.
-    """
+    """For a suspected poison message leased alone, how long to pause the consumer's other partitions."""
 
 
 UNRANKED = -1

@@ -77,9 +77,8 @@ class Dispatcher:
         self._source = source
         self._tasks = tasks
         self._pools: dict[str, _ConsumerPool] = {}
-        self._pending: deque[_PendingDelivery] = (
-            deque()
-        )  # waiting for a read from disk; bounded by the consumers' credit
+        # Waiting for a read from disk; bounded by the consumers' credit.
+        self._pending: deque[_PendingDelivery] = deque()
         self._held_back: dict[str, list[_PendingDelivery]] = {}  # for paused consumers, by id; no list is empty
         self._reading = False
         self.on_undecodable: Callable[[str, LeaseItem], None] = lambda subscription, item: None
@@ -162,12 +161,10 @@ class Dispatcher:
             self._deliver_soon()
 
     def find(self, consumer_id: str) -> Consumer | None:
-        """Return the attached consumer with this id, or None."""
         found = (pool.consumers.get(consumer_id) for pool in self._pools.values())
         return next((consumer for consumer in found if consumer is not None), None)
 
     def ids(self) -> list[str]:
-        """Return the ids of all attached consumers."""
         return [consumer_id for pool in self._pools.values() for consumer_id in pool.consumers]
 
     def clear_cache(self) -> None:
@@ -203,7 +200,6 @@ class Dispatcher:
         return grants
 
     def on_lease_result(self, grant: Grant, result: Any) -> None:
-        """Handle the result of a LEASE command."""
         if isinstance(result, PlaitError):
             self.cancel_grant(grant)
         else:
@@ -255,7 +251,6 @@ class Dispatcher:
                 self._close_consumer(consumer, NotFound(f"subscription {name} was deleted"))
 
     def consumer_count(self, subscription: str) -> int:
-        """Return the number of consumers attached to a subscription."""
         pool = self._pools.get(subscription)
         return len(pool.consumers) if pool is not None else 0
 

@@ -25,7 +25,6 @@ class LeaseSelector:
 
     @property
     def reserved_count(self) -> int:
-        """The number of reserved records."""
         return self._shared.window.reserved.count
 
     def reset(self) -> None:

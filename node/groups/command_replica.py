@@ -15,7 +15,7 @@ from node.records.entries import KIND_COMMANDS
 from plait.wire.errors import OutcomeUnknown, Overloaded, PlaitError, Unavailable
 from replication.group.driver import Group
 from replication.machine.interface import Entry, Proposal, Range, RestoreCallback, Role, RoleChange, Steps
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host, Promise, rejected
 
 COMMANDS_IN_FLIGHT = 4_096
 """Maximum uncommitted commands per replica. Further commands are rejected."""
@@ -93,9 +93,7 @@ class CommandReplica(Actor):
     def read_index(self) -> Promise[int]:
         """Resolve once everything committed before this call is applied. Fails with NotLeader on a follower."""
         if not self.ready or self.group is None:
-            promise: Promise[int] = Promise()
-            promise.reject(self._not_leader_error())
-            return promise
+            return rejected(self._not_leader_error())
         return self.group.read_index()
 
     def _not_leader_error(self) -> PlaitError:

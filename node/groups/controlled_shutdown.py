@@ -19,7 +19,7 @@ from replication.machine.interface import Role
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
 from replication.raft.follower_lag import FollowerStatus
-from replication.runtime.actor import Promise
+from replication.runtime.actor import Promise, resolved
 from replication.runtime.environment import Clock
 
 CHANNEL = "ending"
@@ -61,9 +61,7 @@ class ControlledShutdown:
     def _on_announcement(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
         _logger.info("node is about to end", node=node)
         self._stopping_peers[node] = None
-        response: Promise[Response] = Promise()
-        response.resolve(([], []))
-        return response
+        return resolved(([], []))
 
     async def run(self) -> None:
         """Transfer as many leaderships as possible within HANDOVER_MS."""

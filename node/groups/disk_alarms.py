@@ -19,7 +19,7 @@ from plait.wire.errors import BadRequest
 from replication.group.driver import Group
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
+from replication.runtime.actor import Promise, resolved
 
 CHANNEL = "space"
 """Peer channel for disk pressure reports."""
@@ -47,7 +47,6 @@ class DiskAlarms:
 
     @property
     def is_low(self) -> bool:
-        """Whether this node is low on disk space."""
         return self._local.level != "none"
 
     def has_space(self, node: int) -> bool:
@@ -96,9 +95,7 @@ class DiskAlarms:
         if head[0] != before:
             _logger.info("disk space of a node changed", node=node, space=head[0])
             self._changed()
-        response: Promise[Response] = Promise()
-        response.resolve(([], ()))
-        return response
+        return resolved(([], ()))
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Schedule a new report to a peer that may have restarted. The peer's own last report stays valid."""

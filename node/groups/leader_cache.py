@@ -53,5 +53,4 @@ class LeaderCache:
             self._table.invalidate(group, known.term)
 
     def forget(self, group: int) -> None:
-        """Remove a deleted group from the cache."""
         self._table.forget(group)

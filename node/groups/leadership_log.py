@@ -27,9 +27,7 @@ class LeadershipLog:
         """`alone` returns True in a single-node cluster, where no summaries are logged."""
         self._alone = alone
         self.gained = 0
-        """Total leaderships gained."""
         self.lost = 0
-        """Total leaderships lost."""
         self.fenced = 0
         """Total replicas taken out of service after a failure."""
         self._leads: dict[int, None] = {}
@@ -42,7 +40,6 @@ class LeadershipLog:
         return len(self._leads)
 
     def on_role_change(self, group: Group, change: RoleChange) -> None:
-        """Record a replica's role change."""
         led, leads = group.group in self._leads, change.role is Role.LEADER and change.ready
         if change.role is Role.FENCED:
             self.fenced += 1

@@ -13,7 +13,7 @@ from typing import Any
 from cluster.catalogue.machine import METADATA_GROUP, Catalogue
 from node.groups.controlled_shutdown import choose_successor
 from replication.group.driver import Group
-from replication.runtime.actor import Actor, Host, Promise
+from replication.runtime.actor import Actor, Host
 
 BALANCE_DELAY_MS = 500
 """Delay before rebalancing after a change, which lets a newly started node settle."""
@@ -58,7 +58,6 @@ class LeaderBalancer(Actor):
         self._pause_ms = BALANCE_INTERVAL_MS
 
     def on_leadership(self, group: Group, leads: bool) -> None:
-        """Record whether this node leads `group`."""
         if leads:
             self._led[group.group] = group
             self.reconcile()
@@ -87,7 +86,7 @@ class LeaderBalancer(Actor):
         self._update_leaving()
         misplaced = [(group, replica) for group in self._led.values() if (replica := self._successor(group))]
         for group, replica in misplaced[:TRANSFERS]:
-            group.transfer(replica).then(_ignore)
+            group.transfer(replica)  # the next round retries a failure
         if misplaced or self._leaving:
             self._schedule_in(self._pause_ms)
             if not self._low_disk or len(misplaced) >= self._misplaced:
@@ -148,7 +147,3 @@ class LeaderBalancer(Actor):
         sooner = self.alarm_ns is None or (self._low_disk and when_ns < self.alarm_ns)
         if self._led and sooner and not self.stopped:
             self.host.alarm(when_ns, self, None)
-
-
-def _ignore(_: Promise[None]) -> None:
-    """Ignore a transfer's result. The next round retries failed transfers."""

@@ -19,7 +19,7 @@ from node.metadata.identity import NodeIdentity
 from plait.wire.errors import AlreadyExists, BadRequest, PlaitError
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise
+from replication.runtime.actor import Promise, resolved
 from replication.runtime.environment import Clock
 
 _logger = structlog.get_logger("plait.node")
@@ -86,10 +86,8 @@ class ClusterBootstrap:
             responses[node] = disk, dict(founders)
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
-        promise: Promise[Response] = Promise()
         founders = [list(each) for each in sorted(self.identity.founders.items())]
-        promise.resolve(([self.identity.disk, founders], []))
-        return promise
+        return resolved(([self.identity.disk, founders], []))
 
 
 def _check_founders(identity: NodeIdentity, node: int, founders: dict[int, int], nodes: Sequence[int]) -> None:

@@ -1,7 +1,7 @@
 """Raise the cluster's feature level once every node supports it.
 
-After the last older node is upgraded or removed, the catalogue's leader commits UseFeatures. The catalogue then
-rejects older nodes, so no node ever sees a log entry that it cannot read.
+After the last older node is upgraded or removed, the catalogue's leader commits ActivateFeatures. The catalogue
+then rejects older nodes, so no node ever sees a log entry that it cannot read.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class FeatureUpgrader(Actor):
         known = self._catalogue.features_supported
         if not self._replica.ready or known < ACTIVATION_FEATURE or known <= self._catalogue.features_used:
             return
-        # An older node cannot apply UseFeatures, so never propose it while a registration is in flight.
+        # An older node cannot apply ActivateFeatures, so never propose it while a registration is in flight.
         in_flight = map(decode_command, self._replica.in_flight)
         if not any(isinstance(command, RegisterNode | ActivateFeatures) for command in in_flight):
             self._replica.submit(encode_command(ActivateFeatures(known, self.host.clock.wall_ms())))

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 import structlog
 import trio
 
-from cluster.catalogue.machine import Catalogue
 from node.metadata.service import Metadata
 from plait.wire.errors import BadRequest, PlaitError
 from replication.peers.auth import DIALER, Authenticator, ClusterKey
@@ -79,9 +78,8 @@ async def _try_join(
         with trio.fail_after(RESPONSE_TIMEOUT_MS / 1_000):
             return await request_join(stream, join, Authenticator(key, DIALER, environment.random))
     except RemoteRefusal as refusal:
-        if (
-            refusal.code in RETRIABLE_CODES or not refusal.authenticated
-        ):  # an unauthenticated peer may not be a member
+        # An unauthenticated peer may not be a member.
+        if refusal.code in RETRIABLE_CODES or not refusal.authenticated:
             return refusal.message
         raise BadRequest(f"{address[0]}:{address[1]} rejected the join request: {refusal.message}")
     except Refusal as refusal:
@@ -129,11 +127,7 @@ class JoinHandler:
         return self._joined(node.node_id)
 
     def _joined(self, node: int) -> Joined:
-        addresses = _addresses(self._metadata.catalogue)
+        addresses = {each.node_id: each.peer for each in self._metadata.catalogue.nodes()}
         addresses.setdefault(*self._own)
         others = {other: address for other, address in addresses.items() if other != node and address}
         return Joined(VERSION_MAX, self._cluster, node, others)
-
-
-def _addresses(catalogue: Catalogue) -> dict[int, str]:
-    return {node.node_id: node.peer for node in catalogue.nodes()}

@@ -244,7 +244,7 @@ class Metadata:
         """
         group = self.replica.group
         if self.replica.ready and group is not None:
-            group.read_index().then(_ignore)
+            group.read_index()
 
     # CommandMachine interface
 
@@ -327,9 +327,6 @@ class Metadata:
     def _wake_waiters(self) -> None:
         while self._version_waiters and self._version_waiters[0][0] <= self.catalogue.version:
             heapq.heappop(self._version_waiters)[2].set()
-
-
-def _ignore(_: Promise[int]) -> None: ...
 
 
 def _producer_id_base(cluster_id: str) -> int:

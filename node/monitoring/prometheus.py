@@ -40,7 +40,7 @@ class Page:
         lines: list[str] = []
         for metric in sorted(self._values, key=lambda metric: metric.name):
             name = PREFIX + metric.name
-            lines.append(f"# HELP {name} {_escaped(metric.help, _IN_HELP)}")
+            lines.append(f"# HELP {name} {metric.help.translate(_IN_HELP)}")
             lines.append(f"# TYPE {name} {metric.kind}")
             for labels, value in sorted(self._values[metric].items()):
                 lines.append(f"{name}{_braces(metric.labels, labels)} {value!r}")
@@ -55,11 +55,7 @@ def _braces(names: Iterable[str], values: tuple[str, ...]) -> str:
     if not values:
         return ""
     pairs = zip(names, values, strict=True)
-    return "{" + ",".join(f'{name}="{_escaped(value, _IN_VALUE)}"' for name, value in pairs) + "}"
-
-
-def _escaped(text: str, table: dict[int, str]) -> str:
-    return text.translate(table)
+    return "{" + ",".join(f'{name}="{value.translate(_IN_VALUE)}"' for name, value in pairs) + "}"
 
 
 _IN_HELP = str.maketrans({"\\": r"\\", "\n": r"\n"})

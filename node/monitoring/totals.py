@@ -23,8 +23,6 @@ SLICE_PARTITIONS = 32
 
 @dataclass(slots=True)
 class PartitionSum:
-    """Totals over a set of partitions."""
-
     partitions: int = 0
     led: int = 0
     backlog_records: int = 0
@@ -52,7 +50,6 @@ class PartitionSum:
             self.consumers += partition.dispatcher.consumer_count(name)
 
     def add(self, other: PartitionSum) -> None:
-        """Add another set of totals."""
         self.partitions += other.partitions
         self.led += other.led
         self.backlog_records += other.backlog_records
@@ -66,8 +63,6 @@ class PartitionSum:
 
 @dataclass(slots=True)
 class ReplicaSum:
-    """Totals over a set of local Raft replicas."""
-
     replicas: int = 0
     leaders: int = 0
     asleep: int = 0

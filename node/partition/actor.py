@@ -28,14 +28,7 @@ from node.partition.delivery_policy import DeliveryPolicy
 from node.partition.fetch import Fetch, FetchHandler, FollowerReadGate, Locate
 from node.partition.leader import PartitionLeader
 from node.partition.log_cleaner import LogCleaner
-from node.partition.mailbox import (
-    Alarm,
-    DeadLettered,
-    Poll,
-    SettingsChanged,
-    Submit,
-    reject_all,
-)
+from node.partition.mailbox import Alarm, DeadLettered, Poll, SettingsChanged, Submit, reject_all
 from node.partition.movers import Movers
 from node.partition.publish import PublishHandler
 from node.partition.queue_lifecycle import QueueLifecycle
@@ -105,11 +98,9 @@ class Partition(Actor):
         self.retention = Retention(context, self.state, log)
 
     def driven_by(self, group: Group) -> None:
-        """Bind this replica to its Raft group."""
         self.group = group
 
     def apply_settings(self, topic: Topic) -> None:
-        """Apply a changed topic or queue definition."""
         self.topic = topic
         self.policy.apply_settings(topic.settings)
         self.lifecycle.apply_settings(topic.settings)
@@ -219,11 +210,8 @@ class Partition(Actor):
                 others.append(message)
         return others
 
-    # proposing
-
     @property
     def traffic(self) -> TrafficCounters:
-        """This partition's traffic counters."""
         traffic = self.publishes.traffic
         traffic.redelivered_records = self.dispatcher.redelivered_records
         return traffic

@@ -46,8 +46,6 @@ BROWSE_RETRY_MS = 100
 
 
 class PendingQuery(NamedTuple):
-    """Selects the leases to list."""
-
     subscription: str
     offset: int
     """The first offset to consider."""
@@ -59,8 +57,6 @@ class PendingQuery(NamedTuple):
 
 
 class TraceQuery(NamedTuple):
-    """Identifies the message to trace."""
-
     subscription: str
     offset: int
 

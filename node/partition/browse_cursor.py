@@ -64,8 +64,7 @@ class PeekQuery(NamedTuple):
     """Either "offset", or "delivery" for only the ready messages, in delivery order."""
     priority: int
     offset: int
-    """The first offset to consider. In delivery order it applies within `priority`; higher priorities are skipped.
-    """
+    """The first offset to consider. In delivery order, the scan resumes at (`priority`, `offset`)."""
     limit: int
     state: str
     """A key of KINDS_BY_STATE_NAME."""
@@ -104,7 +103,6 @@ class Page:
 
     @property
     def is_full(self) -> bool:
-        """Whether the page has reached its item or size limit."""
         return self._remaining <= 0 or self._size_bytes >= PAGE_BYTES
 
     @property
@@ -123,12 +121,10 @@ class Page:
         self._size_bytes += size_bytes
 
     def charge_runs(self, runs: int) -> None:
-        """Charge scanned runs to the work budget."""
         self._runs_scanned += runs
         self.step += runs / STEP_RUNS
 
     def charge_records(self, run: RecordRun) -> None:
-        """Charge the records of `run` to the work budget."""
         self.records_read += run.count
         self._bytes_read += len(run.body)
         self.step += (run.count + BATCH_AS_RECORDS) / STEP_RECORDS + len(run.body) / STEP_BYTES

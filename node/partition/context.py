@@ -46,7 +46,6 @@ class PartitionContext:
     is_deleted: Callable[[int], bool] = lambda group: False
     """Returns whether a Raft group belonged to a topic or queue that has been deleted."""
     cluster_settings: Callable[[], ClusterSettings] = ClusterSettings
-    """Returns the current cluster settings."""
     features: Callable[[], int] = lambda: FEATURES
     """Returns the active feature level, which limits what may be written to the log."""
     catalogue_version: Callable[[], int] = lambda: 0

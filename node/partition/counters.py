@@ -22,7 +22,6 @@ class TrafficCounters:
     """Records removed without an ack, by reason."""
 
     def add(self, other: TrafficCounters) -> None:
-        """Add `other` to these counters."""
         self.batches += other.batches
         self.records += other.records
         self.size_bytes += other.size_bytes

@@ -106,7 +106,6 @@ def empty_stats(number: int, leader: int) -> PartitionStats:
 
 
 def describe_topic(topic: Topic, partitions: Sequence[PartitionStats]) -> dict[str, Any]:
-    """Describe a topic or queue with its settings and per-partition statistics."""
     return {
         "name": topic.name,
         "kind": topic.kind,

@@ -151,7 +151,6 @@ class FetchHandler:
         return self._waiting[0][0] if self._waiting else None
 
     def fail(self, error: PlaitError) -> None:
-        """Reject all waiting fetches with `error`."""
         waiting, self._waiting = self._waiting, []
         for _, _, request in waiting:
             request.promise.reject(error)
@@ -300,7 +299,6 @@ class FollowerReadGate:
     """
 
     def __init__(self, state: PartitionState, request_end: Callable[[], Promise[Located]]) -> None:
-        """`request_end` requests the end offset from the leader."""
         self._state = state
         self._request_end = request_end
         self._required_offset: int | None = None

@@ -142,9 +142,7 @@ class LogCleaner:
         post: Callable[[Submit], None],
         done: Callable[[], None],
     ) -> None:
-        """`post` sends to the partition's mailbox. `done` is called after each pass, when `due_ms` may have
-        changed.
-        """
+        """`post` sends to the partition's mailbox. `done` is called after each pass, which may change `due_ms`."""
         self._name = name
         self._settings = TopicSettings()
         self._state = state
@@ -284,9 +282,7 @@ class LogCleaner:
         return Chunk(entries, kept, end, aborted)
 
     async def _submit(self, term: int, pass_settings: TopicSettings, command: list[Any]) -> None:
-        """Commit a command. Raises PlaitError if the term ended or the settings now keep more than
-        `pass_settings`.
-        """
+        """Commit a command. Raises PlaitError if the term ended or the settings now keep more records."""
         if self._term != term:
             raise NotLeader(f"this node is no longer the leader of {self._name}")
         if not self._compacts:  # records published since then must be kept

@@ -94,7 +94,6 @@ class Alarm:
 
 
 def reject_all(messages: list[Any], error: PlaitError) -> None:
-    """Reject the promise of every message that has one."""
     for message in messages:
         promise = getattr(message, "promise", None)
         if promise is not None:

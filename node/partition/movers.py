@@ -77,7 +77,6 @@ class Movers:
         return self._dead_letters.problem if self._dead_letters is not None else ""
 
     def poll(self) -> None:
-        """Start each mover that has work."""
         if self._dead_letters is not None:
             self._dead_letters.poll()
         if self.redrive is not None:

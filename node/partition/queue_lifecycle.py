@@ -153,9 +153,8 @@ class QueueLifecycle:
         """Record an explicit cancel once `gone` completes, so that auto-delete skips its grace period."""
 
         def on_result(_: Promise[None]) -> None:
-            if (
-                self._state.usage.last_detached in consumers
-            ):  # otherwise another consumer left later and may reconnect
+            # Otherwise another consumer left later and may reconnect.
+            if self._state.usage.last_detached in consumers:
                 self._cancelled_ms = self._state.usage.counted_ms
 
         gone.then(on_result)

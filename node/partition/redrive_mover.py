@@ -31,15 +31,12 @@ _logger = structlog.get_logger("plait.partition")
 WAITING_RECORDS_MAX = 4 * MOVE_RECORDS
 """Number of selected but not yet moved records at which a redrive stops selecting more."""
 SELECT_RANGES_MAX = 64
-"""Maximum record ranges that one redrive step selects. Adjacent records with different targets count separately.
-"""
+"""Maximum record ranges that one redrive step selects, counted separately for each target."""
 NOT_A_DEAD_LETTER = "no dead letter"
 NO_QUEUE = "its queue is gone"
 FROM_TOPIC = "it comes from a topic"
 OTHER_DEAD_LETTER_QUEUE = "its queue has other dead letters"
-"""Reasons for skipping a record. These texts are stored in the log and returned to clients, so they must not
-change.
-"""
+"""Reasons for skipping a record. They are stored in the log and sent to clients, so they must not change."""
 
 
 class RedriveMover:

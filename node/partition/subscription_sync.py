@@ -1,7 +1,7 @@
 """Keeps a topic partition's shared subscriptions in sync with the catalogue.
 
-The leader proposes SHARE for missing subscriptions and UNSHARE for deleted ones: when its term starts, when the
-catalogue changes, and on request. Its catalogue may be stale, so it leaves newer subscriptions alone.
+The leader creates missing subscriptions and removes deleted ones: when its term starts, when the catalogue
+changes, and on request. Its catalogue may be stale, so it leaves newer subscriptions alone.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from node.state.machine import PartitionState
 from node.structures.run_map import HIGHEST_OFFSET
 from plait.wire.errors import NotFound, NotLeader
 from replication.machine.interface import Range
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.actor import Promise, rejected, resolved
 from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
@@ -69,7 +69,7 @@ class SubscriptionSync:
         self._movers: dict[int, DeadLetterMover] = {}  # by subscription id
         self._scanners: dict[int, FilterScanner] = {}  # by subscription id
         dispatcher.on_undecodable = self._drop_undecodable
-        self._in_flight: dict[int, Promise[bool]] = {}  # pending SHARE commands, by subscription id
+        self._in_flight: dict[int, Promise[bool]] = {}  # CREATE_SUBSCRIPTION commands, by subscription id
 
     def set_term(self, term: int) -> None:
         """Start working as the leader of `term`, or stop if `term` is 0."""
@@ -107,9 +107,7 @@ class SubscriptionSync:
         found = self._state.topic_subscriptions.get(subscription.name)
         if found is not None and found.subscription_id >= number:
             self._start_tasks(subscription)
-            done: Promise[bool] = Promise()
-            done.resolve(True)
-            return done
+            return resolved(True)
         promise = self._in_flight.get(number)
         if promise is None and self._is_deleted(subscription):
             promise = rejected(NotFound(f"subscription {subscription.name} was deleted; nothing was done"))
@@ -194,7 +192,7 @@ class SubscriptionSync:
 
     def _on_subscribed(self, subscription: Subscription, done: Promise[bool]) -> None:
         self._in_flight.pop(subscription.subscription_id, None)
-        if done.error is None and self._is_deleted(subscription):  # deleted while SHARE was in flight
+        if done.error is None and self._is_deleted(subscription):  # deleted while it was being created
             self._delete(subscription.name, subscription.subscription_id)
         elif done.error is None:
             self._start_tasks(subscription)

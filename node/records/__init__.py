@@ -1,0 +1,1 @@
+"""Log entry encoding, and the decoding, validation and filtering of record batches."""

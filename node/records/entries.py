@@ -34,8 +34,7 @@ KIND_COMMANDS = 2
 VERSION = 1
 """The version of batch entries without attributes, and of command entries before ACCOUNTING_FEATURE."""
 VERSION_DISCARDS = 2
-"""The version of command entries from ACCOUNTING_FEATURE on. The layout is the same, but replicas count discards.
-"""
+"""The version of command entries from ACCOUNTING_FEATURE on: the same layout, but replicas count discards."""
 VERSION_ATTRIBUTES = 2
 """The version of batch entries with attributes. Higher versions come from newer nodes and cannot be applied."""
 
@@ -76,8 +75,8 @@ class Command(IntEnum):
     """(subscription, records, before, [max records, max bytes]): drop the oldest unleased records below `before`
     until the queue is within the limits, where None means unlimited.
 
-    Entries from before DEPTH_FEATURE have no limits. They drop `records` records, which may include records with
-    attributes past `before`.
+    Entries from before EXTENDED_OPERATIONS_FEATURE have no limits. They drop `records` records, which may include
+    records with attributes past `before`.
     """
     NODE_RESTARTED = 10
     """(node, incarnation): requeue records leased through the node's earlier incarnations."""
@@ -118,8 +117,7 @@ class Command(IntEnum):
     TOPIC_DEAD_LETTERED = 39
     """(subscription, id, first, last): like DEAD_LETTERED, for a topic's subscription."""
     PURGE = 20
-    """(subscription, first, before, leased): drop a chunk of [first, before), optionally including leased records.
-    """
+    """(subscription, first, before, leased): drop a chunk of [first, before), including leases if `leased`."""
     CLAIM = 21
     """(subscription, consumer, lease_ms, ranges, idle_ms, limit, count_delivery): take over idle leases. Empty
     ranges match any record.

@@ -31,7 +31,6 @@ RECORD_BYTES = 2_000
 RECORD_HEADER_BYTES = 128
 """The number of encoded header bytes that cost as much as one record."""
 MATCHER_CACHE_SIZE = 1_024
-"""The size of the cache of compiled filters."""
 RecordPosition = tuple[int, int]
 """(index within the batch, offset) of a record."""
 COMPRESSION = 0x07
@@ -40,7 +39,6 @@ COMPRESSION = 0x07
 
 @lru_cache(maxsize=MATCHER_CACHE_SIZE)
 def matcher_of(record_filter: Filter) -> Matcher:
-    """Compile a filter, caching the result."""
     return Matcher(record_filter)
 
 

@@ -145,7 +145,6 @@ def _run_inline(job: _Job) -> bool:
 
 
 def _fail(job: _Job, error: Exception) -> None:
-    """Log an unexpected exception and fail the job with InternalError."""
     structlog.get_logger("plait.node").error("batch not looked at", exc_info=error)
     job.promise.reject(
         InternalError("internal error while validating the batch; it was not stored; see the broker's log")

@@ -30,7 +30,7 @@ class ConsumerCleanup(Actor):
         release_leases: Callable[[int, list[str]], Promise[None]],
         is_deleted: Callable[[int], bool],
     ) -> None:
-        """`release_leases(group, consumer_ids)` asks the group's leader to release those consumers' leases."""
+        """`release_leases(group, consumers)` asks the group's leader to release those consumers' leases."""
         super().__init__(host, "departures")
         self._release_leases = release_leases
         self._is_deleted = is_deleted

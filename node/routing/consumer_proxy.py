@@ -31,7 +31,7 @@ from plait.wire.batch import RecordRun
 from plait.wire.errors import BadRequest, NotFound, NotLeader, PlaitError, Unavailable, from_wire
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.actor import Promise, rejected, resolved
 from replication.runtime.environment import Clock, Tasks
 
 REATTACH_MS = 20_000
@@ -90,7 +90,6 @@ class ConsumerProxy:
         self._set_attach_time(first.options.since_ms)
 
     def pause(self, paused: bool) -> None:
-        """Pause or resume deliveries."""
         if self.paused is paused:
             return
         self.paused = paused
@@ -119,7 +118,6 @@ class ConsumerProxy:
         `cancelled` means that the client asked for this.
         """
         self.closed = True
-        self._router.remove(self)
         self._detach()
         return self._router.release_leases(self, cancelled, loss)
 
@@ -143,7 +141,6 @@ class ConsumerProxy:
             self._searching = True  # set now, because the task starts later
             self._router.tasks.spawn(f"attach {self.consumer_id}", self._reattach)
         else:
-            self._router.remove(self)
             self._on_cancelled(error)
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> None:
@@ -170,7 +167,6 @@ class ConsumerProxy:
             await self._attach_to_leader(REATTACH_MS)
         except PlaitError as error:
             if not self.closed:
-                self._router.remove(self)
                 self._on_cancelled(error)
 
     async def _attach_to_leader(self, search_ms: int) -> None:
@@ -263,9 +259,8 @@ class _Session:
             consumer.paused,
             *consumer.delivered,
         ]
-        if (
-            consumer.options != DEFAULT_DISPATCH_OPTIONS
-        ):  # omit the defaults, so older nodes can decode the request
+        # Omit the defaults, so older nodes can decode the request.
+        if consumer.options != DEFAULT_DISPATCH_OPTIONS:
             head.append(list(consumer.options))
         fields, _ = await self._peers.call(self.node, CHANNEL, head, timeout_ms=RPC_TIMEOUT_MS).wait()
         return int(fields[0]) if fields else consumer.options.since_ms
@@ -370,12 +365,6 @@ class ConsumerRouter:
         elif is_transient(error):
             self._rpc.leaders.invalidate(group, node)
 
-    def remove(self, consumer: ConsumerProxy) -> None:
-        """Remove a consumer from its session."""
-        session = consumer.session
-        if session is not None:
-            session.consumers.pop(consumer.number, None)
-
     def release_leases(self, consumer: ConsumerProxy, cancelled: bool, loss: Loss) -> Promise[None]:
         """Ask the leader to release a consumer's leases, and queue a retry on failure."""
         done: Promise[None] = Promise()
@@ -397,7 +386,5 @@ class ConsumerRouter:
                 if not session.stream.accepts((number, 0), sequence):
                     return rejected(Unavailable(f"delivery {sequence} is a duplicate and was dropped"))
                 session.receive(sequence, (rows, payload))
-                done: Promise[Response] = Promise()
-                done.resolve(([], ()))
-                return done
+                return resolved(([], ()))
         raise BadRequest(f"unknown request {head!r:.60} on channel {DELIVERIES}; nothing was done")

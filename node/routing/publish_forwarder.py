@@ -115,7 +115,6 @@ class PeerWindow:
         return False
 
     def leave(self, queue: PublishQueue) -> None:
-        """Remove a queue from the waiters."""
         self._waiters.pop(queue, None)
         self._wake_next()
 
@@ -299,8 +298,8 @@ class PublishQueue(Actor):
             self._stream,
             sequence,
             pending.client,
+            pending.wait_left_ms(now_ns),
         ]
-        head.append(pending.wait_left_ms(now_ns))
         left_ms = PUBLISH_TIMEOUT_MS - (now_ns - pending.arrived_ns) // NS_PER_MS
         window = forwarder.window(self._target)
         window.sent(pending.size_bytes)
@@ -502,7 +501,6 @@ class PublishForwarder:
             queue.close()
 
     def window(self, node: int) -> PeerWindow:
-        """Return the flow-control window for a peer."""
         window = self._windows.get(node)
         if window is None:
             window = self._windows[node] = PeerWindow()
@@ -523,7 +521,6 @@ class PublishForwarder:
         return remote_client_id(self.node_id, self.incarnation & 0xFFFFFFFF, client)
 
     def now_ns(self) -> int:
-        """Return the monotonic time."""
         return self.host.clock.monotonic_ns()
 
 

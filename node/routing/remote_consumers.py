@@ -20,7 +20,7 @@ from node.rpc.base import post
 from plait.wire.errors import BadRequest, NotLeader, PlaitError, Unavailable
 from replication.peers.channels import ReceivedResponse, Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Actor, Host, Promise, rejected
+from replication.runtime.actor import Actor, Host, Promise, rejected, resolved
 from replication.runtime.environment import Buffer
 
 CHANNEL = "consumers"
@@ -97,7 +97,6 @@ class Session(Actor):
         return response
 
     def pause(self, number: int, paused: bool) -> None:
-        """Pause or resume deliveries to a consumer."""
         if number not in self._consumers:
             return
         if paused:
@@ -290,9 +289,7 @@ class RemoteConsumers:
             case [3 | 4 as kind, int(number), int(consumer), bool(on)]:
                 if session is not None and session.number == number:
                     (session.pause if kind == PAUSE else session.throttle)(consumer, on)
-                done: Promise[Response] = Promise()
-                done.resolve(([], ()))
-                return done
+                return resolved(([], ()))
         raise BadRequest(f"unknown request {head!r:.60} on channel {CHANNEL}; nothing was done")
 
     def _open(self, node: int, number: int) -> Promise[Response]:
@@ -307,10 +304,8 @@ class RemoteConsumers:
             own = self._replicas.group(group)
             leader, term = (own.leader_node, own.term) if own is not None else (0, 0)
             response.reject(NotLeader(done.error.message, leader=leader, term=term))
-        elif done.error is not None:
-            response.reject(done.error)
         else:
-            response.resolve(done.result())
+            response.complete_from(done)
 
     def _node_changed(self, node: int, up: bool) -> None:
         session = self._sessions.pop(node, None) if not up else None

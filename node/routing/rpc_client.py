@@ -195,12 +195,10 @@ def _unknown_outcome(request: Rpc[Any], error: PlaitError) -> PlaitError | None:
 
 
 def no_leader_error(group: int) -> NotLeader:
-    """Build the error for a Raft group with no known leader."""
     return NotLeader(f"no leader of group {group} is known; nothing was done; try again", leader=0)
 
 
 def search_timeout_error(error: PlaitError) -> PlaitError:
-    """Build the client's error for a leader search that timed out."""
     details: dict[str, Any] = {"leader": 0, "searched_ms": SEARCH_MS}
     return NotLeader(
         f"no leader was found within {SEARCH_MS / 1_000:g} s; nothing was done; try again or use another "

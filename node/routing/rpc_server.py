@@ -12,8 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from cluster.placement.leader_lookup import Leader
-from node.partition.actor import Partition
 from node.partition.mailbox import ClientGone, ClientsGone
 from node.partition.publish import Publish, Published
 from node.replicas import Replicas
@@ -24,7 +22,7 @@ from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, NotFound, NotLeader, OutcomeUnknown, PlaitError, Unavailable
 from replication.peers.channels import Response
 from replication.peers.peers import Peers
-from replication.runtime.actor import Promise, rejected
+from replication.runtime.actor import Promise, rejected, resolved
 
 CHANNEL = "partition"
 """Peer channel for forwarded requests."""
@@ -80,9 +78,7 @@ class RpcServer:
                 partition = self._replicas.partition_of(group)
                 if partition is not None:
                     partition.post(ClientGone(client), always=True)
-                done: Promise[Response] = Promise()
-                done.resolve(([], ()))
-                return done
+                return resolved(([], ()))
             case [101, int(group), int(incarnation), int(number)]:
                 return self._end_stream(node, group, (incarnation, number))
             case [int(kind), int(group), *rpc_fields] if kind in RPC_TYPES:
@@ -93,9 +89,7 @@ class RpcServer:
         stream = self._streams.get(node, {}).get(group)
         for dropped in stream.begin(number) if stream is not None else ():
             dropped.publish.promise.reject(_out_of_order_error())
-        done: Promise[Response] = Promise()
-        done.resolve(([], ()))
-        return done
+        return resolved(([], ()))
 
     def _handle_rpc(self, group: int, request: Rpc[Any]) -> Promise[Response]:
         response: Promise[Response] = Promise()
@@ -175,8 +169,7 @@ class RpcServer:
         own = self._replicas.group(group)
         if own is None:
             return NotLeader(error.message, leader=0, term=0)
-        known = Leader(own.leader_node, own.term)
-        return NotLeader(error.message, leader=known.node_id, term=known.term)
+        return NotLeader(error.message, leader=own.leader_node, term=own.term)
 
     def _node_changed(self, node: int, up: bool) -> None:
         """Drop the waiting publishes of a peer that went down. If the peer is still alive, it resends them."""
@@ -185,11 +178,7 @@ class RpcServer:
         for group in self._streams.pop(node, {}):
             partition = self._replicas.partition_of(group)
             if partition is not None and partition.admission.waiting:
-                _release(partition, node)
-
-
-def _release(partition: Partition, node: int) -> None:
-    partition.post(ClientsGone(f"node {node}."), always=True)
+                partition.post(ClientsGone(f"node {node}."), always=True)
 
 
 def _deleted_error() -> PlaitError:

@@ -173,5 +173,4 @@ def post(replicas: LocalReplicas, group: int, message: Any, promise: Promise[T],
 
 
 def no_replica_error(group: int) -> NotLeader:
-    """Build the error for a Raft group that has no replica on this node."""
     return NotLeader(f"group {group} has no replica on this node; nothing was done; try another node", leader=0)

@@ -222,9 +222,8 @@ class SettingsBarrierRpc(VoidRpc):
                 Unavailable(f"this node has not applied catalogue version {self.version} yet; try again")
             )
             return
-        barrier = Submit(
-            [Command.SETTINGS_BARRIER, self.version]
-        )  # applied after all proposals made under the old settings
+        # Applied after all proposals made under the old settings.
+        barrier = Submit([Command.SETTINGS_BARRIER, self.version])
         barrier.promise.then(promise.complete_from)
         post(replicas, group, barrier, promise)
 

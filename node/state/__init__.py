@@ -1,0 +1,1 @@
+"""A partition's replicated state machine."""

@@ -50,7 +50,6 @@ class CompactionState:
 
     @property
     def gaps(self) -> int:
-        """The number of gaps."""
         return len(self._edges) // 2
 
     @property

@@ -239,10 +239,8 @@ async def pack_dead_letters(
 
     def dead_letter_headers(record: Record) -> Headers | None:
         state = state_of(record.offset)
-        reason, times = (
-            REASONS[head.reason],
-            (head.log_time_ms, state.first_delivery_ms if state.deliveries else 0),
-        )
+        reason = REASONS[head.reason]
+        times = head.log_time_ms, state.first_delivery_ms if state.deliveries else 0
         event = Death(reason, origin.queue, record.offset, state.deliveries, *times)
         was_seen = state.deliveries > 0 or origin.subscription  # only consumers dead-letter a topic's records
         came_unseen = not was_seen and is_outbox_of_queue(source.producer_id(record.offset))

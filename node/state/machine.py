@@ -240,18 +240,12 @@ class PartitionState:
                 "upgrade this node"
             )
         is_queue, start_offset, next_offset, log_time_ms, producers, time_index, outbox, shared, *later = fields
-        defaults: list[Any] = [
-            ForwardDedupTable().snapshot(),
-            [],
-            {},
-        ]  # defaults for fields that older versions lack
+        defaults: list[Any] = [ForwardDedupTable().snapshot(), [], {}]  # for fields that older versions lack
         forward_dedup, dedup, parts = later + defaults[len(later) :]
         state = cls(is_queue)
         state.start_offset, state.next_offset, state.log_time_ms = start_offset, next_offset, log_time_ms
-        state.forward_dedup, state.dedup = (
-            ForwardDedupTable.restored(forward_dedup),
-            (yield from DedupTable.restored(dedup)),
-        )
+        state.forward_dedup = ForwardDedupTable.restored(forward_dedup)
+        state.dedup = yield from DedupTable.restored(dedup)
         state.producers = yield from ProducerTable.restored(producers)
         state.outbox = Outbox.restored(outbox)
         state.outbox.target = DeadLetterTarget(*parts.get("direction", NO_TARGET))

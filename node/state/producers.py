@@ -281,7 +281,6 @@ class SpeculativeProducers:
         self._order.clear()
 
     def _drop_applied(self) -> None:
-        """Forget proposed batches that have been applied."""
         applied = self._table.last_base_offset
         while self._order and self._order[0][0] <= applied:
             _, producer_id = self._order.popleft()

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from typing import Any
 
 ATTACHED = 0
-"""The consumer was attached."""
 QUEUE_EXPIRED = 1
 """The queue is about to be deleted."""
 HAS_OTHERS = 2
@@ -55,7 +54,6 @@ class QueueUsage:
         return ATTACHED
 
     def detach(self, log_time_ms: int, consumer: str) -> None:
-        """Detach a consumer, if it is attached."""
         if consumer in self.consumers:
             del self.consumers[consumer]
             self.last_detached = consumer

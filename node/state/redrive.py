@@ -95,7 +95,6 @@ class Redrive:
         return OUTBOX_PRODUCERS + (self.number << GROUP_BITS) + group
 
     def next(self, spec: RedriveSpec, start: int, before: int, backlog: int) -> Redrive:
-        """Create the partition's next redrive."""
         limit = spec.limit if spec.shared_limit else min(spec.limit, backlog)
         return Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
 
@@ -136,7 +135,6 @@ class Redrive:
         return cancelled
 
     def clear_if_finished(self) -> None:
-        """Drop the outboxes once the redrive has finished."""
         if self.is_finished:
             self.outboxes.clear()
 
@@ -161,15 +159,13 @@ class Redrive:
         if not self.number:
             return []
         return [
-            *(
-                self.number,
-                list(self.spec),
-                self.scan_offset,
-                self.end_offset,
-                self.remaining,
-                self.moved,
-                self.stopped,
-            ),
+            self.number,
+            list(self.spec),
+            self.scan_offset,
+            self.end_offset,
+            self.remaining,
+            self.moved,
+            self.stopped,
             [[reason, count] for reason, count in sorted(self.stayed.items())],
             [[target, outbox.snapshot()] for target, outbox in sorted(self.outboxes.items())],
             *([True] if self.passed_on else ()),

@@ -92,5 +92,4 @@ class TopicSubscription:
 def restored_subscriptions(
     snapshots: Mapping[str, Sequence[Any]], shared: Mapping[str, SharedSubscription]
 ) -> dict[str, TopicSubscription]:
-    """Rebuild a topic's subscriptions from a partition snapshot."""
     return {name: TopicSubscription.restored(snapshot, shared[name]) for name, snapshot in snapshots.items()}

@@ -13,6 +13,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 from replication.machine.interface import NewerVersion
@@ -125,11 +126,7 @@ class TimeIndex:
             )
         index = cls(start_offset)
         for column, differences in zip(index._columns(), columns, strict=True):
-            del column[:]
-            value = 0
-            for difference in differences:
-                value += difference
-                column.append(value)
+            column[:] = array("q", accumulate(differences))
         return index
 
     def _columns(self) -> tuple[array[int], array[int], array[int], array[int]]:

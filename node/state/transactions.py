@@ -91,8 +91,6 @@ class OpenTransaction:
 
 
 class Transactions:
-    """The transactions of one partition."""
-
     def __init__(self, is_queue: bool, shared: Mapping[str, SharedSubscription], dedup: DedupTable) -> None:
         """Keep `shared` as a live view of the partition's subscriptions.
 
@@ -160,8 +158,8 @@ class Transactions:
         if transaction.range_count - len(acked) + len(wanted) > TRANSACTION_RANGES_MAX:
             return BadRequest(
                 f"the transaction has {transaction.range_count:,} separate offset ranges in this partition, "
-                f"and the limit is {TRANSACTION_RANGES_MAX:,}; nothing was acknowledged: abort it, and commit more "
-                "often"
+                f"and the limit is {TRANSACTION_RANGES_MAX:,}; nothing was acknowledged: abort it, and commit "
+                "more often"
             )
         shared = self._shared.get(subscription)
         if shared is None:

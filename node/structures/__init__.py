@@ -1,0 +1,1 @@
+"""Range sets, run-length maps and other containers."""

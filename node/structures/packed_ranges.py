@@ -67,7 +67,6 @@ class PackedRanges:
         return [(edges[at], edges[at + 1] - 1) for at in range(low - low % 2, high, 2)]
 
     def count_overlapping(self, first: int, last: int) -> int:
-        """Count the ranges that overlap first..last."""
         return count_overlapping_edges(self._edges, first, last)
 
     def chunk_end(self, first: int, ranges: int) -> int:

@@ -48,7 +48,6 @@ def count(ranges: Iterable[Range]) -> int:
 
 
 def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
-    """Return the offsets that are in both lists."""
     result: list[Range] = []
     i = j = 0
     while i < len(left) and j < len(right):
@@ -64,7 +63,6 @@ def intersect(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
 
 
 def subtract(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:
-    """Return the offsets of `left` that are not in `right`."""
     result: list[Range] = []
     j = 0
     for first, last in left:

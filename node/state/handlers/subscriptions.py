@@ -54,8 +54,8 @@ def delete(state: State, _: int, log_time_ms: int, name: str, subscription_id: i
 
 
 def seek(state: State, _: int, log_time_ms: int, name: str, subscription_id: int, offset: int) -> int | None:
-    subscription = state.topic_subscriptions.get(name)
-    if subscription is None or subscription.subscription_id != subscription_id:
+    subscription = _find(state, name, subscription_id)
+    if subscription is None:
         return None
     at = _clamp(state, offset)
     subscription.shared.dropped_now[SEEK] += skipped_by_seek(subscription.shared, at)
@@ -75,11 +75,8 @@ def apply_filter(
     end: int,
     unmatched: list[Range],
 ) -> bool:
-    subscription = state.topic_subscriptions.get(name)
-    if subscription is None or (subscription.subscription_id, subscription.filtered_until) != (
-        subscription_id,
-        first,
-    ):
+    subscription = _find(state, name, subscription_id)
+    if subscription is None or subscription.filtered_until != first:
         return False  # a seek or trim happened after the leader scanned these records
     for low, high in unmatched:
         # They may be leased, by a selection made for an earlier subscription of the same name.
@@ -91,15 +88,16 @@ def apply_filter(
 def dead_lettered(
     state: State, _: int, log_time_ms: int, name: str, subscription_id: int, first: int, last: int
 ) -> bool:
-    subscription = state.topic_subscriptions.get(name)
-    if (
-        subscription is None
-        or subscription.subscription_id != subscription_id
-        or not subscription.outbox.complete(first, last)
-    ):
+    subscription = _find(state, name, subscription_id)
+    if subscription is None or not subscription.outbox.complete(first, last):
         return False
     subscription.shared.finish_dead_letters(first, last)
     return True
+
+
+def _find(state: State, name: str, subscription_id: int) -> TopicSubscription | None:
+    found = state.topic_subscriptions.get(name)
+    return found if found is not None and found.subscription_id == subscription_id else None
 
 
 def _clamp(state: State, offset: int) -> int:
