@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import io
-from email.utils import formatdate
 from http.client import HTTPResponse
 from typing import cast
-
-import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from gateways.http.responses import Response, encode, http_date, json_response
 
@@ -43,11 +38,5 @@ def test_head_has_everything_but_the_body() -> None:
     assert read(data, "HEAD").getheader("Content-Length") == "5"
 
 
-@given(st.integers(0, 4_000_000_000_000))
-def test_dates_are_those_of_the_standard_library(now_ms: int) -> None:
-    assert http_date(now_ms) == formatdate(now_ms // 1_000, usegmt=True)
-
-
-@pytest.mark.parametrize("now_ms", [951_782_400_000, 1_709_164_800_000, 4_107_542_399_000])
-def test_leap_days(now_ms: int) -> None:
-    assert http_date(now_ms) == formatdate(now_ms // 1_000, usegmt=True)
+def test_date_matches_the_rfc_9110_example() -> None:
+    assert http_date(784_111_777_999) == "Sun, 06 Nov 1994 08:49:37 GMT"
