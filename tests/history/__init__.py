@@ -1,1 +1,1 @@
-"""What clients do and what must be true of it, wherever the brokers run: simulated, or as real processes."""
+"""Client workloads and history checkers, shared by the simulator and the tests with real processes."""

@@ -1,4 +1,4 @@
-"""What others do with messages beside taking them: claims, purges, and dead letters that go to another queue."""
+"""Clients that claim, purge and redrive messages."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.history.delivery_options import Taker, wishing
 from tests.history.programs import LOOK_S, Machine, Program
 
 SHARE = 0.4
-"""Of the runs that have wishes."""
+"""Fraction of the runs that use delivery options."""
 CLAIMS = 5
 """While a consumer is there."""
 STOP_AFTER_S = (0, 0, 0.01, 0.3)

@@ -1,6 +1,6 @@
-"""Clients of a compacted topic: they publish prices of things, take things out of the list, and read all of it.
+"""Clients of a compacted topic of prices.
 
-Merchant ──> prices ──> Shopper: the newest of each key, and none that was removed
+Writers publish updates and tombstones. Readers must see the latest value of each key, and no deleted key.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""What is known of a compacted topic: the log says what was stored, and what compaction has taken of it.
+"""Checker for a compacted topic, built from the records and compaction commands in its log.
 
-    stored ──> the newest of its key ──> replaced by a newer one ──> may be taken
-                                    └──> a tombstone, for so long ──> may be taken, behind all that it replaces
-
-Readers are judged by it: what they see is in the log, in its order, and whoever reads all of it knows every key.
+Compaction may remove a superseded record. It may remove a tombstone after its retention time, once the older
+records of its key are gone. Readers must see records in log order, and a full read must cover every key.
 """
 
 from __future__ import annotations
@@ -31,10 +29,10 @@ class Price(NamedTuple):
 
 
 class Began(NamedTuple):
-    """What was known when somebody began to read."""
+    """What was known when a read started."""
 
     floors: dict[int, int]
-    """By partition, the highest offset that somebody was told of and everybody may see."""
+    """By partition, the highest offset that was reported to a client and is visible to all."""
     log_ms: dict[int, int]
     """By partition, the log's time."""
 
@@ -60,7 +58,7 @@ class Prices(Book):
     _told: dict[int, int] = field(default_factory=dict)
     """By partition, the highest offset of what a client was told is stored."""
     _last: dict[int, int] = field(default_factory=dict)
-    """By partition, the offset of its last record, whoever may see it."""
+    """By partition, the last offset, visible or not."""
 
     def stored(self, value: bytes, place: Place | None = None) -> None:
         """See Book."""
@@ -133,7 +131,7 @@ class Prices(Book):
     # ---- what readers say
 
     def begin_read(self, *, at_rest: bool = False) -> Began:
-        """Somebody begins to read all of it. `at_rest`: nothing has come for a while."""
+        """Record the start of a full read. `at_rest` means that there were no recent writes."""
         floors = dict(self._last if at_rest else self._told)
         for partition, offset in sorted(place for held in self._held.values() for place in held):
             floors[partition] = min(floors.get(partition, -1), offset - 1)
@@ -161,7 +159,7 @@ class Prices(Book):
     def _judge(
         self, key: bytes, place: Place, shown: tuple[Place, bytes | None] | None, began: Began, stale_ms: int
     ) -> None:
-        """What somebody knows of a key who has read all since before its newest record."""
+        """Check the value of a key after a full read that started before its latest record."""
         price, partition = self._log[place], place[0]
         if price.value is not None:
             if shown != (place, price.value):

@@ -1,6 +1,6 @@
-"""Messages that ask for something: clients that publish and take them, and what must be true of each in the end.
+"""Clients and a checker for messages with delivery options.
 
-published with wishes ──> acknowledged as done | a dead letter, once | expired | purged | left out for its id
+Each message must end up acknowledged, dead-lettered once, expired, purged or deduplicated.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ GIVEN_UP = ("max-deliveries", "rejected", "expired")
 
 @dataclass(slots=True)
 class Wishes(Book):
-    """Of the queue with the wishes."""
+    """The queue whose messages have delivery options."""
 
     asked: dict[bytes, Delivery] = field(default_factory=dict)
     letters: dict[bytes, str] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class Wishes(Book):
 
     @property
     def revived_name(self) -> str:
-        """The queue to which dead letters are taken, where somebody does that."""
+        """The target queue of redrives."""
         return f"{self.name}-revived"
 
     def settings(self, lease_ms: int) -> dict[str, Any]:
@@ -66,7 +66,7 @@ class Wishes(Book):
         }
 
     def dead(self, message: Received, queue: str) -> None:
-        """Somebody was given a dead letter from that queue, where it is once, and in no other."""
+        """Record the delivery of a dead letter. It must appear once, in one queue only."""
         value, why = message.value, message.headers["plait.dead-letter.reason"].decode()
         asked = self.asked.get(value)
         if asked is None:
@@ -295,7 +295,7 @@ def _number(message: Received, name: str) -> int:
 
 
 def _is_bad(value: bytes) -> bool:
-    """Whoever takes it cannot do anything with it, ever."""
+    """Whether this is a poison message, which every consumer fails to process."""
     return int(value.split(b" ")[0].rsplit(b"/", 1)[1]) % BAD_EVERY == 0
 
 

@@ -1,7 +1,6 @@
-"""How a queue serves: one consumer at a time, the important ones first, nobody while it is paused. And a shared
-subscription of the topic that is set back while it is consumed.
+"""Clients that exercise single active consumer, consumer priority, pausing, and seeks on a shared subscription.
 
-    pause ──> answered ──> published ──> nobody is given it ──> resume ──> it arrives
+A message published after a confirmed pause must not be delivered until the queue resumes.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ class Served(Book):
     single: bool = False
     """It has one active consumer."""
     is_leased: Callable[[Place], bool] = lambda place: False
-    """Whether somebody was to be given the message there, ever."""
+    """Whether the message at that position was ever due for delivery."""
     is_paused: Callable[[], bool] = lambda: True
     """Whether the queue is, as far as that is decided: a former resume may have come late."""
 
@@ -49,7 +48,7 @@ class Served(Book):
 
 @dataclass(slots=True)
 class Sought(Book):
-    """Of a shared subscription that is set back: its messages come again, and are counted anew."""
+    """Ledger of a shared subscription with seeks, which redeliver messages and reset delivery counts."""
 
     begins: Callable[[int], int] = lambda partition: 0
     """By partition, where it was set to at last: by whom is not known."""
@@ -112,7 +111,7 @@ class Foreman(Program):
     def __init__(self, machine: Machine, client: Client, book: Served) -> None:
         super().__init__(machine, client)
         self._book = book
-        self._number = len(book.values)  # whoever looks at the end may have to begin again
+        self._number = len(book.values)  # the final check may be retried
 
     async def run(self) -> None:
         """Until the faults are over."""
@@ -191,7 +190,7 @@ async def see_served(machine: Machine, client: Client, book: Served, tell: Calla
         if not backlog.records and not backlog.leased and not book.left():
             break
         tell(f"{backlog}, {len(book.left())} left")
-        if book.is_paused():  # a pause that somebody asked for who is gone came late
+        if book.is_paused():  # a disconnected client's pause arrived late
             await queue.resume()
         await trio.sleep(AGAIN_S)
     book.finish_queue()
@@ -216,7 +215,7 @@ async def _comes_again(
     random: Random,
     tell: Callable[[str], None],
 ) -> bool:
-    """False: a seek that was under way has come late."""
+    """Return False if an in-flight seek took effect late."""
     missing, places = list[bytes](), dict[int, int]()
     book.delivered.pop(AUDIT, None)
     for partition, records in content.items():

@@ -1,8 +1,4 @@
-"""Clients that want some of the invoices only, by a filter: a subscription that they share, and readers of all.
-
-invoices, each with a route ──> Picker: each of one place, acknowledged one by one
-                           └──> Sampler: all of one place up to the present, each time through another filter
-"""
+"""Clients that filter the invoices topic, through a shared subscription or by reading it from the start."""
 
 from __future__ import annotations
 

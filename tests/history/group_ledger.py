@@ -1,4 +1,4 @@
-"""What is known of the readers that share a subscription: a partition has one of them, and nothing is skipped."""
+"""Checker for a consumer group: each partition has one owner, and no record is skipped."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""What clients know of one topic or queue, and what must be true of it whatever happened.
+"""Checker for the history that clients observe on one topic or queue.
 
-    published: value ──> acknowledged at (partition, offset) | refused | nobody knows
-    seen: (partition, offset) holds value ──> the same for everybody, once, asked for, not refused, in real time
-
-Knows no scenario and no broker: clients tell it what they did and what they were told.
+A publish is acknowledged, rejected or has an unknown outcome. A value must appear once, at the same position for
+every reader and in real-time order, and only if it was published and not rejected.
 """
 
 from __future__ import annotations
@@ -80,7 +78,7 @@ class Book:
     # ---- reading
 
     def seen(self, value: bytes, place: Place) -> None:
-        """Somebody was shown that value in that place."""
+        """Record that a client saw the value at that position."""
         known = self.places.get(place)
         if known is not None:
             if known != value:

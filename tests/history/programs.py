@@ -1,7 +1,7 @@
-"""What clients do, each with one connection's worth of SDK: publish, read, subscribe, consume, administrate.
+"""SDK client programs that publish, read, subscribe, consume and administer.
 
-They tell the books what they do and what they are told, and judge nothing themselves. Those that publish end when
-the faults do, the others when everything has arrived.
+They report requests and responses to the ledgers, which do the checking. Publishers stop when the faults end, and
+the other programs when every message has arrived.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ DEAD_LETTERS = "dead"
 SESSIONS_S = (0.6, 2.0, 10.0)
 """Sessions of its members."""
 LOOK_S = 0.3
-"""Time after which whoever waits for messages looks whether it is over."""
+"""How often a waiting consumer checks whether the run is over."""
 RECENT_RECORDS = 5
 """Records before what is known that a read of the present begins with."""
 
@@ -88,7 +88,7 @@ class World(Protocol):
     sharing: Sharing
     """What is known of the readers of GROUP."""
     healed: trio.Event
-    """The faults are over: whoever publishes ends."""
+    """Set when the faults end, which stops the publishers."""
     emptied: trio.Event
     """Everything has arrived: clients may go."""
     grown: int

@@ -1,4 +1,4 @@
-"""A shared subscription of the topic: its consumers are handed every message, and none again that is done with."""
+"""Consumers of a shared subscription. They must receive every message, and none again after its ack."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.history.programs import LOOK_S, Machine, Program
 AUDIT = "audit"
 """The subscription's name."""
 AGAIN_S = 0.2
-"""Time after which whoever waits for the end looks again."""
+"""Polling interval while waiting for the run to end."""
 
 
 class Auditor(Program):

@@ -1,9 +1,7 @@
-"""Clients that take orders, work, and publish what comes of it, each time in one transaction.
+"""Transactional consume-transform-produce clients.
 
-    Supplier ──> orders ──> Dealer: an invoice, a mail, the acknowledgement ──> invoices ──> Bookkeeper, Picker
-                                                                          └───> mails ─────> Postman
-
-Dealers give up, are cancelled, leave what they have begun, and meet others who have their name.
+Each transaction acknowledges an order and publishes an invoice and a mail. The clients also abort, are cancelled,
+abandon open transactions and fence each other.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""What is known of transactions: all of one counts or nothing, and each order that is stored is answered once.
+"""Checker for transactions: each is atomic, and each stored order is processed exactly once.
 
-    begun ──> published, acknowledged ──> asked to be committed ──> committed | given up | nobody knows
-      └ whoever had the name before and did not ask for the commit yet cannot have it any more
-
-Clients tell what they do and what they are told (transaction_clients.py); nothing here knows a broker.
+Beginning a transaction fences earlier ones with the same id that have not yet requested a commit. All facts come
+from the clients in transaction_clients.py.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ class Deal:
     who: str
     number: int
     asked: bool = False
-    """Somebody has asked for its commit."""
+    """Whether the client requested a commit."""
     followed: bool = False
     """Another one was begun with its name before that."""
     published: dict[bytes, Book] = field(default_factory=dict)
@@ -86,7 +84,7 @@ class Deals:
         self._ended[partition, producer] = max(self._ended.get((partition, producer), -1), epoch)
 
     def begun(self, name: str, who: str) -> Deal:
-        """Somebody was told that its transaction has begun. One name is used by one program at a time."""
+        """Record a confirmed begin. Only one program uses a transaction id at a time."""
         former = self._newest.get(name)
         if former is not None and not former.asked:
             former.followed = True
@@ -109,7 +107,7 @@ class Deals:
             self.orders.acknowledging(place)
 
     def committed(self, deal: Deal) -> None:
-        """Somebody was told that all of it counts."""
+        """Record a confirmed commit."""
         if deal.followed:
             self._broken(f"{deal} is committed; before that was asked for, another one was begun as {deal.name}")
         for value, book in deal.published.items():
@@ -118,7 +116,7 @@ class Deals:
             self.orders.done(place, deliveries)
 
     def given_up(self, deal: Deal) -> None:
-        """Somebody was told that nothing of it counts, or has never asked for the commit."""
+        """Record that the transaction was aborted, or that its commit was never requested."""
         for value, book in deal.published.items():
             book.refused(value)
         for place, _ in deal.orders.values():

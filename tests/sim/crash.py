@@ -1,7 +1,7 @@
-"""What a power cut leaves of changes that no sync had covered.
+"""Decides which unsynced changes survive a power cut.
 
-Every dirty sector is on its own: it may hold the old bytes, the new ones, those of a write in between, or, when
-the cut met the drive in the middle of it, garbage. Folders likewise lose what no `sync_folder` covered.
+Each dirty sector independently keeps the old bytes, the new bytes, an intermediate write or garbage. Directory
+changes may be lost until `sync_folder`.
 """
 
 from __future__ import annotations

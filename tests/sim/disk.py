@@ -1,11 +1,8 @@
-"""A disk in memory that fails as real ones do: `environment.Disk` for simulations (S13 of the storage behaviours).
+"""An in-memory `environment.Disk` with realistic failures.
 
-    SimDisk(random)  ── a process uses it; every call counts as one operation and may meet a fault
-       │ copy()      ── the same moment once more, to crash it in another way
-       └ crash(how)  ── the disk as the next process finds it; this one is dead, its calls raise CrashHere
-
-A write is in the page cache until the file is synced, a new name until its folder is. What a crash leaves of the
-rest is drawn by tests/sim/crash.py; which faults strike is decided by tests/sim/faults.py.
+Each call is one operation and may hit a fault (faults.py). Writes are volatile until the file is synced, and new
+names until the directory is. `crash()` returns the disk that the next process finds (crash.py), and `copy()`
+allows crashing the same state in several ways.
 """
 
 from __future__ import annotations
@@ -98,7 +95,7 @@ class SimDisk:
         self.sector_bytes = sector_bytes
         self.capacity_bytes = capacity_bytes
         self.dead = False
-        """True behind a crash: whoever still holds this disk or a file of it gets CrashHere."""
+        """True after a crash. Any further use of this disk or its files raises CrashHere."""
         self.operations = 0
         """Calls so far in this life."""
         self.struck: list[tuple[Operation, Fault]] = []
@@ -106,7 +103,7 @@ class SimDisk:
         self.before: Callable[[Operation], None] = lambda _: None
         """Called before each operation: to take a `copy()` there, or to crash."""
         self.latency_ns: Callable[[Operation], int] = lambda _: 0
-        """How long an operation takes; whoever simulates the threads asks `take_cost_ns()`."""
+        """Latency of an operation. Simulated threads collect it with `take_cost_ns()`."""
         self._cost_ns = 0
         self._syncs: dict[int, int] = {}  # of each inode, counted from its first write that went astray
         self._astray: list[tuple[Inode, int, bytes, int]] = []  # (inode, position, data, its syncs then)

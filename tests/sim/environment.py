@@ -1,11 +1,7 @@
-"""The whole outside world of one simulated node, out of one seed.
+"""The seeded `Environment` of one simulated node.
 
-    run_sim's MockClock ── SimClock   a node's own idea of it: drift, offset, wall time that jumps
-    SimDisk                            a disk call takes no loop time by itself; its cost is slept by the offload
-    SimTasks                           spawn into the node's nursery; "threads" are tasks that hold their lane
-
-Work that is offloaded runs whole at one instant, somewhere between the call and its return, so other lanes
-come before or behind it, never into it.
+Its clock has drift, an offset and wall time jumps. Threads are tasks that sleep for the cost of their disk calls.
+Offloaded work runs atomically at some instant between the call and its return.
 """
 
 from __future__ import annotations
@@ -49,7 +45,7 @@ class SimClock:
         return self._wall_zero_ms + round((trio.current_time() - self._since_s) * 1e3 * self.rate)
 
     def step_wall(self, jump_ms: int) -> None:
-        """Somebody set the machine's clock."""
+        """Step the host's wall clock."""
         self._wall_zero_ms += jump_ms
 
     def set_rate(self, rate: float) -> None:
@@ -65,9 +61,9 @@ class SimClock:
 
 
 class SimTasks:
-    """Tasks in one nursery, and threads that are tasks holding their lane for a seeded time.
+    """Runs tasks in one nursery, and simulates threads as tasks with seeded durations.
 
-    All tasks get the context in which this object was made, whoever spawns them: what is in it names their node.
+    Every task inherits the context in which this object was created, which identifies its node.
     """
 
     def __init__(self, nursery: trio.Nursery, random: Random, disk: SimDisk) -> None:

@@ -1,7 +1,7 @@
-"""Which fault strikes which operation of a simulated disk: a plan, or a seeded draw.
+"""Schedules simulated disk faults, from a plan or at random.
 
-A plan is a list of plain values, so that hypothesis can shrink it: a fault waits for the first operation at or
-behind its number that it can strike.
+A plan is plain data, so Hypothesis can shrink it. A fault hits the first eligible operation at or after its
+number.
 """
 
 from __future__ import annotations

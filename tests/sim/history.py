@@ -1,7 +1,6 @@
-"""Random histories of a log store, as plain lists of steps that a failing one can be cut down to.
+"""Generates and shrinks random operation sequences for the log store.
 
-Each seed draws its own mix (some delete often, some never settle), so that a batch of seeds meets combinations
-that one average mix would not.
+Each seed has its own mix of operations, which reaches combinations that a uniform mix would miss.
 """
 
 from __future__ import annotations

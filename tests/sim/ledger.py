@@ -1,10 +1,7 @@
-"""What a log store has been told and what it has confirmed: the slow and obvious model that crashes are judged by.
+"""Reference model of the log store for crash tests.
 
-    told:       create, append, truncate, append, append, delete      in order, one list per group
-    confirmed:  ^^^^^^^^^^^^^^^^^^^^^^^^                               a prefix of it
-    found:      the state behind some prefix between the two           anything else is a bug of the store
-
-The state machine on top is as simple: batches are live until a settling entry names their marks.
+After a crash, each group's state must match a prefix of its submitted operations that includes all confirmed ones.
+In the model's state machine, a batch is live until a settle entry names its offsets.
 """
 
 from __future__ import annotations
@@ -198,8 +195,9 @@ class GroupLedger:
         return state
 
     def possible(self, count: int, confirmed: int, installing: Told | None = None) -> list[LogState]:
-        """The states that a crash may leave when `count` things were told and `confirmed` of them confirmed, and
-        that install was under way."""
+        """The valid states after a crash with `count` operations submitted, `confirmed` of them confirmed, and the
+        given snapshot install in progress.
+        """
         states = [self.after(confirmed)]
         for told in self.told[confirmed:count]:
             states.extend(told.behind(states[-1]))

@@ -1,12 +1,8 @@
-"""A network in memory: streams with seeded delays, in pieces of seeded sizes, over links that can be cut.
+"""An in-memory network with seeded delays and chunk sizes.
 
-    Internet ── all hosts, listeners and links of one simulation
-      └ network(host) ── environment.Network as one node sees it
-
-A cut link behaves as TCP does: what was sent waits, in order, until it is healed; nobody is told. `reset` is what
-a peer's kernel says of a process that died; a host that lost its power says nothing (`crash(host, silent=True)`).
-With `weather` set, what is sent is asked about before it travels: tests/sim/weather.py loses, doubles and delays
-whole frames of some connections.
+As with TCP, a cut link silently buffers data until it is healed. A killed process resets its connections, while a
+host that loses power (`crash(host, silent=True)`) sends nothing. The `weather` hook injects the frame faults of
+tests/sim/cluster/frame_faults.py.
 """
 
 from __future__ import annotations
@@ -100,14 +96,14 @@ class _Pipe:
             self._wake_at(arrival)
 
     def notify(self) -> None:
-        """Wake whoever waits for anything about this pipe."""
+        """Wake all tasks that wait on this pipe."""
         self._wake_reader()
         if self._changed is not None:
             self._changed.set()
             self._changed = None
 
     async def change(self) -> None:
-        """Wait until somebody notifies."""
+        """Wait for a notification."""
         if self._changed is None:
             self._changed = trio.Event()
         await self._changed.wait()
@@ -291,7 +287,7 @@ class _one_at_a_time:  # noqa: N801 - reads as a phrase
 
 
 class SimListener(trio.abc.Listener[trio.abc.Stream]):
-    """A port that somebody listens on."""
+    """A listening port."""
 
     def __init__(self, internet: Internet, address: tuple[str, int]) -> None:
         self.internet = internet

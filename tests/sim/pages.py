@@ -1,9 +1,6 @@
-"""The bytes of one simulated file, twice: as reads see them, and as the platter holds them.
+"""A simulated file: the page cache (`seen`), unsynced writes (`pending`) and durable data (`kept`).
 
-    write ──> seen (page cache)                         a crash keeps `kept`, and of `pending`
-         └──> pending ──(sync)──> kept (platter)         whatever tests/sim/crash.py lets survive
-
-Pages are immutable `bytes`, so a copy of a whole disk at every operation of a history costs only dictionaries.
+Pages are immutable, so copying a disk at every operation copies only dictionaries.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
-"""Stop all tasks of one node and let them go on later, as SIGSTOP and SIGCONT do to a process.
+"""Pauses and resumes all tasks of a node, like SIGSTOP and SIGCONT.
 
-    trio ── runnable task ──> Gate ──(its node runs)──> the loop
-                               └──(its node is paused)──> held, until `resume`
-
-A paused node is stopped between two steps: its timers ring and its sockets fill meanwhile, and it meets all of
-that at once when it goes on. Which node a task belongs to is in the task's context, which tasks hand on to those
-that they start.
+Timers expire and sockets fill during the pause, and the node handles them all on resume. An inherited context
+variable identifies each task's node.
 """
 
 from __future__ import annotations

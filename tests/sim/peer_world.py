@@ -1,4 +1,4 @@
-"""Nodes that have nothing but their peer links, in one seeded loop: what the tests of the links are played in."""
+"""Simulated nodes that run only peer links, for the peer link tests."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Run a whole simulated world in one trio loop, reproducible to the byte from its seed.
+"""Runs a simulation in one trio loop, reproducibly from a seed.
 
-trio's order of runnable tasks comes from one private random generator; with its flag for deterministic scheduling
-set and that generator seeded, equal seeds give equal runs (measured: docs of the simulation). Its clock jumps when
-nothing is runnable. What a simulation must not do: threads, sockets, files, iterating sets of objects.
+This seeds trio's private scheduler RNG and uses a clock that jumps when no task is runnable. A simulation must not
+use threads, sockets or files, or iterate over sets of objects.
 """
 
 from __future__ import annotations

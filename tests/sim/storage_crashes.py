@@ -1,14 +1,10 @@
-"""Campaigns against the log store: crash it everywhere, fail its disk, let its files rot. One seed, one campaign.
+"""Deterministic fault campaigns for the log store. Each raises Violation on failure.
 
-    crash_everywhere   one history, crashed before every operation that changes the disk, in drawn ways; the
-                       recoveries are crashed too
-    many_lives         histories one behind the other on what the crash before left
-    failing_disk       EIO and ENOSPC at a drawn operation: nothing succeeds behind it, and nothing acknowledged
-                       is lost, nor anything that the next life has shown
-    full_disk          too little room for the history
-    rotting_disk       bits, sectors and writes of synced data go bad: reported, never served, never missing
-
-All raise Violation. A campaign's digest is equal for equal seeds, in whatever process.
+- crash_everywhere: crash before every disk change, also during recovery.
+- many_lives: run successive histories on the disk that the last crash left.
+- failing_disk: after EIO or ENOSPC nothing succeeds, and no acknowledged or recovered data is lost.
+- full_disk: run out of space.
+- rotting_disk: corrupt synced data must be reported, and never served or silently dropped.
 """
 
 from __future__ import annotations

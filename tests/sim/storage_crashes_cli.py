@@ -1,4 +1,4 @@
-"""`scripts/storage-crashes`: campaigns of many seeds, with progress, and a list of what failed."""
+"""`scripts/storage-crashes`: run storage campaigns over many seeds and list the failures."""
 
 from __future__ import annotations
 

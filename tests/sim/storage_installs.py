@@ -1,4 +1,4 @@
-"""Snapshots from a leader, for the simulated log store: what the leader has, bringing it, repairing with it."""
+"""Simulates snapshot installs and repairs from a leader, for the storage campaigns."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def bring(
         for entry in entries[: leader.index]
         if any(mark in leader.live for mark in range(entry.base_offset, entry.base_offset + entry.record_count))
     ]
-    if random.random() < 0.3:  # the leader's own files were written anew
+    if random.random() < 0.3:  # the leader's files were rewritten
         live = [condensed(entry, leader.live_ranges()) for entry in live]
     install = log.begin_install(leader.index, leader.term, agreed)
     at = 0

@@ -1,7 +1,6 @@
-"""A log store living on a simulated disk: one life that follows a history, and the look that a next life takes.
+"""Runs a log store on a simulated disk.
 
-Life      opens the store, does the steps of a history, notes in the ledger what was told and confirmed
-examine   reads everything that a recovered store has, and finds the state of the ledger that it is in
+`Life` executes a history and records it in the ledger. `examine` matches a recovered store to a ledger state.
 """
 
 from __future__ import annotations

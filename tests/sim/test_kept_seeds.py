@@ -1,7 +1,7 @@
-"""Seeds that once showed a defect of the broker, or of the harness: each must keep its promises from then on.
+"""Regression tests for seeds that exposed a bug in the broker or the simulator.
 
-They are kept as the plans that were drawn from them then, in tests/sim/kept: what a seed draws may change.
-`scripts/simulate --plan tests/sim/kept/NAME.json --trace` tells one of them.
+tests/sim/kept stores their plans, because the plan generated from a seed can change. To trace one:
+`scripts/simulate --plan tests/sim/kept/NAME.json --trace`
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ KEPT = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sampled(KEPT, ["groups-136", "groups-2598", "queues-634", "fleets-16"]))
-def test_what_a_seed_has_shown_is_mended(name: str) -> None:
+def test_regression_plan_passes(name: str) -> None:
     plan = Plan.from_json((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
     assert run_any(plan).broken == [], KEPT[name]
 
 
-def test_every_plan_that_is_kept_says_why() -> None:
+def test_every_regression_plan_has_a_reason() -> None:
     assert sorted(path.stem for path in FOLDER.glob("*.json")) == sorted(KEPT)

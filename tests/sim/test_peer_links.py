@@ -1,4 +1,4 @@
-"""Two and three nodes with their peer links: they find each other, lose each other, and tell their groups."""
+"""Peer links on a simulated network: connecting, failure detection, quiescence and RPCs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def told(process: Process, group: int, *words: tuple[str, int]) -> None:
 
 
 @pytest.mark.parametrize("seed", sampled(range(40), range(8)))
-def test_two_that_dial_at_once_end_with_one_connection_of_each_kind_and_keep_it(seed: int) -> None:
+def test_simultaneous_dials_leave_one_stable_connection_of_each_kind(seed: int) -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2)
         a.connect(2)
@@ -53,7 +53,7 @@ def test_two_that_dial_at_once_end_with_one_connection_of_each_kind_and_keep_it(
     play(story, seed, settings=PeerSettings(backoff_min_ms=2))
 
 
-def test_messages_of_many_groups_arrive_in_order_in_one_frame_of_a_turn() -> None:
+def test_messages_of_many_groups_are_batched_in_order() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         members = [b.member(group) for group in (7, 8, 9)]
@@ -69,7 +69,7 @@ def test_messages_of_many_groups_arrive_in_order_in_one_frame_of_a_turn() -> Non
     play(story)
 
 
-def test_messages_for_a_group_that_is_not_there_and_to_a_node_that_is_not_known_are_dropped() -> None:
+def test_messages_for_unknown_groups_and_nodes_are_dropped() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         a.peers.send(7, 2, BEAT)
@@ -80,7 +80,7 @@ def test_messages_for_a_group_that_is_not_there_and_to_a_node_that_is_not_known_
     play(story)
 
 
-def test_a_connection_that_breaks_is_made_anew_and_the_groups_that_spoke_are_told() -> None:
+def test_broken_connection_reconnects_and_notifies_sending_groups() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         speaker, silent, receiver = a.member(7), a.member(8), b.member(7)
@@ -97,7 +97,7 @@ def test_a_connection_that_breaks_is_made_anew_and_the_groups_that_spoke_are_tol
     play(story)
 
 
-def test_a_killed_process_is_down_at_once_because_its_address_refuses() -> None:
+def test_refused_connection_marks_a_killed_peer_down_immediately() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         member = a.member(7)
@@ -111,7 +111,7 @@ def test_a_killed_process_is_down_at_once_because_its_address_refuses() -> None:
     play(story)
 
 
-def test_a_machine_without_power_is_down_after_the_silence_and_up_when_it_is_back() -> None:
+def test_powered_off_peer_times_out_and_is_up_after_restart() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         a.member(7)
@@ -128,7 +128,7 @@ def test_a_machine_without_power_is_down_after_the_silence_and_up_when_it_is_bac
 
 
 @pytest.mark.parametrize("life", [1, 2])
-def test_a_restart_in_the_same_or_a_later_life_is_down_and_up(life: int) -> None:
+def test_restart_with_same_or_later_incarnation_reports_down_then_up(life: int) -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2, life=1)
         seen: list[tuple[int, int]] = []
@@ -150,7 +150,7 @@ def test_a_restart_in_the_same_or_a_later_life_is_down_and_up(life: int) -> None
     play(story)
 
 
-def test_a_node_whose_disk_was_put_back_is_refused_and_told_why() -> None:
+def test_node_with_a_stale_disk_is_rejected_with_a_reason() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2, life=5)
         a.connect(2)
@@ -168,7 +168,7 @@ def test_a_node_whose_disk_was_put_back_is_refused_and_told_why() -> None:
     play(story)
 
 
-def test_nodes_of_two_clusters_do_not_mix() -> None:
+def test_nodes_of_different_clusters_do_not_connect() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2, cluster="another")
         a.connect(2)
@@ -182,7 +182,7 @@ def test_nodes_of_two_clusters_do_not_mix() -> None:
     play(story)
 
 
-def test_an_address_where_another_node_answers_is_refused() -> None:
+def test_unexpected_node_at_a_peer_address_is_rejected() -> None:
     async def story(world: PeerWorld) -> None:
         a, _ = await world.start(1), await world.start(3)
         a.peers.connect_to(2, "n3", PORT)
@@ -210,7 +210,7 @@ def test_a_partition_takes_both_sides_down_and_heals() -> None:
     play(story)
 
 
-def test_a_partition_in_one_direction_becomes_one_in_both() -> None:
+def test_one_way_partition_becomes_symmetric() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         a.member(7)
@@ -224,7 +224,7 @@ def test_a_partition_in_one_direction_becomes_one_in_both() -> None:
     play(story)
 
 
-def test_one_of_three_that_two_cannot_reach_is_seen_by_the_third() -> None:
+def test_partial_partition_leaves_the_third_node_connected() -> None:
     async def story(world: PeerWorld) -> None:
         nodes = [await world.start(node) for node in (1, 2, 3)]
         for process in nodes:
@@ -239,7 +239,7 @@ def test_one_of_three_that_two_cannot_reach_is_seen_by_the_third() -> None:
     play(story)
 
 
-def test_a_slow_node_gets_words_in_time_and_too_many_appends_are_dropped_with_a_word_to_the_group() -> None:
+def test_slow_peer_gets_control_messages_and_dropped_appends_are_reported() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         member, receiver = a.member(7), b.member(7)
@@ -261,7 +261,7 @@ def test_a_slow_node_gets_words_in_time_and_too_many_appends_are_dropped_with_a_
     play(story, settings=PeerSettings(queue_bytes=2_000_000, frame_bytes=100_000))
 
 
-def test_clocks_that_run_at_other_rates_take_nobody_down() -> None:
+def test_clock_drift_marks_no_peer_down() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, clock=SimClock(rate=1.2))
         b = await world.start(2, clock=SimClock(rate=0.8, offset_ns=10**15))
@@ -276,7 +276,7 @@ def test_clocks_that_run_at_other_rates_take_nobody_down() -> None:
 
 
 @pytest.mark.parametrize("pause_s", [0.8, 5.0])
-def test_a_process_that_was_paused_does_not_take_the_others_for_dead(pause_s: float) -> None:
+def test_resumed_process_does_not_mark_peers_down(pause_s: float) -> None:
     async def story(world: PeerWorld) -> None:
         gate = Gate()
         gate.install()
@@ -316,7 +316,7 @@ class Late:
         return [(0.0 if self._spared >= 0 else 0.9, False, data)]
 
 
-def test_what_comes_late_on_a_connection_that_was_replaced_is_not_heard() -> None:
+def test_late_frames_on_a_replaced_connection_are_ignored() -> None:
     async def story(world: PeerWorld) -> None:
         world.internet.weather = Slow()
         a, b = await world.start(1), await world.start(2)
@@ -339,7 +339,7 @@ def test_what_comes_late_on_a_connection_that_was_replaced_is_not_heard() -> Non
     play(story)
 
 
-def test_an_idle_pair_says_little() -> None:
+def test_idle_peers_send_little_traffic() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         before = a.peers.link(2).connections[CONTROL].bytes_sent  # type: ignore[union-attr]  # it stands
@@ -352,7 +352,7 @@ def test_an_idle_pair_says_little() -> None:
     play(story)
 
 
-def test_a_forgotten_node_is_told_so() -> None:
+def test_removed_node_is_notified() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         a.member(7)
@@ -366,7 +366,7 @@ def test_a_forgotten_node_is_told_so() -> None:
     play(story)
 
 
-def test_closing_is_seen_by_the_others_at_once() -> None:
+def test_peers_detect_a_close_immediately() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         a.member(7)
@@ -378,7 +378,7 @@ def test_closing_is_seen_by_the_others_at_once() -> None:
     play(story)
 
 
-def test_thousands_of_groups_are_told_in_slices() -> None:
+def test_thousands_of_groups_are_notified_in_time_slices() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         members = [a.member(group) for group in range(3_000)]
@@ -392,7 +392,7 @@ def test_thousands_of_groups_are_told_in_slices() -> None:
 # who sleeps
 
 
-def test_groups_asleep_on_both_sides_stay_asleep_and_one_that_is_not_is_woken_alone() -> None:
+def test_quiescence_mismatch_wakes_only_the_affected_group() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         for group in range(200):
@@ -414,7 +414,7 @@ def test_groups_asleep_on_both_sides_stay_asleep_and_one_that_is_not_is_woken_al
     play(story)
 
 
-def test_a_leader_whose_follower_does_not_sleep_is_woken() -> None:
+def test_leader_wakes_if_its_follower_is_not_quiescent() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         member = a.member(7)
@@ -426,7 +426,7 @@ def test_a_leader_whose_follower_does_not_sleep_is_woken() -> None:
     play(story)
 
 
-def test_groups_that_come_and_go_all_the_time_wake_nobody() -> None:
+def test_group_churn_wakes_no_quiescent_group() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         for process in (a, b):
@@ -457,7 +457,7 @@ def silence(node: int, head: list[object], payload: memoryview) -> Promise[Respo
     return Promise()
 
 
-def test_questions_of_any_size_are_answered_the_small_ones_first() -> None:
+def test_rpcs_of_any_size_complete_with_small_ones_first() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         b.peers.serve("echo", echo)
@@ -475,7 +475,7 @@ def test_questions_of_any_size_are_answered_the_small_ones_first() -> None:
     play(story, settings=PeerSettings(chunk_bytes=2_000, bulk_frame_bytes=8_000))
 
 
-def test_a_question_that_nobody_can_have_read_was_not_done_and_one_that_was_sent_is_unknown() -> None:
+def test_unsent_rpc_fails_definitely_and_sent_rpc_has_unknown_outcome() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         b.peers.serve("silence", silence)
@@ -498,7 +498,7 @@ def test_a_question_that_nobody_can_have_read_was_not_done_and_one_that_was_sent
     play(story)
 
 
-def test_more_than_may_be_outstanding_is_refused_on_either_side() -> None:
+def test_in_flight_rpc_limit_is_enforced_on_both_sides() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
         b.peers.serve("silence", silence)
@@ -511,7 +511,7 @@ def test_more_than_may_be_outstanding_is_refused_on_either_side() -> None:
     play(story, settings=PeerSettings(requests_max=4))
 
 
-def test_a_handler_that_fails_is_an_answer_and_harms_nobody() -> None:
+def test_handler_exception_fails_only_its_rpc() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.pair()
 
@@ -532,7 +532,7 @@ def test_a_handler_that_fails_is_an_answer_and_harms_nobody() -> None:
 # strangers
 
 
-def test_connections_that_say_nothing_are_closed_in_time_and_bounded_and_nodes_still_get_in() -> None:
+def test_silent_connections_are_limited_time_out_and_do_not_block_peers() -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1), await world.start(2)
         crowd = [await world.internet.network("evil").connect("n1", PORT) for _ in range(50)]
@@ -563,7 +563,7 @@ def test_connections_that_say_nothing_are_closed_in_time_and_bounded_and_nodes_s
     play(slow)
 
 
-def test_a_node_that_may_have_joined_since_is_let_in_and_one_that_should_be_known_is_not() -> None:
+def test_unknown_node_is_accepted_only_if_it_may_have_just_joined() -> None:
     async def story(world: PeerWorld) -> None:
         old = await world.start(2)
         known, newer, newest, stranger = [await world.start(number) for number in (4, 5, 6, 3)]
@@ -577,7 +577,7 @@ def test_a_node_that_may_have_joined_since_is_let_in_and_one_that_should_be_know
     play(story)
 
 
-def test_noise_at_the_door_is_answered_with_a_sentence() -> None:
+def test_garbage_on_the_peer_port_gets_a_readable_error() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1)
         stream = await world.internet.network("evil").connect("n1", PORT)
@@ -606,7 +606,7 @@ class Rot:
         return [(0.0, False, data)]
 
 
-def test_a_damaged_frame_ends_its_connection_and_nothing_of_it_is_handed_on() -> None:
+def test_corrupt_frame_closes_the_connection_and_is_not_delivered() -> None:
     async def story(world: PeerWorld) -> None:
         rot = world.internet.weather = Rot()
         a, b = await world.pair()
@@ -622,7 +622,7 @@ def test_a_damaged_frame_ends_its_connection_and_nothing_of_it_is_handed_on() ->
 
 
 @pytest.mark.parametrize("seed", sampled(range(25), range(5)))
-def test_after_any_trouble_all_are_linked_again_and_believe_the_same(seed: int) -> None:
+def test_peers_reconnect_and_agree_after_random_faults(seed: int) -> None:
     async def trouble(world: PeerWorld, nodes: dict[int, Process]) -> None:
         random, internet = world.random, world.internet
         one, other = random.sample(["n1", "n2", "n3"], 2)

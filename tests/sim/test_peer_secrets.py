@@ -1,4 +1,4 @@
-"""Nodes that share a secret, nodes that do not, and strangers at the nodes' door and address."""
+"""Peer and join authentication with the cluster secret."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SECRET = b"known to all nodes of it"
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_nodes_that_share_a_secret_are_linked_whoever_dials(seed: int) -> None:
+def test_nodes_with_the_same_secret_connect_in_either_direction(seed: int) -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1, secret=SECRET), await world.start(2, secret=SECRET)
         for one, other in world.random.sample([(a, 2), (b, 1)], world.random.choice((1, 2))):
@@ -52,7 +52,7 @@ def test_nodes_that_share_a_secret_are_linked_whoever_dials(seed: int) -> None:
         (SECRET, b"the secret of others", "your cluster secret differs from mine"),
     ],
 )
-def test_nodes_that_do_not_share_their_secret_do_not_meet(mine: bytes, theirs: bytes, sentence: str) -> None:
+def test_nodes_with_different_secrets_do_not_connect(mine: bytes, theirs: bytes, sentence: str) -> None:
     async def story(world: PeerWorld) -> None:
         a, b = await world.start(1, secret=mine), await world.start(2, secret=theirs)
         met: list[int] = []
@@ -72,7 +72,7 @@ def test_nodes_that_do_not_share_their_secret_do_not_meet(mine: bytes, theirs: b
     play(story)
 
 
-def test_nobody_without_the_secret_learns_or_leaves_anything() -> None:
+def test_unauthenticated_peer_cannot_read_or_change_state() -> None:
     """A stranger that says it is node 2 in a late life, which would shut the true one out for good."""
 
     async def story(world: PeerWorld) -> None:
@@ -96,7 +96,7 @@ def test_nobody_without_the_secret_learns_or_leaves_anything() -> None:
     play(story)
 
 
-def test_a_stranger_at_a_nodes_address_cannot_tell_another_that_its_disk_is_old() -> None:
+def test_impostor_cannot_report_a_stale_disk() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, secret=SECRET)
         told: list[str] = []
@@ -147,7 +147,7 @@ def let_in_and_remember(process: Any) -> list[Join]:
 
 
 @pytest.mark.parametrize("secret", [b"", SECRET])
-def test_a_newcomer_that_knows_what_the_nodes_know_is_given_an_id(secret: bytes) -> None:
+def test_joining_node_with_the_right_secret_gets_an_id(secret: bytes) -> None:
     async def story(world: PeerWorld) -> None:
         let_in = let_in_and_remember(await world.start(1, secret=secret))
         joined = await asked(world, secret)
@@ -158,7 +158,7 @@ def test_a_newcomer_that_knows_what_the_nodes_know_is_given_an_id(secret: bytes)
 
 
 @pytest.mark.parametrize(("mine", "theirs"), [(SECRET, b""), (b"", SECRET), (SECRET, b"the secret of others")])
-def test_a_newcomer_that_does_not_is_told_so_and_nothing_else(mine: bytes, theirs: bytes) -> None:
+def test_joining_node_with_the_wrong_secret_gets_only_an_error(mine: bytes, theirs: bytes) -> None:
     async def story(world: PeerWorld) -> None:
         let_in = let_in_and_remember(await world.start(1, secret=mine))
         with pytest.raises(Refusal) as found:
@@ -169,7 +169,7 @@ def test_a_newcomer_that_does_not_is_told_so_and_nothing_else(mine: bytes, their
     play(story)
 
 
-def test_a_copy_of_a_newcomers_words_lets_nobody_in() -> None:
+def test_replayed_join_handshake_is_rejected() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, secret=SECRET)
         let_in = let_in_and_remember(a)

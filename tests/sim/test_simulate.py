@@ -1,6 +1,6 @@
-"""Whole nodes under seeded faults keep their promises, each seed in the same way in whatever process.
+"""Whole nodes keep their invariants under seeded faults, deterministically.
 
-A fixed sample of scripts/simulate. The campaign is `scripts/verify simulate`.
+This is a fixed sample of seeds. `scripts/verify simulate` runs the full campaign.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ would_vote = elections._would_vote
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("layer", "seeds"), [("groups", [0, 1, 2]), ("queues", [1])])
-def test_every_promise_is_kept_and_equal_seeds_give_equal_runs(layer: str, seeds: list[int]) -> None:
+def test_invariants_hold_and_runs_are_deterministic(layer: str, seeds: list[int]) -> None:
     batch = run_batch(layer, seeds, 1, twice=True, progress=lambda _: None)
     assert batch.broken == {}, f"scripts/simulate --layer {layer} --seed N --shrink tells more"
     assert batch.differing == [], "they ran differently under another hash seed"
@@ -40,7 +40,7 @@ def test_every_promise_is_kept_and_equal_seeds_give_equal_runs(layer: str, seeds
 
 
 @pytest.mark.verify
-def test_a_campaign_goes_on_from_its_journal_and_runs_again_what_failed_or_was_torn(tmp_path: Path) -> None:
+def test_campaign_resumes_from_its_journal_and_reruns_failed_or_torn_entries(tmp_path: Path) -> None:
     path, seeds = tmp_path / "journal", range(3)
     journal = Journal(path)
     whole = run_batch("groups", seeds, 1, False, lambda _: None, journal=journal)
@@ -81,7 +81,7 @@ def is_small_and_told(plan: Plan) -> None:
 
 
 @pytest.mark.verify
-def test_disks_that_lie_about_syncs_are_noticed_and_the_plan_is_cut_down_to_what_shows_it(
+def test_skipped_syncs_are_detected_and_the_plan_shrinks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(SimDisk, "sync", sync_nothing)
@@ -89,7 +89,7 @@ def test_disks_that_lie_about_syncs_are_noticed_and_the_plan_is_cut_down_to_what
 
 
 @pytest.mark.verify
-def test_a_core_that_votes_for_anybody_is_noticed_and_the_plan_is_cut_down_to_what_shows_it(
+def test_votes_for_stale_logs_are_detected_and_the_plan_shrinks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(elections, "_would_vote", vote_for_any_log)
@@ -98,7 +98,7 @@ def test_a_core_that_votes_for_anybody_is_noticed_and_the_plan_is_cut_down_to_wh
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", sampled(["groups", "brokers", "queues"], ["groups"]))
-def test_a_seed_is_told_line_by_line_and_runs_the_same_again(layer: str) -> None:
+def test_seed_prints_a_trace_and_replays_identically(layer: str) -> None:
     first, second = run_any(draw(4, layer), trace=True), run_any(draw(4, layer), trace=True)
     assert list(first.lines) == list(second.lines)
     assert first.digest == second.digest != run_any(draw(5, layer)).digest

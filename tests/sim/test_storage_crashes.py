@@ -1,7 +1,6 @@
-"""Whatever a crash, a failing disk or rot does: what was acknowledged is there, and nothing else is.
+"""The log store keeps acknowledged data through crashes and disk errors, and reports bit rot.
 
-A short form of scripts/storage-crashes, which runs as many seeds as one likes. PLAIT_STORAGE_SEEDS sets how many
-of each campaign run here.
+This is a sample of scripts/storage-crashes. PLAIT_STORAGE_SEEDS sets the number of seeds per campaign.
 """
 
 from __future__ import annotations
@@ -32,12 +31,12 @@ SEEDS = int(os.environ.get("PLAIT_STORAGE_SEEDS", "6"))
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), [0]))
 @pytest.mark.parametrize("kind", CAMPAIGNS)
-def test_a_store_keeps_its_promises(kind: str, seed: int) -> None:
+def test_store_invariants_hold_under_faults(kind: str, seed: int) -> None:
     campaign(kind, seed, Tally())
 
 
 @pytest.mark.slow
-def test_a_short_history_is_crashed_everywhere_in_every_way() -> None:
+def test_short_history_survives_every_crash_point() -> None:
     tally = Tally()
     crash_everywhere(random_history(1000, 20), tally, survivals=list(Survival))
     assert tally.recoveries > 100
@@ -45,7 +44,7 @@ def test_a_short_history_is_crashed_everywhere_in_every_way() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(4), [1]))
-def test_installs_are_crashed_at_every_call_of_the_disk_in_every_way(seed: int) -> None:
+def test_snapshot_install_survives_every_crash_point(seed: int) -> None:
     """With other entries before, behind and in the place of truncated ones."""
     append = Step("append", count=4, size_bytes=600)
     busy = (append, Step("drain"), Step("apply"), replace(append, seed=seed))
@@ -68,7 +67,7 @@ def test_installs_are_crashed_at_every_call_of_the_disk_in_every_way(seed: int) 
 
 
 @pytest.mark.verify
-def test_campaigns_meet_what_they_are_for() -> None:
+def test_campaigns_reach_their_target_states() -> None:
     tally = Tally()
     for seed in range(100, 110):
         campaign("fail", seed, tally)
@@ -79,7 +78,7 @@ def test_campaigns_meet_what_they_are_for() -> None:
 
 
 @pytest.mark.slow
-def test_rot_in_the_block_that_fills_a_file_is_no_torn_write() -> None:
+def test_bit_rot_in_the_last_block_of_a_full_file_is_not_a_torn_write() -> None:
     """The seal behind it has to be there, though the file has no room left for it."""
     shape = Shape(wal_file_bytes=32_768, segment_own_bytes=4_096, sector_bytes=512)
     disk, ledger = SimDisk(Random(1)), Ledger()
@@ -103,7 +102,7 @@ class LyingDisk(SimDisk):
 
 
 @pytest.mark.slow
-def test_a_disk_that_lies_about_syncs_is_noticed() -> None:
+def test_skipped_syncs_are_detected() -> None:
     """So a store that forgot one would be."""
     with pytest.raises(Violation):
         crash_everywhere(
@@ -120,7 +119,7 @@ def digest(seed: int) -> str:
 
 
 @pytest.mark.verify
-def test_equal_seeds_give_equal_runs_in_whatever_process() -> None:
+def test_runs_are_deterministic_across_processes() -> None:
     code = "from tests.sim.test_storage_crashes import digest; print(digest(2))"
     ran = subprocess.run(
         [sys.executable, "-c", code],

@@ -1,10 +1,7 @@
-"""Simulated time that costs little: a heap of what is due, beside trio's own deadlines.
+"""A timer heap for simulated time, cheaper than the two cancel scopes of each trio sleep.
 
-    call_at, sleep_until ──> heap ──┐
-    trio's cancel scopes ──────────┴──(nothing is runnable)──> the clock jumps to the earliest
-
-trio's MockClock does the same for trio's deadlines alone, and every sleep of trio is two cancel scopes. A run of
-tests/sim/run.py has a `Timers`; elsewhere there is none, and whoever wants to sleep sleeps by trio.
+When no task is runnable, the clock jumps to the earliest timer or trio deadline. Outside `run_sim`, sleeps fall
+back to trio.
 """
 
 from __future__ import annotations

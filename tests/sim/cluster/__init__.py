@@ -1,1 +1,1 @@
-"""Whole nodes in one seeded loop: plans of faults, the worlds they happen in, and the checks that judge them."""
+"""Deterministic simulation of whole nodes: fault plans, clusters and checkers."""

@@ -1,9 +1,7 @@
-"""Which blocks of a write-ahead log can go bad so that it is noticed: those that a later word says were synced.
+"""Finds the WAL blocks whose corruption recovery can detect.
 
-    block ✔ │ block ✔ │ block │ block     ──> the first two: the third says so, and is known to be synced itself
-                                              for the last one nobody vouches: if it is bad it passes for torn
-
-Most of a log file is padding (blocks begin at sectors): a bit that turns round anywhere in it is missed by nobody.
+A block qualifies if a later, synced block records that it was synced. Otherwise corruption looks like a torn
+write. Most of a WAL file is sector padding, where a flipped bit has no effect.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""A simulated machine: a disk, a clock, a place in the network; processes live on it, one behind the other.
+"""A simulated host with a disk, a clock and a network address. It runs one process at a time.
 
-A crash marks the process's world as dead first and cancels its tasks then: what they do in their `finally:` blocks
-reaches neither disk nor network, as after a real kill.
+A crash marks the process dead before cancelling its tasks, so `finally` blocks cannot reach the disk or network.
 """
 
 from __future__ import annotations

@@ -1,14 +1,12 @@
-"""What must be true of groups, whatever happened to them. Knows no scenario: it is told facts, and compares.
+"""Safety checks for replicated groups.
 
-    a replica applied an entry       the same everywhere at that index; asked for; not refused; each number once
-    a replica leads a term           no other does
-    a leader sent entries            an entry of an index and term is the same wherever it stands
-    a leader committed               a majority of each set of voters has it on disk
-    an operation was acknowledged    behind all that were acknowledged before it was begun
-    a read was answered              it saw all that was acknowledged before it was begun
-    the end                          all replicas are in the same state, and it has all that was acknowledged
+- Replicas apply the same entry at each index. It was proposed, was not rejected, and counts once.
+- A term has one leader, and an index and term identify one entry.
+- A committed entry is durable on a majority of each voter set.
+- Writes and reads are linearizable.
+- All replicas end in the same state, which includes every acknowledged write.
 
-What is found to be wrong is noted, not raised: whoever tells the facts may be an actor, whose failures are caught.
+Violations are recorded instead of raised, because the caller may be an actor that catches exceptions.
 """
 
 from __future__ import annotations

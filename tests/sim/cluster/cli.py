@@ -1,4 +1,4 @@
-"""`scripts/simulate`: many seeds with progress and a report; or one, told line by line, or shrunk if it fails."""
+"""`scripts/simulate`: run a range of seeds, or trace or shrink a single one."""
 
 from __future__ import annotations
 

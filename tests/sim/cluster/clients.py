@@ -1,8 +1,6 @@
-"""Clients of groups: they write, settle and read through whichever node leads, and never give an operation up.
+"""Clients that write, settle and read through a Raft group's leader.
 
-begin ──> attempt ──> ok: acknowledged                           one operation at a time, in order
-            ^  └───> refused: certainly not done ──┐
-            └─────── unknown: may have been done ──┴── again, with the same sequence number
+Each runs one operation at a time and retries it with the same sequence number until it is acknowledged.
 """
 
 from __future__ import annotations

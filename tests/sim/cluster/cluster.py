@@ -1,8 +1,7 @@
-"""What all simulated clusters have: machines, the network between them, a plan that goes wrong, and an end.
+"""Base of all simulated clusters: hosts, a network and a fault plan.
 
-safety phase: faults strike, clients work          nothing that was promised may be broken
-heal: links, disks and clocks are whole again
-liveness phase: it has so many seconds             everything is answered, all replicas are equal, and rest
+In the safety phase, clients run under faults and no invariant may break. In the liveness phase, the faults are
+healed, and requests must complete and replicas converge before a deadline.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ class Report:
     judged: int
     """Steps of cores that the reference model has judged."""
     lines: Sequence[str] = field(default=())
-    """One per event; only where somebody asked for them."""
+    """One line per event, if tracing was requested."""
 
 
 class Process(Protocol):

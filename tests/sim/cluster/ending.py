@@ -1,8 +1,7 @@
-"""How a run ends: everything is healed, and then all must come right within so many simulated seconds.
+"""Liveness phase of a Raft group simulation.
 
-Every operation is answered; each group has a leader, the members that are wanted, and replicas in the same
-state; nobody holds anything for anybody; groups fall asleep. What does not come is a violation, told with how
-things stand.
+After the faults are healed, every operation must complete. Each group must elect a leader, reach its target
+membership, converge, release its resources and quiesce. A missed deadline is reported with the cluster's state.
 """
 
 from __future__ import annotations

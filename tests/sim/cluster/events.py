@@ -1,4 +1,4 @@
-"""What happened in a run: one line per event for people, a fingerprint over all of them, counts by kind."""
+"""The event log of a run, with its digest and counts by kind."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Events:
-    """Of one run. Cheap: lines are made of what they say only when somebody reads them."""
+    """The events of one run. Lines are formatted lazily."""
 
     def __init__(self) -> None:
         self.faults: Counter[str] = Counter()

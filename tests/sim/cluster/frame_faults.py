@@ -1,8 +1,7 @@
-"""What happens to frames between nodes: lost, doubled, late, overtaken; all or none of a frame, never a part.
+"""Drops, duplicates, delays and reorders whole frames between nodes.
 
-Only the peers' control connections are touched, and only behind their handshakes: a lost frame in the middle of
-a byte stream is what a peer sees whose sender dropped it from a full queue, or sent it on a connection that
-broke. The bulk connections carry parts of larger things, which their streams hold together: those only break.
+Only control connections are affected, after the handshake. A lost frame models a full send queue or a broken
+connection. Bulk connections rely on stream order, so their only fault is disconnection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What goes wrong in clusters of groups besides what can in any: members change, nodes are replaced, bursts."""
+"""Faults specific to Raft groups: membership changes, node replacement and write bursts."""
 
 from __future__ import annotations
 

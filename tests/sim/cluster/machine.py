@@ -1,10 +1,7 @@
-"""The state machine that groups drive in simulations: a hash over all that was applied, and who wrote what.
+"""The state machine of simulated Raft groups: a hash chain of applied entries, and each client's progress.
 
-    batch    [client, sequence, attempt] and filling; alive until it is settled
-    settle   marks that are alive no more
-
-A client writes each of its operations until it is acknowledged, under one sequence number: the machine takes each
-number once, in order. Every application is shown to the checkers.
+A batch holds [client, sequence, attempt] and padding, and is live until a settle entry names it. Retries are
+deduplicated by sequence number. Every applied entry is reported to the checkers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One replica of a group in one life of a node, as clients and the world see it: submit, read, look."""
+"""The interface through which clients and the simulator use one running replica."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Member:
         self._term = 0
 
     def holds(self) -> dict[str, int]:
-        """What somebody still waits for, by kind: nothing, at rest."""
+        """Count pending work by kind. An idle replica has none."""
         core = self.group.core
         found = {"operations": len(self._waiting)}
         if core is not None:

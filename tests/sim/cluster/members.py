@@ -1,9 +1,7 @@
-"""Who is to be a member of which group, and the operator who sees to it.
+"""Drives each group to its target membership: add learners, promote them, then remove the old replicas.
 
-    wanted {n1,n2,n4} ──> replica ids ──> learners first ──(caught up)──> voters ──> the rest is removed
-
-Plays the part that the metadata of a real cluster has: it gives out replica ids, never one twice, and knows which
-replicas are gone. It only asks; whatever it asks for may fail half-way and is asked for again.
+This replaces the catalogue of a real cluster. It allocates unique replica ids, tracks removed replicas and retries
+failed changes.
 """
 
 from __future__ import annotations

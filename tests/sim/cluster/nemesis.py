@@ -1,7 +1,7 @@
-"""Does what a plan says, when it says so.
+"""Injects the faults of a plan at their scheduled times.
 
-What destroys synced data (rot, writes that got lost, disks that are older or empty) strikes only while a minority
-of every group's voters has suffered such a thing: with most of the copies gone, nobody could bring them back.
+Faults that destroy synced data (bit rot, lost writes, stale or empty disks) are limited to a minority of each
+group's voters, since recovery is otherwise impossible.
 """
 
 from __future__ import annotations

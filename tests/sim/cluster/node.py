@@ -1,11 +1,4 @@
-"""A simulated machine and the processes that live on it, one behind the other.
-
-    Box   ── hardware: a disk, a clock, a place in the network; crashes and is started again
-     └ Life ── one process: store, actors, peer links, replicas; all of them the real ones
-
-A crash marks the life's world as dead first and cancels its tasks then: what they do in their `finally:` blocks
-reaches neither disk nor network, as after a real kill.
-"""
+"""Hosts and processes of a Raft group simulation, with the real store, actors, peer links and replicas."""
 
 from __future__ import annotations
 
@@ -72,10 +65,10 @@ class GroupBox(Box):
         return self.life.members if self.life is not None and self.life.started else {}
 
     def go_back(self, down_ms: int, random: Random) -> bool:
-        """Come back with the disk as it was at the end of an earlier life.
+        """Restart with the disk image of an earlier incarnation.
 
-        Not where a replica here has ever been the only voter: on such a disk it needs nobody's consent to lead.
-        And not before all others have met this life: whoever has not cannot know what the disk has forgotten.
+        Skipped if a replica here was ever a sole voter, since it could elect itself. Also skipped until all peers
+        have seen the current incarnation, since they could not detect the rollback.
         """
         if self.name in self.world.members.alone_once:
             return False

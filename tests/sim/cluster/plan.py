@@ -1,11 +1,7 @@
-"""What a run does, as plain data: drawn from a seed, written as JSON, cut down where it fails.
+"""Fault plans: a cluster shape and timed faults, generated from a seed, stored as JSON and shrunk on failure.
 
-    seed ──> draw() ──> Plan(shape of the cluster, faults with their times) ──> world.run(plan)
-                          │                                                       the same, every time
-                          └──> shrink: fewer faults, shorter, smaller ──> a plan that still fails
-
-Every seed switches on its own mix of faults (swarm testing: Groce and others, 2012), so that a batch meets mixes
-that no average would.
+Each seed enables its own subset of faults (swarm testing: Groce and others, 2012), which reaches combinations that
+a uniform mix would miss.
 """
 
 from __future__ import annotations
@@ -299,7 +295,7 @@ def _dealt(random: Random, kind: str, safety_ms: int, layer: str) -> list[Planne
     if layer == "fleets" and kind in ("lost write", "misdirected write"):  # it shows when the node starts again
         struck = [replace(fault, at_ms=fault.at_ms + 150 * number) for number in range(3)]
         return [*struck, replace(fault, kind="kill", at_ms=fault.at_ms + 500, for_ms=50, draw=0)]
-    if kind == "activate":  # somebody must be drained before
+    if kind == "activate":  # needs a drained node
         return [replace(fault, kind="drain", at_ms=safety_ms // 4), fault]
     return [fault]
 

@@ -1,9 +1,7 @@
-"""Many seeds on all cores: worker processes that run plans, and what is gathered from them.
+"""Runs seeds in worker processes and collects one line of JSON per seed.
 
-    Batch ──(seeds, a hash seed)──> python -m tests.sim.cluster.runner ──(a line of JSON per seed)──> Batch
-
-A worker is a process of its own with its own PYTHONHASHSEED: run a batch twice with different ones, and whatever
-depends on the order of sets shows as a digest that differs.
+Workers have their own PYTHONHASHSEED. Running a batch with two values exposes any dependence on set order as a
+digest mismatch.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs a plan from its start to its end; equal for equal plans, in whatever process."""
+"""Runs one plan deterministically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the nodes of a simulation are set up: so small that log files rotate and snapshots happen within seconds."""
+"""Settings of simulated nodes, small enough for WAL rotation and snapshots to happen within seconds."""
 
 from __future__ import annotations
 

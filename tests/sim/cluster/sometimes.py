@@ -1,4 +1,4 @@
-"""States that a batch of runs must have reached: a run in which nobody was ever elected twice proves nothing."""
+"""Coverage assertions: states that a batch of runs must reach at least once."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Groups on nodes: replicas with a simple state machine, clients that write and read, an operator.
+"""A simulated cluster of Raft groups with a simple state machine, clients and an operator.
 
-The real actors, storage, Raft cores and peer links, without the broker on top (tests/sim/cluster/brokers).
+It runs the real actors, storage, Raft cores and peer links, without the broker.
 """
 
 from __future__ import annotations

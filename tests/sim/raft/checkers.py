@@ -1,10 +1,8 @@
-"""What must hold of a group whatever happens, looked at from outside after every input of every core.
+"""Raft invariants, checked after every input to every core.
 
-The checkers keep their own account of votes, terms, writers, commits and memberships, made of what replicas wrote
-and sent, and never ask a core for its opinion where the facts can be had elsewhere. The properties are those of
-the
-Raft papers (Ongaro and Ousterhout 2014, figure 3; Ongaro's dissertation, chapters 3, 4 and 6), and the rules that
-replication/raft/core.py promises.
+The checkers derive votes, terms, commits and memberships from what replicas wrote and sent, and avoid trusting a
+core's own state. The properties come from the Raft paper (Ongaro and Ousterhout 2014, figure 3), Ongaro's
+dissertation (chapters 3, 4 and 6) and replication/raft/core.py.
 """
 
 from __future__ import annotations
@@ -242,7 +240,7 @@ class Checkers:
             raise Violation("pre-vote first", f"{replica.id} campaigns in term {message.term} without being let")
 
     def _may_campaign(self, replica: Replica) -> None:
-        """Whoever cannot lead, or should not, asks for nothing."""
+        """A replica that is not eligible to lead must not request votes."""
         core = replica.core
         if core is not None and core.candidate == replica.seen.candidate:
             return  # it began to campaign before this input
@@ -280,7 +278,7 @@ class Checkers:
             self._bidden.add((replica.id, message.term))
 
     def _votes_where_it_may(self, replica: Replica, core: RaftCore, request: VoteRequest) -> None:
-        """Figure 2: whoever has not voted in the term votes for a candidate whose log is as good as its own."""
+        """Figure 2: a replica that has not voted in the term votes for a candidate whose log is up to date."""
         log = replica.log
         free = core.term == request.term and core.vote == core.leader == 0 and core.role is Role.FOLLOWER
         if free and (request.last_term, request.last_index) >= (log.last_term, log.last_index):
@@ -292,7 +290,7 @@ class Checkers:
         if progress is None or other is None or follower in self.forgetful:
             return
         if other.log.seen.vote.term > core.term:
-            return  # it follows somebody else by now, who may have cut its log
+            return  # a newer leader may have truncated its log
         before, match = replica.seen.matches.get(follower, (progress, 0))
         if before is progress and progress.match < match:
             raise Violation("monotone", f"{replica.id} took {follower} for {match}, and now for {progress.match}")
@@ -306,7 +304,7 @@ class Checkers:
             )
 
     def told_down(self, replica: Replica, node: int) -> None:
-        """Its links said that a node is silent: whoever sleeps and relies on it wakes."""
+        """When a node is reported down, quiescent replicas that depend on it must wake."""
         core, seen = replica.core, replica.seen
         assert core is not None
         if seen.asleep and core.asleep and seen.leader and core.membership.members().get(seen.leader) == node:

@@ -1,4 +1,4 @@
-"""Replicas of one group, and what is done with what their cores want: the part that worlds and scripts share."""
+"""Holds the replicas of one group and handles their output, for both random and scripted runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of scripts (tests/sim/raft/scenarios/README.md tells what they mean)."""
+"""Scenario commands, documented in tests/sim/raft/scenarios/README.md."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.sim.raft.scripted import ALL_ENTRIES, Scripted, Which
 F = TypeVar("F", bound="Callable[..., None]")
 
 ELECTIONS_MAX = 3
-"""Times that whoever is to be elected tries: at first it may not know the term of the others."""
+"""Election attempts per candidate, whose term may be stale at first."""
 COMMANDS: dict[str, Callable[..., None]] = {}
 """By name. Each is given the player and the words behind the name."""
 

@@ -1,9 +1,6 @@
-"""A group's log in memory, with a disk that is slower than it: what a crash leaves is what had been synced.
+"""An in-memory Raft log. Writes are visible immediately but survive a crash only once synced, in order.
 
-    append, truncate_after ──> seen at once ──> pending ──(sync_one, in order)──> durable ──(crash)──> all that
-    is left
-
-It decodes memberships by itself, so that a core's idea of who belongs to the group can be held against it.
+It decodes memberships itself, so that the core's view can be checked against it.
 """
 
 from __future__ import annotations
@@ -211,7 +208,7 @@ class MemoryLog:
         self._follow()
 
     def install(self, snapshot: Snapshot) -> None:
-        """Somebody else's snapshot is durable. Nothing is pending."""
+        """Install a received snapshot durably, with no writes pending."""
         assert not self.pending
         self.seen.begin_at(snapshot)
         self.durable.begin_at(snapshot)

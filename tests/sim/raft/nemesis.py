@@ -1,4 +1,4 @@
-"""What goes wrong in a world, and when; and how it is healed."""
+"""Injects and heals faults in a Raft core simulation."""
 
 from __future__ import annotations
 
@@ -137,7 +137,7 @@ class Nemesis:
             self._spread_news()
 
     def _may_live(self, replica: Replica) -> bool:
-        """Whoever was taken out is gone, unless it lingers."""
+        """Shut down removed replicas, except those chosen to linger."""
         world = self.world
         return world.swarm.linger or replica.id in world.committed_membership() or not self._was_member(replica)
 

@@ -1,8 +1,7 @@
-"""One replica under test: a core, its log, and as much of a state machine as shows what was applied.
+"""One replica under test: a core, its log and a minimal state machine.
 
-A crash takes the core and what was not durable; `start` makes another core of what is left. What was under way
-for a
-former life must not reach the next one: whatever is scheduled says for which `life` it is.
+A crash discards the core and unsynced writes. Scheduled events carry the incarnation (`life`), so they cannot
+reach a restarted replica.
 """
 
 from __future__ import annotations
@@ -68,7 +67,7 @@ class Replica:
         self.life = 0
         self.eager = False
         self.damaged = False
-        """Its storage needs a snapshot from somebody else."""
+        """Whether its storage needs a snapshot from another replica."""
         self.state = 0
         """The state machine's."""
         self.applied = 0
@@ -117,7 +116,7 @@ class Replica:
         return core
 
     def crash(self, survivors: int) -> None:
-        """End this life; that many writes that were under way are durable all the same."""
+        """Crash, keeping the given number of in-flight writes."""
         self.core = None
         self.life += 1
         self.reads.clear()
@@ -142,7 +141,7 @@ class Replica:
         return Snapshot(index, term, membership, self.state)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Become what somebody else's snapshot says."""
+        """Restore from another replica's snapshot."""
         self.state, self.applied = snapshot.state, snapshot.index
         self.to_apply = max(self.to_apply, snapshot.index)
 

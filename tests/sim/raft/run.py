@@ -1,4 +1,4 @@
-"""One seed from its beginning to its end: faults, healing, and what must have happened then."""
+"""Runs one seed of the Raft core simulation: faults, healing and liveness checks."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Run:
         return ""
 
     def _retire(self) -> None:
-        """Whoever is no member is switched off, as whoever gave the order does at last."""
+        """Shut down non-members, as an operator eventually would."""
         for replica in self.world.replicas.values():
             if replica.core is not None and replica.id not in self.world.committed_membership():
                 self.world.crash(replica)

@@ -1,10 +1,10 @@
-"""Scenarios as text: commands for a cluster of cores, each with what it must print beside it.
+"""Runs text scenarios: commands for a cluster of Raft cores, each with its expected output.
 
-python -m tests.sim.raft.script [FILE ...]               play, and show where the output is another one
-python -m tests.sim.raft.script --rewrite [FILE ...]     write the output into the files: then read it
+python -m tests.sim.raft.script [FILE ...]              show differences
+python -m tests.sim.raft.script --rewrite [FILE ...]    update the expected output, for review
 
-The language: tests/sim/raft/scenarios/README.md. After every input of every core all the checks of
-tests/sim/raft/checkers.py are made: whatever the expected output says, a broken promise ends the script.
+tests/sim/raft/scenarios/README.md describes the language. An invariant violation (checkers.py) fails the scenario
+regardless of its expected output.
 """
 
 from __future__ import annotations

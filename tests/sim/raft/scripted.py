@@ -1,8 +1,6 @@
-"""A cluster in which nothing happens by itself: a script says what comes when, and is told what came of it.
+"""A Raft cluster driven step by step by a scenario.
 
-command ──> input of a core ──> told: what it is now, wrote, said
-                 └── messages ──> flying ──(deliver, run)──> input of a core ...
-                 └── writes ────> durable at once, or when the script says so (slow disk)
+Messages stay in flight until the script delivers them. Writes are durable immediately unless it slows the disk.
 """
 
 from __future__ import annotations
@@ -65,7 +63,7 @@ class Scripted(Cluster):
         self.now_ns = 10_000 * NS_PER_MS
         self.trace = self.recorder = Recorder(lambda: self.now_ns)
         self.lines: list[str] = []
-        """What is told since somebody looked."""
+        """Output since it was last read."""
         self.quiet = 0
         """Above 0, only what people ask for is told: answers to reads, failures."""
         self.flying: list[Message] = []

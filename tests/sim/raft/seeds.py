@@ -1,7 +1,7 @@
-"""Many seeds, one behind the other: what they met, what they broke, how long it took.
+"""Runs a range of seeds of the Raft core simulation.
 
-python -m tests.sim.raft.seeds --seeds 0..999         prints a line per violation and a table of states reached
-python -m tests.sim.raft.seeds --seeds 17 --trace     prints the last lines of what happened in one
+python -m tests.sim.raft.seeds --seeds 0..999        print violations and the states reached
+python -m tests.sim.raft.seeds --seeds 17 --trace    print the last events of one run
 """
 
 from __future__ import annotations

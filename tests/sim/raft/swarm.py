@@ -1,5 +1,4 @@
-"""What one seed's world is like: every seed draws which faults there are and how bad, so that a batch of seeds
-meets mixtures that no average one would (Groce and others, "Swarm testing", 2012)."""
+"""Chooses the fault kinds and rates of each seed (Groce and others, "Swarm testing", 2012)."""
 
 from __future__ import annotations
 
@@ -17,8 +16,9 @@ FAULTS = (
 )
 """What the nemesis can do; each seed has some of them."""
 DISORDERED_WINDOW = 8
-"""Appends under way where messages overtake each other, as they never do on a peer link: each that comes too early
-is refused, and the whole window sent again."""
+"""Limit on in-flight appends when messages are reordered, which peer links never do. Each early append is rejected
+and the whole window is resent.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ def test_mutant_still_applies(mutant: Mutant) -> None:
 
 
 @pytest.mark.parametrize("mutant", sampled(MUTANTS, QUICK), ids=lambda mutant: mutant.name)
-def test_a_mutant_is_caught(mutant: Mutant) -> None:
+def test_mutant_is_caught(mutant: Mutant) -> None:
     known = [FIRST_SEEDS[mutant.name]] if mutant.name in FIRST_SEEDS else []
     hunted = hunt(mutant, chain(known, range(seed_count(mutant.layer))))
     assert hunted.check or shown_by(mutant), hunted.crash or f"it survives {hunted.seeds} seeds: {mutant.does}"
@@ -85,14 +85,14 @@ def test_assertion_after_a_logged_crash_does_not_count_as_caught() -> None:
         check()
 
 
-def test_there_are_many_and_each_has_a_name_of_its_own() -> None:
+def test_mutant_names_are_unique_and_references_to_them_resolve() -> None:
     names = [mutant.name for mutant in MUTANTS]
     assert len(set(names)) == len(names) >= MUTANTS_LEAST
     assert FIRST_SEEDS.keys() <= set(names)
     assert set(names) >= SAMPLE
 
 
-def test_a_mutant_is_gone_when_it_is_switched_off() -> None:
+def test_disabling_a_mutant_restores_the_code() -> None:
     before = Run(3).run().digest
     for mutant in MUTANTS:
         with on(mutant):
@@ -100,7 +100,7 @@ def test_a_mutant_is_gone_when_it_is_switched_off() -> None:
     assert Run(3).run().digest == before
 
 
-def test_a_mutant_that_fits_the_code_no_longer_says_so_and_changes_nothing() -> None:
+def test_stale_mutant_raises_and_changes_nothing() -> None:
     code = follower.on_append.__code__
     mutant = Mutant(
         "stale",

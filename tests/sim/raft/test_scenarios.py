@@ -1,4 +1,4 @@
-"""Every scenario prints what it should; with the bugs that its head names it does not."""
+"""Each scenario prints its expected output, and fails under the mutants that its header lists."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ NOT_JUDGED = "# the reference model cannot judge this: "
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_scenario_prints_what_it_should(path: Path) -> None:
+def test_scenario_prints_the_expected_output(path: Path) -> None:
     played = script.play(script.read(path))
     assert not played.broken
     assert played.text == path.read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(("path", "name"), CROSSED, ids=lambda each: getattr(each, "stem", each))
-def test_a_scenario_shows_the_bug_that_it_tells_of(path: Path, name: str) -> None:
+def test_scenario_detects_the_mutants_it_lists(path: Path, name: str) -> None:
     assert differs(BY_NAME[name], path)
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_scenario_is_one_that_the_papers_allow(path: Path) -> None:
+def test_scenario_is_accepted_by_the_reference_model(path: Path) -> None:
     if NOT_JUDGED not in path.read_text(encoding="utf-8"):
         validate(script.play(script.read(path)).events, Rules())
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_a_scenario_tells_what_it_is_about(path: Path) -> None:
+def test_scenario_has_a_description(path: Path) -> None:
     head = "\n".join(script.read(path).blocks[0].comments)
     number = int(path.stem[1:3])
     assert head.startswith(f"# {number}. ")

@@ -1,6 +1,6 @@
-"""Cores alone under seeded faults keep what they promise, each seed in the same way in whatever process.
+"""Raft cores keep their invariants under seeded faults, deterministically.
 
-python -m tests.sim.raft.seeds --seeds A..B        runs as many as one likes
+To run more seeds: python -m tests.sim.raft.seeds --seeds A..B
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def test_sample_of_seeds_violates_no_invariant() -> None:
 
 
 @pytest.mark.verify
-def test_every_world_keeps_its_promises_and_rare_states_are_reached() -> None:
+def test_many_seeds_violate_no_invariant_and_reach_rare_states() -> None:
     tally = batch(range(SEEDS))
     assert tally.broken == {}, "python -m tests.sim.raft.seeds --seeds N --trace tells more"
     assert missed(tally) == [], "a run in which nobody was ever elected twice proves nothing"
@@ -48,5 +48,5 @@ def digest(hash_seed: str, seeds: int) -> str:
 
 
 @pytest.mark.parametrize("seeds", sampled([10, REPRODUCED_SEEDS], [10]))
-def test_equal_seeds_give_equal_runs_whatever_the_order_of_sets(seeds: int) -> None:
+def test_runs_are_deterministic_across_hash_seeds(seeds: int) -> None:
     assert digest("1", seeds) == digest("2", seeds) != ""

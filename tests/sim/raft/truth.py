@@ -1,4 +1,4 @@
-"""What was committed, once and for ever, as seen from outside of all replicas; and what clients asked for."""
+"""The global record of client requests and committed entries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Words for what replicas say, write and are: short, and the same for equal things."""
+"""Short, stable text formats for Raft messages, writes and replica state."""
 
 from __future__ import annotations
 

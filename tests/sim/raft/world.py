@@ -1,11 +1,7 @@
-"""Cores alone, under one heap of events and one seed: thousands of schedules in the time of one real cluster.
+"""Discrete-event simulation of Raft cores, without actors, storage or peer links.
 
-    heap ──(time, event)──> input of a core ──> take() ──┬─ messages ──> datagrams: lost, doubled, late, cut off
-      ^                                                  ├─ writes ────> synced later, in order
-      └──────────────── new events ──────────────────────┴─ commits ───> applied later
-
-A run has two phases: faults, in which nothing wrong may happen; then all is healed, and everything must get
-done: a leader, all proposals and reads, equal replicas, and at the end sleep, in which nothing happens at all.
+Messages are dropped, duplicated and delayed, and syncs and applies complete later. Safety must hold under faults.
+After healing, the group must elect a leader, complete all proposals and reads, converge and quiesce.
 """
 
 from __future__ import annotations
@@ -226,7 +222,7 @@ class World(Cluster):
                 heapq.heappush(self._heap, event)
 
     def _stands_by_its_leader(self, replica: Replica, message: VoteAnswer) -> None:
-        """Whoever heard its leader within an election's time helps nobody else to lead (dissertation 9.6)."""
+        """A replica that heard from its leader within the election timeout grants no vote (dissertation 9.6)."""
         core = replica.core
         if core is None or core.leader in (0, message.target):
             return
@@ -317,7 +313,7 @@ class World(Cluster):
         return [each for each in self.replicas.values() if each.leads and each.held is None]
 
     def propose(self) -> bool:
-        """A client proposes something to somebody that leads; False if nobody took it."""
+        """Propose an entry to a leader. Return False if none accepted it."""
         leading = self.leading()
         if not leading:
             return False
@@ -345,7 +341,7 @@ class World(Cluster):
         return True
 
     def read(self) -> bool:
-        """A client reads from somebody that leads, or led when it was paused and will find the question then."""
+        """Read from a leader. A paused leader gets the request when it resumes."""
         leading = [each for each in self.replicas.values() if each.leads]
         if not leading:
             return False

@@ -1,4 +1,4 @@
-"""May this input do that to term, vote and office? (Ongaro and Ousterhout 2014, figure 2 and chapter 5.)"""
+"""Rules for changes of term, vote and role (Ongaro and Ousterhout 2014, figure 2 and chapter 5)."""
 
 from __future__ import annotations
 

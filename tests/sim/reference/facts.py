@@ -1,10 +1,6 @@
-"""What the reference model knows: of a replica what the paper says that it keeps, of the group what ever happened.
+"""State of the reference model: each replica's volatile and durable state, and the group's global history.
 
-    Group: entries made, reigns of leaders, committed log, everything ever sent      (no replica knows it all)
-      └─ Replica: log and vote as seen, the same as durable, what lies between; what it was told and has answered
-
-The log of a replica is a list of terms: which entry of a term stands at an index is a fact about the group,
-because only one leader may make it, and only once.
+A replica's log is a list of terms, because an index and term identify one entry in the whole group.
 """
 
 from __future__ import annotations
@@ -260,7 +256,7 @@ class Group:
         return found[-1] if found else NOBODY
 
     def commits(self, index: int, term: int | None) -> None:
-        """Somebody takes the entry at `index` for committed."""
+        """Record that a replica considers the entry at `index` committed."""
         if term is None:
             raise Broken("a commit is never beyond the log", "figure 2, commitIndex", f"no entry {index}")
         if index <= self.commit:

@@ -1,9 +1,7 @@
-"""Judges a group of replicas while somebody else drives them, as whole nodes do; keeps no trace.
+"""Checks the cores of running nodes against the reference model, without storing a trace.
 
-    core ── observer, take, read_index, log ──> Judge ──> Recorder ──> Model ──(illegal)──> broken("...")
-
-It judges for as long as the papers do: what they call durable is. Once a disk may have lost what it had synced, it
-says nothing more; the checkers of the simulator go on.
+Raft assumes that synced data is durable, so this stops once a disk may have lost some. The simulator's other
+checkers continue.
 """
 
 from __future__ import annotations
@@ -65,7 +63,7 @@ class Judge:
 
 
 class _Witness:
-    """Tells a judge what one core does in one life, and whoever observed it before."""
+    """Reports one core's steps to a judge and to the core's previous observer."""
 
     __slots__ = ("_alive", "_core", "_judge", "_log", "_others")
 

@@ -1,4 +1,4 @@
-"""May this input do that to the log, to what of it is durable, to what is committed? (Figure 2; 5.3, 5.4.)"""
+"""Rules for changes of the log, its durable prefix and the commit index (Raft paper, figure 2, 5.3 and 5.4)."""
 
 from __future__ import annotations
 

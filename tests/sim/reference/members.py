@@ -1,4 +1,4 @@
-"""May this input do that to members and to sleep? Does what the replica shows fit together? (Dissertation, 4.)"""
+"""Rules for membership, quiescence and the consistency of replica state (dissertation, chapter 4)."""
 
 from __future__ import annotations
 

@@ -1,12 +1,8 @@
-"""The reference model: replays a trace and accepts only what the Raft papers allow. Written from the papers
-(Ongaro and Ousterhout 2014; Ongaro's dissertation), not from the core that it judges.
+"""The reference model, which replays a trace and raises `Illegal` at a step that Raft does not allow.
 
-    trace ──> Model.accept ──> step.py, elections.py, logs.py, members.py: may this input do that?
-                   │     └───> releases.py: may this be said now?             facts.py: what is known
-                   └─> Illegal: event, rule, source, and what the replica did last
-
-It knows the whole group, which no replica does, and judges with what the replica could know: a vote counts when an
-answer that was really sent has reached the candidate.
+It is based on Ongaro and Ousterhout 2014 and Ongaro's dissertation, independently of the core. It sees the whole
+group but checks each step against what the replica could know. For example, a vote counts only once a response
+that was really sent has reached the candidate.
 """
 
 from __future__ import annotations
@@ -142,7 +138,7 @@ class Model:
         replica.vote_written = replica.vote_durable = listing.term, listing.vote
 
     def _again(self, replica: Replica, event: Started) -> None:
-        """After a crash: what was durable, and maybe the oldest of the writes that were under way."""
+        """A crash leaves the durable state and possibly a prefix of the in-flight writes."""
         group, listing = self.group, event.listing
         if replica.alive:
             raise Broken("who starts is not there yet", "figure 2", f"{event}")

@@ -1,8 +1,4 @@
-"""Writes down what a core does, from outside: through its observer, its log, and its driver's `take`.
-
-driver ── inputs ──> core ── append, truncate_after ──> RecordedLog ──> log
-                      └─ observer ──> Recorder ──> events <──── started, taken, crashed ── driver
-"""
+"""Records a core's trace through its observer, its log and its driver's calls to `take`."""
 
 from __future__ import annotations
 
@@ -96,7 +92,7 @@ class Recorder:
         self._writes.setdefault(replica, []).append(write)
 
     def started(self, core: Any, log: Log, vote: Vote, *, observe: bool = True) -> None:
-        """A core was made of this log and vote; from now on it is observed, unless somebody else does that."""
+        """Record that a core started from this log and vote, and observe it unless the caller does."""
         self._writes.setdefault(core.replica, []).clear()
         memberships = tuple((index, self._bytes(membership)) for index, membership in core.memberships)
         if not memberships or memberships[0][0] > log.snapshot_index:  # there is no snapshot that names members

@@ -1,6 +1,6 @@
-"""What a replica may let others see: each message by what it promises, and the answers to reads.
+"""Rules for the messages and read results that a replica may release.
 
-A message may leave long after it was made, so each is judged by its own term, never by the replica's present one.
+A message may be sent long after it was created, so it is checked against its own term.
 """
 
 from __future__ import annotations
@@ -147,7 +147,7 @@ def _offer(group: Group, replica: Replica, number: int, message: messages.Snapsh
 def _timeout_now(group: Group, replica: Replica, number: int, message: messages.TimeoutNow) -> None:
     reign = _leading(group, replica, message)
     acked = reign.acked.get(message.target, 0)
-    # a leader that was just taken out must go, whoever has its last entries: whom it names is about speed only
+    # a removed leader must step down; its choice of successor affects only speed
     leads = replica.state.role == "leader" and replica.state.term == message.term
     needed = reign.log.last_index if leads else min(replica.state.commit, reign.log.last_index)
     if acked < needed or not replica.membership.is_voter(message.target):

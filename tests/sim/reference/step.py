@@ -1,10 +1,7 @@
-"""One input of a replica, and what its message tells the replica.
+"""One input to a replica, and what the replica learns from it.
 
-    before ── heard ── term ── vote ── candidacy ── office ── log ── durability ── commit ── membership ──> after
-
-Each of these functions (here, in elections.py, logs.py and members.py) raises `Broken` unless the difference is
-one that a rule of the paper makes. What does not differ needs no reason: any message may be lost, so ignoring it
-is always legal.
+The rules here and in elections.py, logs.py and members.py raise `Broken` for a state change that Raft does not
+allow. Ignoring a message is always legal, since it could have been lost.
 """
 
 from __future__ import annotations

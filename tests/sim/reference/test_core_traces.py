@@ -1,6 +1,6 @@
-"""The real core takes only steps that the papers allow, in some hundreds of the worlds of tests/sim/raft.
+"""The reference model accepts the real core's traces from random runs.
 
-python -m tests.sim.reference.validate --seeds A..B        judges as many as one likes
+To run more seeds: python -m tests.sim.reference.validate --seeds A..B
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def test_every_trace_of_the_core_is_legal(seeds: int) -> None:
     assert verdict.events > 1_000 * seeds, "the worlds were eventful"
 
 
-def test_who_promises_to_be_deaf_to_candidates_for_longer_than_it_is_is_found_out() -> None:
+def test_model_detects_leader_stickiness_shorter_than_declared() -> None:
     events, rules = trace_of(0)
     assert 0 < rules.deaf_ns < DEAF_NS
     validate(events, rules)

@@ -1,4 +1,4 @@
-"""The cores of whole nodes, with their real actors, storage and links, take only steps that the papers allow."""
+"""The reference model accepts the steps of cores running with real actors, storage and peer links."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def test_every_step_of_the_cores_is_legal(layer: str) -> None:
     assert batch.tallies[layer].judged > 300 * len(seeds), "the model has seen them"
 
 
-def test_a_run_is_the_same_whether_it_is_judged_or_not() -> None:
+def test_reference_model_does_not_change_the_run() -> None:
     plan = draw(2)
     judged, other = run_any(plan, validate=True), run_any(plan)
     assert judged.digest == other.digest
     assert (judged.judged > 300, other.judged) == (True, 0)
 
 
-def test_an_answer_before_the_disk_has_what_it_confirms_is_an_illegal_step(
+def test_response_before_sync_is_an_illegal_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def send_durable(core: RaftCore, message: Message) -> None:

@@ -1,4 +1,4 @@
-"""The model accepts what a small correct Raft does, and rejects each of the mistakes that it can be given."""
+"""The reference model accepts a minimal correct Raft and rejects each of its deliberate bugs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ EXPECTED = {
 """Which rule sees which mistake first."""
 
 
-def test_worlds_of_correct_replicas_are_legal_and_eventful() -> None:
+def test_correct_toy_runs_are_legal_and_make_progress() -> None:
     models = [validate(run(seed), PAPER) for seed in range(SEEDS)]
     groups = [model.group for model in models]
     assert sum(len(group.reigns) for group in groups) > 2 * SEEDS, "leaders changed"
@@ -61,12 +61,12 @@ def test_worlds_of_correct_replicas_are_legal_and_eventful() -> None:
     assert snapshots, "followers were offered snapshots"
 
 
-def test_every_mistake_is_expected() -> None:
+def test_every_toy_bug_has_an_expected_violation() -> None:
     assert sorted(EXPECTED) == sorted(BUGS)
 
 
 @pytest.mark.parametrize("bug", sampled(BUGS, ["double vote", "vote before sync", "ack before sync"]))
-def test_a_mistake_is_rejected_with_its_step_named(bug: str) -> None:
+def test_toy_bug_is_rejected_at_a_named_step(bug: str) -> None:
     found = next(illegal for illegal in (rejected(seed, bug) for seed in range(TRIES)) if illegal)
     assert found.rule == EXPECTED[bug]
     assert f"event {found.number}: {found.rule}" in str(found)
@@ -80,7 +80,7 @@ def rejected(seed: int, bug: str) -> Illegal | None:
     return None
 
 
-def test_who_promises_pre_votes_must_have_asked_for_them() -> None:
+def test_model_rejects_a_skipped_pre_vote_when_required() -> None:
     with pytest.raises(Illegal) as caught:
         validate(run(0), Rules(pre_vote=True))
     assert caught.value.rule == "a term begins only if a quorum would vote"

@@ -1,7 +1,4 @@
-"""Legal traces of the real core with one step made wrong: each is rejected there, by the rule that it breaks.
-
-trace ──(an edit, at the first place where it can be made)──> trace' ──> Illegal: this event, this rule
-"""
+"""The reference model rejects a trace with one altered step, naming that step and the broken rule."""
 
 from __future__ import annotations
 
@@ -158,7 +155,7 @@ def answer_before_sync(event: Taken, last: Input) -> AppendAnswer | None:
 
 
 def hasty_office(event: Taken, last: Input) -> TimeoutNow | None:
-    """A new leader hands over to somebody who has nothing of its term."""
+    """A new leader transfers leadership to a replica with no entry of its term."""
     if last.state.role != "leader" or not event.standing or not event.messages:
         return None
     return TimeoutNow(event.replica, event.messages[0].target, last.state.term)
@@ -175,7 +172,7 @@ def follower_speaks(event: Taken, last: Input) -> Beat | None:
 
 
 AGAIN_NS = 1_000_000_000
-"""Whoever starts later than this, with something in its log, starts again."""
+"""A start after this time with a non-empty log is a restart."""
 
 
 def restart(change: Callable[[Started], dict[str, Any]], when: Callable[[Started], bool]) -> Edit:
@@ -190,7 +187,7 @@ def restart(change: Callable[[Started], dict[str, Any]], when: Callable[[Started
 
 
 def ghost(event: Event, before: Sequence[Event]) -> Event | None:
-    """Somebody who has crashed acts."""
+    """A crashed replica takes a step."""
     if not before or not isinstance(before[-1], Crashed):
         return None
     return Taken(event.time_ns, before[-1].replica, (), 0, (), (), 0, None)
@@ -361,14 +358,14 @@ def wrong_traces(edit: Edit) -> Iterator[tuple[int, list[Event]]]:
 
 
 @pytest.mark.parametrize(("rule", "edit"), EDITS, ids=[rule for rule, _ in EDITS])
-def test_a_wrong_step_is_rejected_where_it_is(rule: str, edit: Edit) -> None:
+def test_altered_trace_is_rejected_at_the_altered_step(rule: str, edit: Edit) -> None:
     number, events = next(wrong_traces(edit))
     with pytest.raises(Illegal) as caught:
         validate(events)
     assert (caught.value.rule, caught.value.number) == (rule, number)
 
 
-def test_the_message_tells_the_rule_its_source_and_what_the_replica_did_before() -> None:
+def test_violation_names_the_rule_its_source_and_recent_steps() -> None:
     number, events = next(wrong_traces(EDITS[0][1]))
     with pytest.raises(Illegal) as caught:
         validate(events)

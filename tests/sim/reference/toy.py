@@ -1,7 +1,7 @@
-"""A Raft replica as small as it can be: the reference model's touchstone, and a home for its mutants.
+"""A minimal Raft implementation for testing the reference model.
 
-It is written for being read: one append under way to each follower, no pre-vote, no windows. It has the interface
-of replication.raft.core as far as it goes. `bug` names a deliberate mistake; "" is none.
+It has one append in flight per follower, no pre-vote, and a subset of the interface of replication.raft.core.
+`bug` selects a deliberate bug, or none if empty.
 """
 
 from __future__ import annotations

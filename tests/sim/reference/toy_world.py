@@ -1,8 +1,4 @@
-"""Runs toys under a heap of events: a network that loses, doubles and delays, disks that take their time, crashes,
-partitions, clients that propose, read and change members. What happened is left in a trace.
-
-    run(seed, bug) -> list of events
-"""
+"""Runs toy replicas under network faults, slow disks, crashes and membership changes, and returns the trace."""
 
 from __future__ import annotations
 
@@ -96,7 +92,7 @@ class ToyLog:
         return [(self.snapshot[0], self.snapshot[2]), *((at, decode_membership(each)) for at, each in found)]
 
     def crash(self, survivors: int) -> None:
-        """Only what is durable is left, and so many of the writes under way."""
+        """Crash, keeping the durable state and the given number of in-flight writes."""
         for _ in range(survivors):
             self.sync()
         self.pending.clear()

@@ -1,9 +1,4 @@
-"""What a run of replicas leaves behind for the reference model: one record per input of a core, in order of time.
-
-    Started ─> (Input ─> Input ─> Taken)* ─> Crashed ─> Started ─> ...         of each replica, all in one list
-
-Nothing in it refers to living objects: what is recorded does not change any more.
-"""
+"""Immutable trace events for the reference model. A trace lists the events of all replicas in time order."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Are traces of the real core, in the worlds of tests/sim/raft, ones that the papers allow?
+"""Checks random runs of the real core against the reference model, and prints the illegal traces.
 
-python -m tests.sim.reference.validate --seeds 0..999         a line per illegal trace, and what it cost
+python -m tests.sim.reference.validate --seeds 0..999
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The simulated disk keeps what was synced, and may do anything that a drive may with the rest."""
+"""Durability, crash behaviour and fault injection of the simulated disk."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def outcomes(disk: SimDisk, survival: Survival, name: str = "a", tries: int = 20
     return found
 
 
-def test_it_is_an_environment_disk() -> None:
+def test_sim_disk_implements_the_disk_protocol() -> None:
     disk: Disk = disk_with()
     file: File = disk.create("a", 10)
     file.pwrite([b"ab", memoryview(b"cd")], 4)
@@ -52,7 +52,7 @@ def test_it_is_an_environment_disk() -> None:
     assert file.size() == 9
 
 
-def test_names_behave_as_in_a_directory() -> None:
+def test_directory_operations_behave_like_a_file_system() -> None:
     disk = disk_with()
     disk.make_folder("deep/er")
     with pytest.raises(FileNotFoundError):
@@ -71,7 +71,7 @@ def test_names_behave_as_in_a_directory() -> None:
 
 
 @pytest.mark.parametrize("survival", list(Survival))
-def test_what_was_synced_survives_every_crash(survival: Survival) -> None:
+def test_synced_data_survives_every_crash(survival: Survival) -> None:
     disk = disk_with()
     with_file(disk, b"kept")
     assert outcomes(disk, survival) == {b"kept"}
@@ -89,7 +89,7 @@ def test_unsynced_bytes_are_kept_lost_or_torn_by_sector() -> None:
     assert outcomes(disk, Survival.KILLED) == {first + second}
 
 
-def test_large_sectors_are_written_whole_or_not() -> None:
+def test_large_sector_writes_are_atomic() -> None:
     disk = disk_with(sector_bytes=4096)
     file = with_file(disk, bytes(8192))
     file.pwrite([b"x" * 4096], 2048)
@@ -98,7 +98,7 @@ def test_large_sectors_are_written_whole_or_not() -> None:
     assert pieces == {(old, old), (old, new), (new, old), (new, new)}
 
 
-def test_writes_reach_the_platter_in_any_order() -> None:
+def test_unsynced_writes_persist_in_any_order() -> None:
     disk = disk_with()
     file = with_file(disk, bytes(1024))
     file.pwrite([b"1" * 512], 0)
@@ -106,7 +106,7 @@ def test_writes_reach_the_platter_in_any_order() -> None:
     assert bytes(512) + b"2" * 512 in outcomes(disk, Survival.SUFFIX)
 
 
-def test_a_write_in_between_may_be_the_one_that_survives() -> None:
+def test_intermediate_write_may_survive_a_crash() -> None:
     disk = disk_with()
     file = with_file(disk, b"0")
     file.pwrite([b"1"], 0)
@@ -152,7 +152,7 @@ def test_a_rename_may_be_lost_until_its_folder_is_synced() -> None:
     assert outcomes(disk, Survival.SUBSET) == {b"new"}
 
 
-def test_a_renamed_file_that_was_never_synced_is_there_without_its_bytes() -> None:
+def test_renamed_unsynced_file_can_lose_its_contents() -> None:
     disk = disk_with()
     disk.create("a.tmp").pwrite([b"new"], 0)
     disk.rename("a.tmp", "a")
@@ -167,7 +167,7 @@ def test_an_unlinked_file_may_come_back() -> None:
     assert outcomes(disk, Survival.SUBSET) == {b"old", None}
 
 
-def test_a_folder_is_lost_with_all_in_it_until_the_one_around_it_is_synced() -> None:
+def test_directory_may_be_lost_until_its_parent_is_synced() -> None:
     disk = disk_with()
     disk.make_folder("log")
     disk.create("log/1").sync()
@@ -177,7 +177,7 @@ def test_a_folder_is_lost_with_all_in_it_until_the_one_around_it_is_synced() -> 
     assert outcomes(disk, Survival.NOTHING, "log/1") == {b""}
 
 
-def test_a_killed_process_leaves_its_writes_in_a_cache_that_power_still_takes_away() -> None:
+def test_unsynced_writes_survive_a_kill_but_not_a_later_power_cut() -> None:
     disk = disk_with()
     with_file(disk, b"old").pwrite([b"new"], 0)
     after = disk.crash(Survival.KILLED, Random(1))
@@ -211,7 +211,7 @@ def test_a_failed_sync_may_show_the_old_bytes_at_once() -> None:
 
 
 @pytest.mark.parametrize("room", [0, 1, 511, 512, 999])
-def test_a_full_disk_takes_what_fits_and_refuses(room: int) -> None:
+def test_full_disk_writes_a_prefix_and_fails(room: int) -> None:
     disk = disk_with(capacity_bytes=room)
     file = disk.create("a")
     with pytest.raises(OSError, match="no space") as raised:
@@ -261,7 +261,7 @@ def test_a_lost_write_looks_done_until_the_cache_is_gone() -> None:
 
 
 @pytest.mark.parametrize(("syncs", "left"), [(1, b"gone!"), (2, b"there")])
-def test_a_lost_write_is_put_down_after_all_unless_two_syncs_have_passed_over_it(syncs: int, left: bytes) -> None:
+def test_lost_write_persists_unless_two_syncs_skipped_it(syncs: int, left: bytes) -> None:
     disk = disk_with(Fault(5, FaultKind.LOST_WRITE, name="a"))
     file = with_file(disk, b"there")
     file.pwrite([b"gone!"], 0)
@@ -281,7 +281,7 @@ def test_a_misdirected_write_lands_on_other_sectors() -> None:
     assert outcomes(disk, Survival.EVERYTHING) == {b"0" * 1024 + b"1" * 512 + b"0" * 512}
 
 
-def test_bits_flip_on_the_platter() -> None:
+def test_bit_flips_corrupt_durable_data() -> None:
     disk = disk_with(Fault(5, FaultKind.BIT_FLIP, 8 * 2 + 1))
     file = with_file(disk, b"\0\0\0")
     assert file.pread(3, 0) == b"\0\0\0"
@@ -291,7 +291,7 @@ def test_bits_flip_on_the_platter() -> None:
     assert file.pread(3, 0) == b"\x80\0\0"
 
 
-def test_an_older_image_can_be_put_back() -> None:
+def test_older_disk_image_can_be_restored() -> None:
     disk = disk_with()
     file = with_file(disk, b"1")
     image = disk.copy(Random(1))
@@ -317,7 +317,7 @@ def test_a_run_can_be_crashed_at_one_operation(kind: FaultKind, left: bytes) -> 
     assert after.content("a") == left
 
 
-def test_a_lock_is_given_back_by_the_end_of_the_process_only() -> None:
+def test_lock_is_released_only_when_the_process_ends() -> None:
     disk = disk_with()
     disk.lock("lock")
     with pytest.raises(BlockingIOError):
@@ -361,7 +361,7 @@ def test_equal_seeds_give_equal_disks() -> None:
     st.sampled_from(POWER_CUTS),
     st.integers(0, 1000),
 )
-def test_reads_follow_writes_and_a_crash_leaves_only_bytes_that_some_write_put_there(
+def test_reads_see_writes_and_crashes_leave_only_written_bytes(
     steps: list[tuple[str, int, bytes]], survival: Survival, seed: int
 ) -> None:
     disk = disk_with()

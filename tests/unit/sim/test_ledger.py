@@ -1,4 +1,4 @@
-"""The model that crashes are judged by, and the histories that it is told."""
+"""The log store's reference model and history generator."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def batch(index: int, mark: int, span: int = 1, term: int = 1) -> Entry:
     return Entry(index, term, KIND_BATCH, mark, span, b"payload %d" % index)
 
 
-def test_marks_become_ranges() -> None:
+def test_offsets_are_merged_into_ranges() -> None:
     assert ranges_of([]) == []
     assert ranges_of([1, 2, 3, 7, 9, 10]) == [(1, 3), (7, 7), (9, 10)]
 
 
-def test_a_batch_is_live_until_it_is_settled_and_a_checkpoint_brings_the_machine_back() -> None:
+def test_batch_is_live_until_settled_and_checkpoint_restores_the_state() -> None:
     machine = Machine()
     assert machine.checkpoint() is None
     machine.apply(batch(1, 0, 4))
@@ -41,7 +41,7 @@ def test_a_batch_is_live_until_it_is_settled_and_a_checkpoint_brings_the_machine
     assert machine.checkpoint() == again.checkpoint()
 
 
-def test_a_crash_may_leave_any_state_between_confirmed_and_told() -> None:
+def test_crash_may_leave_any_state_between_confirmed_and_submitted() -> None:
     ledger = GroupLedger()
     ledger.tell(Told("create"))
     ledger.confirm(ledger.tell(Told("append", (batch(1, 0),), (1, 2))))
@@ -65,7 +65,7 @@ def test_equal_seeds_give_equal_histories() -> None:
     assert random_history(3, 50).steps != random_history(4, 50).steps
 
 
-def test_a_failing_history_is_cut_down_to_what_it_takes() -> None:
+def test_failing_history_shrinks_to_its_cause() -> None:
     def fails(history: History) -> bool:
         actions = [step.action for step in history.steps]
         return actions.count("append") >= 2 and "drain" in actions

@@ -1,4 +1,4 @@
-"""The simulated network keeps order, takes its time, stands still while it is cut, and says so when it breaks."""
+"""Ordering, delays, partitions and resets of the simulated network."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def simulate(world: Callable[[Internet], Awaitable[object]], seed: int = 1) -> o
     return run_sim(seed, lambda random: world(Internet(random)))
 
 
-def test_it_is_a_stream_as_trio_wants_them() -> None:
+def test_stream_conforms_to_the_trio_interface() -> None:
     async def world(random: Random) -> None:
         async def make() -> tuple[trio.abc.HalfCloseableStream, trio.abc.HalfCloseableStream]:
             return await pair(Internet(random))  # type: ignore[return-value]  # SimStreams
@@ -50,7 +50,7 @@ def test_it_is_a_stream_as_trio_wants_them() -> None:
     run_sim(1, world)
 
 
-def test_bytes_arrive_late_in_pieces_and_in_order() -> None:
+def test_bytes_arrive_delayed_chunked_and_in_order() -> None:
     async def world(internet: Internet) -> None:
         mine, theirs = await pair(internet)
         began = trio.current_time()
@@ -69,7 +69,7 @@ def test_bytes_arrive_late_in_pieces_and_in_order() -> None:
     simulate(world)
 
 
-def test_a_cut_link_holds_everything_back_until_it_is_healed() -> None:
+def test_cut_link_buffers_data_until_healed() -> None:
     async def world(internet: Internet) -> None:
         mine, theirs = await pair(internet)
         internet.cut("a", "b")
@@ -88,7 +88,7 @@ def test_a_cut_link_holds_everything_back_until_it_is_healed() -> None:
     simulate(world)
 
 
-def test_a_reset_is_heard_at_both_ends_and_silence_at_none() -> None:
+def test_reset_reaches_both_ends_and_silent_crash_reaches_neither() -> None:
     async def world(internet: Internet) -> None:
         mine, theirs = await pair(internet)
         internet.crash("b")

@@ -1,4 +1,4 @@
-"""A paused node takes no step, its timers wait, and then it goes on from where it was."""
+"""Pausing and resuming a simulated node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def in_node(node: str, nursery: trio.Nursery, *args: object) -> None:
     context.run(nursery.start_soon, *args)
 
 
-def test_a_paused_node_meets_its_timers_and_events_when_it_goes_on() -> None:
+def test_paused_node_handles_timers_and_events_on_resume() -> None:
     seen: list[tuple[str, float]] = []
 
     async def tick(name: str) -> None:
@@ -52,7 +52,7 @@ def test_a_paused_node_meets_its_timers_and_events_when_it_goes_on() -> None:
     assert ("event", 7.5) in seen, "it had happened before its timeout"
 
 
-def test_what_is_paused_can_be_cancelled_and_ends_when_it_goes_on() -> None:
+def test_cancelled_paused_task_ends_on_resume() -> None:
     ended: list[float] = []
 
     async def wait() -> None:

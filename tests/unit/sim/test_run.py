@@ -1,4 +1,4 @@
-"""A simulated world is the same every time, knows when it stands still, and keeps time of its own."""
+"""Determinism, deadlock detection, clocks and threads in the simulated event loop."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[3]
 
 
 async def gossip(random: Random) -> list[tuple[int, int]]:
-    """Seven tasks, one lock, equal deadlines: whoever comes first is trio's draw."""
+    """Race seven tasks with equal deadlines for one lock, so that trio's scheduler decides the order."""
     order: list[tuple[int, int]] = []
     lock = trio.Lock()
 
@@ -46,7 +46,7 @@ def digest_of(seed: int) -> str:
     return trace.digest()
 
 
-def test_equal_seeds_give_equal_schedules_and_others_give_others() -> None:
+def test_seed_determines_the_schedule() -> None:
     digests = [digest_of(seed) for seed in range(20)]
     assert digests == [digest_of(seed) for seed in range(20)]
     assert len(set(digests)) == 20
@@ -62,7 +62,7 @@ def test_a_schedule_is_the_same_in_another_process_with_another_hash_seed() -> N
         assert ran.stdout.strip() == digest_of(5)
 
 
-def test_a_world_in_which_all_wait_is_a_deadlock() -> None:
+def test_deadlock_is_reported_when_all_tasks_block() -> None:
     async def stuck(_: Random) -> None:
         await trio.Event().wait()
 
@@ -70,7 +70,7 @@ def test_a_world_in_which_all_wait_is_a_deadlock() -> None:
         run_sim(1, stuck)
 
 
-def test_a_world_that_takes_its_cancellation_for_an_end_is_a_deadlock_all_the_same() -> None:
+def test_deadlock_is_reported_even_if_cancellation_is_swallowed() -> None:
     async def stuck(_: Random) -> None:
         with suppress(trio.Cancelled):
             await trio.Event().wait()
@@ -90,7 +90,7 @@ def test_simulated_days_pass_at_once_and_clocks_drift() -> None:
     assert run_sim(1, world) == (100, 150 * 10**9 + 7, 150_000 - 5_000)
 
 
-def test_offloaded_work_of_a_lane_runs_in_order_of_arrival() -> None:
+def test_offloaded_work_runs_in_fifo_order_per_thread_queue() -> None:
     async def world(random: Random) -> list[str]:
         order: list[str] = []
         async with trio.open_nursery() as nursery:
@@ -127,7 +127,7 @@ def test_offload_takes_as_long_as_the_disk_does_and_is_not_abandoned() -> None:
     assert content == b"x"
 
 
-def test_a_dead_process_hears_of_nothing_any_more() -> None:
+def test_dead_process_gets_no_results() -> None:
     async def world(random: Random) -> list[str]:
         heard: list[str] = []
         disk = SimDisk(random, faults=PlannedFaults([Fault(1, FaultKind.CRASH_AFTER)]))

@@ -1,1 +1,1 @@
-"""Whole brokers and clients with the SDK, simulated."""
+"""Simulation of whole brokers with SDK clients."""

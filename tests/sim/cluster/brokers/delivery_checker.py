@@ -1,7 +1,4 @@
-"""What messages ask for is done, as the log itself tells it: its stamps, its entries, and what was leased when.
-
-Independent of the state that decides it: it reads what the records say, and knows leases as LeaseChecker does.
-"""
+"""Checks delivery options against log entries, log time and leases, independently of the broker's state."""
 
 from __future__ import annotations
 
@@ -29,7 +26,7 @@ class Asked:
 
 @dataclass(slots=True)
 class WishChecker:
-    """Of all partitions of the queue with the wishes."""
+    """Checker for all partitions of the queue with delivery options."""
 
     broken: Callable[[str], None]
     reached: Callable[[str], None]
@@ -84,8 +81,10 @@ class WishChecker:
     def chosen(
         self, partition: str, chosen: Iterable[Range], waiting: Iterable[Range], is_open: Callable[[int], bool]
     ) -> None:
-        """A leader is about to lease these, while all of `waiting` could be: the highest priority is first, and of
-        that what was published first, whoever has had it before. `is_open`: a message keeps its group waiting."""
+        """Check that a leader chose by priority and then publish order, redeliveries included.
+
+        `waiting` holds the other leasable records. `is_open` says whether a message blocks its message group.
+        """
         behind = max(self._turn(partition, offset) for first, last in chosen for offset in range(first, last + 1))
         for offset in (offset for first, last in waiting for offset in range(first, last + 1)):
             asked = self._asked.get((partition, offset))

@@ -1,4 +1,4 @@
-"""Whom a leader serves next, by what is known of the consumers that are attached at it."""
+"""Checks which of its attached consumers a leader serves next."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class TurnChecker:
         self._leases = leases
         self._single = single
         self._out: dict[str, dict[int, None]] = {}
-        """By partition, what somebody may hold."""
+        """By partition, the records that may still be leased."""
 
     def came(self, partition: str, new: Attached, others: Iterable[Attached]) -> None:
         """A consumer attaches for the first time: it stands behind all that are there."""

@@ -1,8 +1,7 @@
-"""How a run of brokers ends: everything is healed, and then all must come right within so many simulated seconds.
+"""Liveness phase of a broker simulation.
 
-    heal ──> publishers end ──> everything arrives ──> clients leave ──> replicas are equal, sleep, hold nothing
-
-What does not come is a violation, told with how things stand.
+After the faults are healed, every message must arrive, and the replicas must converge, quiesce and release their
+resources. A missed deadline is reported with the cluster's state.
 """
 
 from __future__ import annotations

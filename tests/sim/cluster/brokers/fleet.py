@@ -1,8 +1,6 @@
-"""A cluster whose nodes come and go: machines that join, nodes that are drained, removed, dead, or lost for good.
+"""A simulated cluster whose nodes join, are drained or removed, die or are lost permanently.
 
-plan ──> fleet_nemesis.py ──> operator.py ── SDK ──> any node        the catalogue moves replicas
-               └──> machines are switched off, cleared, switched on as other nodes
-at rest: placing.py
+fleet_nemesis.py makes the changes through operator.py, and placement_checker.py checks the result.
 """
 
 from __future__ import annotations

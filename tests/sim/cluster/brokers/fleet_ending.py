@@ -1,8 +1,4 @@
-"""How a run of a fleet ends: as any run of brokers, and its placement comes to rest.
-
-heal ──> machines come back; whoever cannot is replaced; drained nodes are taken back or left ──> as ending.py
-                                                                                and placing.py says nothing more
-"""
+"""Liveness phase of a fleet simulation: restart or replace hosts, then also wait for placement to converge."""
 
 from __future__ import annotations
 

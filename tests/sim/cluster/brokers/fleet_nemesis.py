@@ -1,4 +1,4 @@
-"""What is done to a fleet besides what goes wrong with any brokers: machines come and go, the operator is busy."""
+"""Faults specific to fleets: host changes and operator actions."""
 
 from __future__ import annotations
 

@@ -1,12 +1,11 @@
-"""No two consumers hold one message at a time, as the brokers themselves see it.
+"""Checks, from the brokers' side, that a message is leased to one consumer at a time.
 
-A message that was leased to somebody is leased to another only when that one has ended (detached, told that it is
-over, reported as gone, its node's process dead), or has given it back, or its time is over by the log's own time,
-or somebody has claimed what was held for so long.
+A lease ends when its consumer disconnects, its node dies, it expires in log time, or the message is requeued or
+claimed.
 
-Soft leases exclude each other within one leadership only, and the log does not have them: of those it is seen
-that no leader chooses for one what is done by then, and that none hands out what it has leased softly before the
-log knows of it. tests/unit/node/dispatch/test_soft_leases.py sees the rest.
+Soft leases are not logged and are exclusive only within one term. For them, this checks that a leader neither
+selects a settled record nor redelivers one before its soft lease is logged.
+tests/unit/node/dispatch/test_soft_leases.py covers the rest.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ class LeaseChecker:
     _tries: dict[tuple[str, int], int] = field(default_factory=dict)
     """How often each message was to be leased."""
     _claims: dict[str, int] = field(default_factory=dict)
-    """By partition, how often somebody has taken over what others held."""
+    """Number of claims by partition."""
     _taken: dict[tuple[str, int], dict[int, list[tuple[int, int, int]]]] = field(default_factory=dict)
     """By partition and producer, what its transactions have acknowledged there, by their epochs."""
     _kept: dict[tuple[str, int], tuple[int, int]] = field(default_factory=dict)
@@ -82,7 +81,7 @@ class LeaseChecker:
             self._returned[partition, offset, lease_id] = None
 
     def gone(self, partition: str, offset: int) -> None:
-        """A message is purged, whoever held it."""
+        """Record that a message was purged, leased or not."""
         self._held.pop((partition, offset), None)
 
     def asked(self, partition: str, first: int, last: int) -> None:
@@ -91,7 +90,7 @@ class LeaseChecker:
             self._tries[partition, offset] = self._tries.get((partition, offset), 0) + 1
 
     def claimed(self, partition: str, since_ms: int) -> None:
-        """The log says that somebody takes over what others have held since then."""
+        """Record a logged claim of the leases held since that time."""
         self._claims[partition] = self._claims.get(partition, 0) + 1
         self._claimed[partition] = max(self._claimed.get(partition, 0), since_ms)
 
@@ -210,7 +209,7 @@ class LeaseChecker:
             self.broken(f"{where} is leased to {held.consumer} while {former.consumer} holds it")
 
     def certainly_holds(self, partition: str, offset: int, stamp_ms: int) -> bool:
-        """Somebody holds the message at `stamp_ms`, and has not done anything with it."""
+        """Whether the message is leased and unsettled at `stamp_ms`."""
         return bool(self.certain_holder(partition, offset, stamp_ms))
 
     def certain_holder(self, partition: str, offset: int, stamp_ms: int) -> str:
@@ -229,8 +228,7 @@ class LeaseChecker:
         return self._begins.get(partition, 0)
 
     def sought(self, partition: str, offset: int) -> None:
-        """The log says that the topic's subscription begins anew there: nobody holds anything, what is before that
-        is done, and nothing else was ever delivered."""
+        """Record a logged seek. It ends all leases, settles earlier records and resets delivery counts."""
         self._begins[partition] = offset
         tables: tuple[dict[tuple[str, int], Any], ...] = (self._held, self._acked, self._late, self._tries)
         for table in tables:
@@ -238,7 +236,7 @@ class LeaseChecker:
                 del table[place]
 
     def _holds(self, partition: str, offset: int, lease_id: int, stamp_ms: int) -> bool:
-        """That lease certainly holds it: whoever is late may or may not be heard."""
+        """Whether the lease is certainly valid. A late request may or may not apply."""
         held = self._held.get((partition, offset))
         return (
             held is not None

@@ -1,7 +1,6 @@
-"""Machines on which clients run: the SDK, the real one, over the simulated network.
+"""Client hosts, which run the real SDK over the simulated network.
 
-A client's process connects, runs its programs (programs.py), and leaves in good order at the end; until then it
-may be killed, and is started again.
+A client process connects, runs its programs and closes cleanly. If it is killed, it restarts.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
     from tests.sim.cluster.brokers.world import BrokerWorld
 
 CONNECT_S = 3.0
-"""How long a client tries to connect for the first time before its program tries anew."""
+"""Timeout of a client's first connection attempt, after which it retries."""
 AGAIN_S = 0.2
 """Pause before it does."""
 

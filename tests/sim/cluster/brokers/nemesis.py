@@ -1,4 +1,4 @@
-"""What goes wrong in clusters of brokers besides what can in any: clients, wrong disks, offices handed over."""
+"""Faults specific to brokers: client failures, wrong disks and leadership transfers."""
 
 from __future__ import annotations
 
@@ -94,10 +94,10 @@ class BrokerNemesis(Nemesis):
     # ---- wrong disks
 
     def _old_disk(self, fault: PlannedFault, random: Random) -> bool:
-        """One of an earlier life; it is started again and again, and so comes to the number of the present one.
+        """Boot a stale disk repeatedly, until it reaches the current incarnation number.
 
-        Not before all others have met this life: whoever has not would take it for the machine's own, and refuse
-        that afterwards.
+        All peers must have seen the current incarnation, or they would accept the stale disk and later reject the
+        real one.
         """
         box = self._broker_box(fault)
         life = box.life

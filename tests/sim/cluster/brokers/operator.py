@@ -1,7 +1,7 @@
-"""Whoever runs the cluster: asks for changes through the SDK, again until they are made, and keeps the machines.
+"""A simulated operator that manages hosts and retries cluster changes through the SDK until they succeed.
 
-A machine whose node was removed is switched off and cleared: it may join again, as another node. What the operator
-sees in the catalogue on its rounds counts as reached.
+The host of a removed node is wiped and may join again as a new node. Catalogue states that the operator observes
+count towards coverage.
 """
 
 from __future__ import annotations

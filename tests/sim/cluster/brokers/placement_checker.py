@@ -1,13 +1,13 @@
-"""What must be true of a cluster's placement when nothing has happened for a while. Knows no scenario.
+"""Checks the placement of an idle cluster.
 
-    nodes      nobody is leaving, dead, or has never started
-    groups     none is on its way; as many replicas and voters as can be; each on a node that is to have it
-    members    the group itself says the same as the catalogue, in no joint step
-    leaders    each group is led by the node that is to lead it; these are spread
-    racks      each group is in as many as it can be, and as evenly; within that, nodes have as much as each other
-    disks      nobody has a replica, or what is left of one, that the catalogue does not give him
+- No node is leaving, dead or yet to start.
+- No group is being reassigned. Each has as many voters as possible, on eligible nodes.
+- Raft membership matches the catalogue and is not a joint configuration.
+- Each group has its preferred leader, and leaders are balanced.
+- Groups are spread evenly over racks. Subject to that, nodes are balanced.
+- No disk holds data of a replica that is not assigned to it.
 
-Written from docs/operations/clustering.md, not from cluster/placement/rebalance.py.
+The rules come from docs/operations/clustering.md, independently of cluster/placement/rebalance.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One process of a simulated broker: the whole node and its gateway, the real ones."""
+"""A simulated broker process, which runs the real node and native gateway."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Sees what the groups and partitions of whole nodes do: subclasses stand in for the classes that a node makes.
-
-The node under test is unchanged; where it makes its `Groups` and its partitions their `Consumers`, it makes these.
-"""
+"""Instruments simulated nodes by substituting subclasses and wrappers that report to the checkers."""
 
 from __future__ import annotations
 
@@ -153,7 +150,7 @@ def _apply(
 
 
 def _is_watched(life: BrokerLife, replica: Partition) -> bool:
-    """It lets go of what it has: since it is full, or since somebody purges."""
+    """Whether overflow or a purge can remove records from this partition."""
     return life.world.lets_go(replica.name) or replica.topic.name == NAME
 
 

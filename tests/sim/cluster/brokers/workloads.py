@@ -1,6 +1,6 @@
-"""What the clients of a run do: many things at once, or, in the layer of queues, one thing thoroughly.
+"""Chooses a run's client workload: a mix of features, or a single one in the queues layer.
 
-It is drawn apart from the plan, so that plans that are kept stay what they were.
+The workload is drawn separately from the plan, so saved plans stay valid.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whole brokers on nodes, and SDK clients on machines of their own; the faults of a plan strike all of them."""
+"""A simulated cluster of brokers and SDK client hosts, all subject to the fault plan."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ class BrokerWorld(Cluster):
         return self.plan.shape.overflow in LETTING_GO and partition.startswith(f"{self.queue.name}/")
 
     def purged(self, partition: Partition, offsets: list[int]) -> None:
-        """A replica of the queue with the wishes has removed these for good."""
+        """Record that a replica purged these offsets."""
         assert self.wishes is not None, "nobody else purges"
         for offset in offsets:
             self.wishes.let_go((partition.number, offset), dead=False)

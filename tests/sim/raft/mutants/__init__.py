@@ -1,7 +1,4 @@
-"""Deliberate bugs, each of a kind that some implementation had: the checkers are to catch every one.
-
-scripts/mutants        runs them all; docs/internals/verification.md keeps what it prints
-"""
+"""Deliberate bugs, modelled on real implementations, that the checkers must catch. scripts/mutants runs them."""
 
 from tests.sim.raft.mutants import (
     compaction,

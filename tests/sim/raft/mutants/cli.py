@@ -1,4 +1,4 @@
-"""`scripts/mutants`: runs every deliberate bug over seeds until something catches it, and prints what did."""
+"""`scripts/mutants`: run each mutant until a check catches it, and print that check."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of compaction by key. Brokers with a compacted topic show them."""
+"""Mutants of log compaction."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of what messages ask for: times, groups, ids, dead letters. Brokers with such a queue show them."""
+"""Mutants of delays, TTLs, message groups, deduplication and dead-lettering."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of how queues serve their consumers, and of subscriptions that are sought. Brokers show them."""
+"""Mutants of consumer selection and subscription seeks."""
 
 from __future__ import annotations
 

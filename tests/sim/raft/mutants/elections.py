@@ -1,4 +1,4 @@
-"""Mutants of terms, votes and who leads."""
+"""Mutants of terms, votes and leader election."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where a quick test looks first: the first seed that showed each mutant, when scripts/mutants was last run."""
+"""The first seed known to catch each mutant. Tests try it before any other."""
 
 from __future__ import annotations
 

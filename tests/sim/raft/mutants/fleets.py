@@ -1,4 +1,4 @@
-"""Mutants of clusters whose nodes come and go: placement, moves, removal, new partitions. Fleets show them."""
+"""Mutants of placement, reassignment, node removal and partition creation."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Runs one mutant over seeds until something catches it, and says what did.
+"""Runs one mutant over a range of seeds, and prints the check that caught it as JSON.
 
-python -m tests.sim.raft.mutants.hunt NAME FIRST LAST        a line of JSON
+python -m tests.sim.raft.mutants.hunt NAME FIRST LAST
 """
 
 from __future__ import annotations

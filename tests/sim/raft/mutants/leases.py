@@ -1,4 +1,4 @@
-"""Mutants of who is given a message, how often, and in which order. Brokers with a queue show them."""
+"""Mutants of leases, delivery counts and delivery order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of the log: what is appended, acknowledged, counted and committed."""
+"""Mutants of log replication and commitment."""
 
 from __future__ import annotations
 

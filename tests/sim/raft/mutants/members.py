@@ -1,4 +1,4 @@
-"""Mutants of members: joint changes, learners, those who leave."""
+"""Mutants of joint consensus, learners and member removal."""
 
 from __future__ import annotations
 

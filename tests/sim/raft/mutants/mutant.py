@@ -1,9 +1,7 @@
-"""A deliberate bug: some words of some functions, put in the place of others while it is switched on.
+"""Defines mutants as text replacements in function source, applied inside `on()`.
 
-    Edit(function, (old, new), ...) ──> its source with the new words ──> its code, for as long as `on` lasts
-
-The code of a function is what is replaced, so that everybody who has the function by any name gets the mutant. The
-old words must stand in the source exactly once: a mutant that no longer fits what it mutates says so.
+The function's code object is replaced, so every reference to it sees the mutant. The old text must occur exactly
+once, so a stale mutant raises an error.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Mutants of what is around the core: the actor, the log on disk, the brokers. Whole nodes show them."""
+"""Mutants of the Raft driver, storage and broker, which need whole nodes to be caught."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What clients and operators do with messages, done wrong."""
+"""Mutants of queue admin operations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of reads, readiness, sleep and snapshots."""
+"""Mutants of reads, leader readiness, quiescence and snapshots."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants that scripts show (tests/sim/raft/scenarios): what they need comes about rarely, or never, in worlds."""
+"""Mutants that need a scripted scenario, because random runs rarely or never trigger them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutants of subscriptions, shared ones and others, and of filters. Brokers show them."""
+"""Mutants of subscriptions, consumer groups and filters."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Mutants of transactions. Brokers whose clients have some show them.
-
-Others are shown by a model of the partition's state: tests/unit/node/state/test_transactions_mutants.py.
-"""
+"""Mutants of transactions. tests/unit/node/state/test_transactions_mutants.py has more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the simulator lets rot in a log is noticed when the node starts again, block by block."""
+"""Recovery detects the WAL corruption that the simulator injects."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def kind_found(disk: SimDisk) -> str:
         return kind(store.log(1))
 
 
-async def test_the_last_blocks_are_spared(autojump_clock: MockClock) -> None:
+async def test_last_blocks_are_never_corrupted(autojump_clock: MockClock) -> None:
     sequence = [block.header.seq for block in vouched_blocks(await written())]
     assert sequence == list(range(sequence[0], ENTRIES - 1)), (
         "the last is vouched for by none, the one before by it"
@@ -40,7 +40,7 @@ async def test_the_last_blocks_are_spared(autojump_clock: MockClock) -> None:
     assert rot_in_log(new_disk(), Random(1)) == ""
 
 
-async def test_each_block_that_goes_bad_is_missed(autojump_clock: MockClock) -> None:
+async def test_recovery_detects_each_corrupted_block(autojump_clock: MockClock) -> None:
     disk = await written()
     for block in vouched_blocks(disk):
         bad = killed(disk)
@@ -48,7 +48,7 @@ async def test_each_block_that_goes_bad_is_missed(autojump_clock: MockClock) -> 
         assert await kind_found(bad) != "none", f"block {block.header.seq}"
 
 
-async def test_whatever_rots_is_noticed(autojump_clock: MockClock) -> None:
+async def test_injected_bit_rot_is_always_detected(autojump_clock: MockClock) -> None:
     disk = await written()
     kinds = set()
     for seed in range(TRIES):

@@ -1,4 +1,4 @@
-"""The checkers of simulated brokers see what is wrong, each on its own."""
+"""The client ledger and the lease checker detect violations."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def told() -> Told:
     return Told()
 
 
-def test_what_is_as_it_should_be_is_not_noted(told: Told) -> None:
+def test_valid_history_reports_no_violation(told: Told) -> None:
     told.store("a", 0)
     told.store("b", 1, number=2)
     told.book.begin(b"c", "s", 3)
@@ -44,7 +44,7 @@ def test_what_is_as_it_should_be_is_not_noted(told: Told) -> None:
     assert told.broken == []
 
 
-def test_values_are_found_once_where_they_were_said_to_be(told: Told) -> None:
+def test_value_must_appear_once_at_its_acknowledged_offset(told: Told) -> None:
     told.store("a", 0)
     told.book.seen(b"a", (0, 1))
     told.book.seen(b"b", (0, 0))
@@ -57,7 +57,7 @@ def test_values_are_found_once_where_they_were_said_to_be(told: Told) -> None:
 
 
 @pytest.mark.parametrize("first", ["refused", "seen"])
-def test_what_was_refused_never_appears(told: Told, first: str) -> None:
+def test_rejected_publish_must_not_appear(told: Told, first: str) -> None:
     told.book.begin(b"a", "s", 1)
     acts: dict[str, Callable[[], None]] = {
         "refused": lambda: told.book.refused(b"a"),
@@ -69,19 +69,19 @@ def test_what_was_refused_never_appears(told: Told, first: str) -> None:
     assert "refused" in told.broken[0]
 
 
-def test_nothing_stands_before_what_was_known_before_it_was_begun(told: Told) -> None:
+def test_offsets_must_follow_real_time_order(told: Told) -> None:
     told.store("a", 3)
     told.store("b", 2, number=2)
     assert "3 was known before" in told.broken[0]
 
 
-def test_a_read_shows_what_was_known_when_it_was_begun(told: Told) -> None:
+def test_read_must_include_records_known_at_its_start(told: Told) -> None:
     told.store("a", 3)
     told.book.read_to({0: 3}, {0: 3})
     assert len(told.broken) == 1
 
 
-def test_at_the_end_everything_is_there_in_the_order_of_its_stream_and_without_a_gap(told: Told) -> None:
+def test_final_log_must_be_complete_ordered_and_gapless(told: Told) -> None:
     for number, name in enumerate("abc", 1):
         told.store(name, number=number)
     told.book.finish({0: [(0, b"b"), (1, b"a")], 1: [(1, b"c")]})
@@ -91,7 +91,7 @@ def test_at_the_end_everything_is_there_in_the_order_of_its_stream_and_without_a
     assert any("c was acknowledged and is lost" in found for found in told.broken)
 
 
-def test_a_message_is_handed_to_one_consumer_at_a_time_until_somebody_has_done_it(told: Told) -> None:
+def test_message_must_go_to_one_consumer_at_a_time_until_acked(told: Told) -> None:
     told.book.handed((0, 1), 1, "x")
     told.book.handed((0, 1), 2, "y")
     assert told.broken == []
@@ -102,7 +102,7 @@ def test_a_message_is_handed_to_one_consumer_at_a_time_until_somebody_has_done_i
     assert len(told.broken) == 3
 
 
-def test_a_queue_is_not_empty_before_everything_was_acknowledged_or_tried(told: Told) -> None:
+def test_empty_queue_requires_an_ack_attempt_for_every_message(told: Told) -> None:
     told.store("a", 0)
     assert told.book.left() == [b"a"]
     told.book.acknowledging((0, 0))
@@ -112,7 +112,7 @@ def test_a_queue_is_not_empty_before_everything_was_acknowledged_or_tried(told: 
     assert "nobody has acknowledged it" in told.broken[0]
 
 
-def test_a_lease_ends_with_its_consumer_its_return_its_time_or_its_node(told: Told) -> None:
+def test_lease_ends_on_disconnect_requeue_expiry_or_node_death(told: Told) -> None:
     told.lease("1.1.1", 10, 1)
     told.leases.ended("1.1.1")
     told.lease("1.1.2", 11, 2)
@@ -124,7 +124,7 @@ def test_a_lease_ends_with_its_consumer_its_return_its_time_or_its_node(told: To
     assert told.broken == []
 
 
-def test_a_message_that_somebody_holds_is_leased_to_nobody_else(told: Told) -> None:
+def test_leased_message_must_not_be_leased_again(told: Told) -> None:
     told.lease("1.1.1", 10, 1)
     told.leases.extended("jobs/0", 50, 10, 5, 5, 300)
     told.lease("2.1.1", 11, 2, stamp_ms=299)
@@ -143,7 +143,7 @@ def test_a_delivery_is_counted_once(told: Told) -> None:
     ]
 
 
-def test_a_message_that_was_acknowledged_is_leased_to_nobody(told: Told) -> None:
+def test_acked_message_must_not_be_leased(told: Told) -> None:
     told.lease("1.1.1", 10, 1)
     told.leases.acknowledged("jobs/0", 50, 10, 5, 5)
     told.leases.ended("1.1.1")
@@ -151,14 +151,14 @@ def test_a_message_that_was_acknowledged_is_leased_to_nobody(told: Told) -> None
     assert told.broken == ["jobs/0 offset 5 is leased to 2.1.1, and was acknowledged before"]
 
 
-def test_an_acknowledgement_that_comes_late_may_or_may_not_be_heard(told: Told) -> None:
+def test_late_ack_may_or_may_not_apply(told: Told) -> None:
     told.lease("1.1.1", 10, 1)
     told.leases.acknowledged("jobs/0", 100, 10, 5, 5)
     told.lease("2.1.1", 11, 2, stamp_ms=100)
     assert told.broken == []
 
 
-def test_what_a_full_queue_lets_go_need_not_come_any_more(told: Told) -> None:
+def test_evicted_message_need_not_be_delivered(told: Told) -> None:
     told.store("a", 0)
     told.store("b", 1, number=2)
     told.book.let_go((0, 0), dead=False)
@@ -169,7 +169,7 @@ def test_what_a_full_queue_lets_go_need_not_come_any_more(told: Told) -> None:
     assert told.broken == []
 
 
-def test_what_was_acknowledged_is_not_let_go(told: Told) -> None:
+def test_acked_message_must_not_be_evicted(told: Told) -> None:
     told.store("a", 0)
     told.book.done((0, 0), 1)
     told.book.let_go((0, 0), dead=False)
@@ -184,7 +184,7 @@ def test_dead_letters_arrive_once(told: Told, arrived: list[bytes], says: str) -
     assert says in told.broken[0]
 
 
-def test_only_what_was_held_for_so_long_may_be_claimed(told: Told) -> None:
+def test_claim_requires_the_minimum_idle_time(told: Told) -> None:
     told.lease("1.1.1", 1, 1, stamp_ms=10)
     told.leases.claimed("jobs/0", 10)
     told.lease("1.1.2", 2, 2, stamp_ms=50, until_ms=200)
@@ -194,7 +194,7 @@ def test_only_what_was_held_for_so_long_may_be_claimed(told: Told) -> None:
     assert told.broken == ["jobs/0 offset 5 is leased to 1.1.3 while 1.1.2 holds it"]
 
 
-def test_what_is_purged_is_held_by_nobody(told: Told) -> None:
+def test_purge_ends_leases(told: Told) -> None:
     told.lease("1.1.1", 1, 1)
     assert told.leases.certainly_holds("jobs/0", 5, 50)
     told.leases.gone("jobs/0", 5)

@@ -1,4 +1,4 @@
-"""The checkers of simulated clusters see what is wrong, each on its own."""
+"""The Raft group checker detects violations."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def group() -> Group:
     return Group()
 
 
-def test_what_is_right_is_not_complained_of(group: Group) -> None:
+def test_valid_history_reports_no_violation(group: Group) -> None:
     one, two = group.machine(), group.machine()
     first = group.operation()
     one.apply([entry(2)])
@@ -57,7 +57,7 @@ def test_what_is_right_is_not_complained_of(group: Group) -> None:
     assert group.broken == []
 
 
-def test_two_entries_at_one_index(group: Group) -> None:
+def test_detects_two_entries_at_one_index(group: Group) -> None:
     group.operation()
     group.operation(2)
     group.machine().apply([entry(2)])
@@ -65,7 +65,7 @@ def test_two_entries_at_one_index(group: Group) -> None:
     assert "two states at index 2" in group.broken[0]
 
 
-def test_an_entry_that_others_went_past(group: Group) -> None:
+def test_detects_an_entry_that_other_replicas_skipped(group: Group) -> None:
     group.operation()
     group.operation(2)
     group.machine().apply([entry(3)])
@@ -73,7 +73,7 @@ def test_an_entry_that_others_went_past(group: Group) -> None:
     assert "others that applied 3 know none there" in group.broken[0]
 
 
-def test_an_entry_that_nobody_wrote_and_one_that_was_refused(group: Group) -> None:
+def test_detects_unproposed_and_rejected_entries(group: Group) -> None:
     group.machine().apply([entry(2)])
     refused = group.operation(2)
     group.checker.refused(refused, 1)
@@ -82,12 +82,12 @@ def test_an_entry_that_nobody_wrote_and_one_that_was_refused(group: Group) -> No
     assert "was refused" in group.broken[1]
 
 
-def test_an_acknowledgement_of_what_is_not_there(group: Group) -> None:
+def test_detects_an_ack_for_a_missing_entry(group: Group) -> None:
     group.checker.acknowledge(group.operation(), 5)
     assert "stands at None" in group.broken[0]
 
 
-def test_an_operation_that_stands_before_one_that_was_known_when_it_began(group: Group) -> None:
+def test_detects_a_real_time_order_violation(group: Group) -> None:
     machine = group.machine()
     early = group.operation()
     machine.apply([entry(2)])
@@ -99,7 +99,7 @@ def test_an_operation_that_stands_before_one_that_was_known_when_it_began(group:
     assert "7 was known before it was begun" in group.broken[0]
 
 
-def test_an_operation_that_counts_twice(group: Group) -> None:
+def test_detects_an_operation_applied_twice(group: Group) -> None:
     group.operation()
     group.machine().apply([entry(2)])
     forgetful = group.machine()
@@ -109,7 +109,7 @@ def test_an_operation_that_counts_twice(group: Group) -> None:
     assert any("counts at 3 and at 2" in broken for broken in group.broken)
 
 
-def test_an_attempt_that_is_tried_again_counts_once(group: Group) -> None:
+def test_retried_operation_counts_once(group: Group) -> None:
     operation = group.operation()
     group.checker.attempt(operation)
     group.machine().apply([entry(2), entry(3, attempt=2)])
@@ -118,12 +118,12 @@ def test_an_attempt_that_is_tried_again_counts_once(group: Group) -> None:
     assert group.checker.doubled == 1
 
 
-def test_a_stale_read(group: Group) -> None:
+def test_detects_a_stale_read(group: Group) -> None:
     group.checker.read(5, 4)
     assert "a read shows index 4, and 5 had been acknowledged" in group.broken[0]
 
 
-def test_two_leaders_of_a_term(group: Group) -> None:
+def test_detects_two_leaders_in_one_term(group: Group) -> None:
     group.checker.leads(3, 1)
     group.checker.leads(4, 2)
     group.checker.leads(3, 2)
@@ -135,7 +135,7 @@ def append(previous: tuple[int, int], entries: Sequence[Entry]) -> Append:
     return Append(1, 2, 9, previous[0], previous[1], entries, 0, 1)
 
 
-def test_one_index_and_term_and_two_entries(group: Group) -> None:
+def test_detects_different_entries_with_the_same_index_and_term(group: Group) -> None:
     group.checker.sent(append((1, 1), [entry(2), entry(3, 2)]))
     group.checker.sent(append((2, 1), [entry(3, 2)]))
     assert group.broken == []
@@ -144,12 +144,12 @@ def test_one_index_and_term_and_two_entries(group: Group) -> None:
     assert len(group.broken) == 2
 
 
-def test_an_append_with_a_gap(group: Group) -> None:
+def test_detects_an_append_with_a_gap(group: Group) -> None:
     group.checker.sent(append((1, 1), [entry(3)]))
     assert "has entry 3 at place 1" in group.broken[0]
 
 
-def test_a_snapshot_of_a_state_that_nobody_was_in(group: Group) -> None:
+def test_detects_a_snapshot_of_a_state_that_never_existed(group: Group) -> None:
     group.operation()
     machine = group.machine()
     machine.apply([entry(2)])
@@ -158,7 +158,7 @@ def test_a_snapshot_of_a_state_that_nobody_was_in(group: Group) -> None:
     assert "a snapshot of index 2" in group.broken[0]
 
 
-def test_what_was_acknowledged_and_is_lost_at_the_end(group: Group) -> None:
+def test_detects_a_lost_acknowledged_write(group: Group) -> None:
     operation = group.operation()
     machine = group.machine()
     machine.apply([entry(2)])

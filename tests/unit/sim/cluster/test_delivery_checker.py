@@ -1,4 +1,4 @@
-"""The checker of what messages ask for sees who is leased out of turn."""
+"""The delivery checker detects leases granted out of order."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ ASKED = (
     ],
     ids=["in turn", "oldest first", "highest first", "what comes back has its place", "a group that may go on"],
 )
-def test_messages_are_leased_by_priority_and_then_as_they_were_published(
+def test_leases_must_follow_priority_then_publish_order(
     chosen: list[tuple[int, int]], waiting: list[tuple[int, int]], done: list[int], says: str
 ) -> None:
     broken: list[str] = []

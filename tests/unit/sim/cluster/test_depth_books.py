@@ -1,4 +1,4 @@
-"""The checkers of transactions and of compacted topics see what is wrong, each on its own."""
+"""The transaction and compaction checkers detect violations."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Shop:
         self.deals.asking(deal, [cast(Leased, Order(b"order", 0))])
 
     def mail(self, value: bytes = b"mail 1", offset: int = 0) -> None:
-        """The queue gives it to somebody, who is done with it."""
+        """Deliver the message to a consumer, which acknowledges it."""
         self.deals.mails.seen(value, (0, offset))
         self.deals.mails.done((0, offset), 1)
 
@@ -54,7 +54,7 @@ def shop() -> Shop:
     return Shop()
 
 
-def test_a_transaction_that_counts_is_there_as_a_whole(shop: Shop) -> None:
+def test_complete_committed_transaction_is_valid(shop: Shop) -> None:
     shop.ask(shop.deal)
     shop.deals.committed(shop.deal)
     shop.mail()
@@ -62,7 +62,7 @@ def test_a_transaction_that_counts_is_there_as_a_whole(shop: Shop) -> None:
     assert shop.broken == []
 
 
-def test_a_transaction_comes_to_a_partition_only_behind_the_end_of_the_one_before(shop: Shop) -> None:
+def test_transaction_must_begin_after_the_previous_one_ends_in_a_partition(shop: Shop) -> None:
     shop.deals.ended("mails/0", 7, 0)
     for epoch in (0, 1, 0, 1):  # beginnings come late, and again
         shop.deals.came("mails/0", 7, epoch)
@@ -71,26 +71,26 @@ def test_a_transaction_comes_to_a_partition_only_behind_the_end_of_the_one_befor
     assert shop.broken == ["mails/0: epoch 2 of producer 7 begins, and 1 has not ended"]
 
 
-def test_half_a_transaction_is_noted(shop: Shop) -> None:
+def test_detects_a_partial_transaction(shop: Shop) -> None:
     shop.ask(shop.deal)  # nobody was told what became of it
     shop.mail()
     shop.deals.finish({0: []})
     assert shop.broken == ["1 of the 2 values of dealer's transaction 0 are there"]
 
 
-def test_what_nobody_wants_committed_is_seen_by_nobody(shop: Shop) -> None:
+def test_records_must_be_invisible_before_commit_is_requested(shop: Shop) -> None:
     shop.mail()
     assert "nobody has asked for the commit" in shop.broken[0]
 
 
-def test_nothing_is_there_of_what_was_given_up(shop: Shop) -> None:
+def test_aborted_records_must_be_invisible(shop: Shop) -> None:
     shop.ask(shop.deal)
     shop.deals.given_up(shop.deal)
     shop.deals.invoices.seen(b"invoice 1", (0, 0))
     assert "which was refused" in shop.broken[0]
 
 
-def test_an_order_is_answered_once(shop: Shop) -> None:
+def test_order_must_be_processed_once(shop: Shop) -> None:
     second = shop.answer(b"2")
     for deal, offset in ((shop.deal, 0), (second, 1)):
         shop.ask(deal)
@@ -99,7 +99,7 @@ def test_an_order_is_answered_once(shop: Shop) -> None:
     assert shop.broken == ["b'order' is answered 2 times, and was stored 1 times"]
 
 
-def test_whoever_was_replaced_cannot_commit(shop: Shop) -> None:
+def test_fenced_producer_must_not_commit(shop: Shop) -> None:
     shop.answer(b"2")
     shop.ask(shop.deal)
     shop.deals.committed(shop.deal)
@@ -120,7 +120,7 @@ class List:
         self.prices.applied((0, offset), Price(b"thing", value, stamp_ms), more.get("whose"))
 
     def read(self, *shown: tuple[int, bytes | None]) -> None:
-        """Somebody reads this."""
+        """Record a read of these records."""
         began = self.prices.begin_read(at_rest=True)
         self.prices.finish_read(began, {0: [(offset, b"thing", value) for offset, value in shown]}, stale_ms=0)
 
@@ -130,7 +130,7 @@ def prices() -> List:
     return List()
 
 
-def test_what_was_replaced_may_go_and_the_newest_is_known(prices: List) -> None:
+def test_compaction_may_remove_superseded_records(prices: List) -> None:
     prices.add(0, b"1")
     prices.add(1, b"2")
     prices.read((0, b"1"), (1, b"2"))
@@ -140,14 +140,14 @@ def test_what_was_replaced_may_go_and_the_newest_is_known(prices: List) -> None:
     assert prices.broken == []
 
 
-def test_the_newest_of_a_key_stays(prices: List) -> None:
+def test_compaction_must_keep_the_latest_record_of_a_key(prices: List) -> None:
     prices.add(0, b"1")
     prices.prices.applied((0, 1), Price(b"other", None, 0), None)
     prices.prices.taken(0, [(0, 0)])
     assert "is the newest of its key" in prices.broken[0]
 
 
-def test_a_tombstone_stays_for_its_time_and_longer_than_what_it_replaces(prices: List) -> None:
+def test_tombstone_must_outlast_its_retention_and_older_records(prices: List) -> None:
     prices.add(0, b"1")
     prices.add(1, None)
     prices.prices.applied((0, 2), Price(b"other", None, 0), None)
@@ -159,7 +159,7 @@ def test_a_tombstone_stays_for_its_time_and_longer_than_what_it_replaces(prices:
     assert "a tombstone of 50, at 50" in prices.broken[1]
 
 
-def test_readers_know_every_key_and_none_that_was_removed(prices: List) -> None:
+def test_readers_must_see_every_live_key_and_no_deleted_key(prices: List) -> None:
     prices.add(0, b"1")
     prices.add(1, b"2")
     prices.read((0, b"1"))
@@ -169,7 +169,7 @@ def test_readers_know_every_key_and_none_that_was_removed(prices: List) -> None:
     assert "was removed at (0, 2)" in prices.broken[1]
 
 
-def test_what_is_not_decided_replaces_nothing(prices: List) -> None:
+def test_uncommitted_record_supersedes_nothing(prices: List) -> None:
     prices.add(0, b"1")
     prices.add(1, b"2", whose=(7, 0))
     prices.read((0, b"1"))
@@ -180,13 +180,13 @@ def test_what_is_not_decided_replaces_nothing(prices: List) -> None:
     assert "is the newest of its key" in prices.broken[0]
 
 
-def test_a_partition_that_was_told_nothing_is_noted(prices: List) -> None:
+def test_detects_a_transaction_left_open_in_a_partition(prices: List) -> None:
     prices.add(0, b"1", whose=(7, 0))
     prices.prices.finish_log()
     assert "nobody has told partition 0" in prices.broken[0]
 
 
-def test_what_a_transaction_has_acknowledged_is_its_own_until_it_ends() -> None:
+def test_transactional_ack_locks_the_message_until_the_transaction_ends() -> None:
     broken: list[str] = []
     leases = LeaseChecker(broken.append)
 

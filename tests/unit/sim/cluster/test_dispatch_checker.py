@@ -1,4 +1,4 @@
-"""The checker of whom a queue serves sees who is served out of turn."""
+"""The dispatch checker detects consumers served out of order."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ READY = FULL._replace(has_room=True)
         (False, FIRST, [FIRST, READY], "has a higher priority"),
     ],
 )
-def test_the_first_of_the_most_important_is_served(
+def test_oldest_consumer_of_the_highest_priority_must_be_served(
     single: bool, served: Attached, there: list[Attached], says: str
 ) -> None:
     broken: list[str] = []
@@ -33,7 +33,7 @@ def test_the_first_of_the_most_important_is_served(
     assert says in "".join(broken)
 
 
-def test_nobody_is_placed_before_those_that_are_there() -> None:
+def test_new_consumer_must_rank_after_existing_ones() -> None:
     broken: list[str] = []
     checker = TurnChecker(broken.append, LeaseChecker(broken.append), single=True)
     checker.came("q/0", SECOND, [FIRST, SECOND])
@@ -43,7 +43,7 @@ def test_nobody_is_placed_before_those_that_are_there() -> None:
 
 
 @pytest.mark.parametrize("acknowledged", [True, False])
-def test_the_next_one_waits_until_nobody_holds_anything(acknowledged: bool) -> None:
+def test_next_active_consumer_must_wait_for_outstanding_leases(acknowledged: bool) -> None:
     broken: list[str] = []
     leases = LeaseChecker(broken.append)
     checker = TurnChecker(broken.append, leases, single=True)
@@ -56,7 +56,7 @@ def test_the_next_one_waits_until_nobody_holds_anything(acknowledged: bool) -> N
     assert len(broken) == (not acknowledged)
 
 
-def test_what_is_before_the_place_that_was_sought_does_not_come_and_the_rest_comes_anew() -> None:
+def test_seek_skips_earlier_records_and_redelivers_the_rest() -> None:
     broken: list[str] = []
     leases = LeaseChecker(broken.append)
     leases.asked("events/0", 0, 5)

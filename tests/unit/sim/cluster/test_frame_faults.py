@@ -1,4 +1,4 @@
-"""Weather takes, doubles and delays whole frames of control connections, and leaves everything else alone."""
+"""Frame faults affect only whole frames on control connections."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ def arriving(stretch: FrameStretch, data: bytes) -> bytes:
     return b"".join(piece for _, _, piece in stretch.judge(data))
 
 
-def test_other_ports_are_left_alone() -> None:
+def test_other_ports_are_unaffected() -> None:
     assert FrameWeather(Random(1), [PORT]).stretches("a", "b", 8) == (None, None)
 
 
-def test_fair_weather_changes_nothing_however_the_bytes_come() -> None:
+def test_stream_is_unchanged_without_faults_for_any_chunking() -> None:
     weather = FrameWeather(Random(1), [PORT])
     there, _ = stretches(weather)
     sent = b"".join(frame(bytes([n]) * n) for n in range(40))
     assert b"".join(arriving(there, sent[at : at + 3]) for at in range(0, len(sent), 3)) == sent
 
 
-def test_all_frames_behind_the_handshake_are_lost_in_one_direction() -> None:
+def test_one_way_loss_drops_all_frames_after_the_handshake() -> None:
     weather = FrameWeather(Random(1), [PORT])
     weather.set("a", "b", Conditions(loss=1.0))
     there, back = stretches(weather)
@@ -48,7 +48,7 @@ def test_all_frames_behind_the_handshake_are_lost_in_one_direction() -> None:
     assert arriving(there, frame(b"three")) == frame(b"three")
 
 
-def test_frames_are_doubled_and_overtaken() -> None:
+def test_frames_are_duplicated_and_reordered() -> None:
     weather = FrameWeather(Random(1), [PORT])
     there, _ = stretches(weather)
     arriving(there, frame(b"hello") + frame(b"confirm"))

@@ -1,4 +1,4 @@
-"""The checker of placement at rest sees what is wrong, on its own."""
+"""The placement checker detects violations."""
 
 from __future__ import annotations
 
@@ -74,12 +74,12 @@ def scene() -> Scene:
     return Scene()
 
 
-def test_nothing_is_said_of_what_is_at_rest(scene: Scene) -> None:
+def test_converged_placement_reports_no_violation(scene: Scene) -> None:
     assert scene.said() == ""
     assert scene.catalogue.topic(COORDINATOR_TOPIC) is not None
 
 
-def test_nodes_that_are_not_what_they_should_be(scene: Scene) -> None:
+def test_detects_nodes_in_the_wrong_state(scene: Scene) -> None:
     scene.do(ChangeNode(2, "leaving", 4))
     scene.do(SetLiveness(3, 1, True, 5))
     del scene.disks[4]
@@ -89,7 +89,7 @@ def test_nodes_that_are_not_what_they_should_be(scene: Scene) -> None:
     assert "node 4 is not up" in said
 
 
-def test_a_group_on_its_way(scene: Scene) -> None:
+def test_detects_an_unfinished_reassignment(scene: Scene) -> None:
     group = scene.move([(1, 1), (2, 1), (4, 1)], settled=False)
     assert f"group {group} is on its way" in scene.said()
 
@@ -102,12 +102,12 @@ def test_a_group_on_its_way(scene: Scene) -> None:
         ([(1, 1), (2, 1), (3, 1), (4, 1)], "has 4 replicas of 3"),
     ],
 )
-def test_a_group_with_other_replicas_than_wanted(scene: Scene, places: list[tuple[int, int]], says: str) -> None:
+def test_detects_a_wrong_replica_set(scene: Scene, places: list[tuple[int, int]], says: str) -> None:
     scene.move(places)
     assert says in scene.said()
 
 
-def test_a_group_that_says_other_members_than_the_catalogue(scene: Scene) -> None:
+def test_detects_membership_that_differs_from_the_catalogue(scene: Scene) -> None:
     group = scene.partition()
     led = scene.leaders[group]
     scene.leaders[group] = replace(led, certain=False)
@@ -120,7 +120,7 @@ def test_a_group_that_says_other_members_than_the_catalogue(scene: Scene) -> Non
     assert scene.said() == f"nobody leads group {group}"
 
 
-def test_what_is_left_on_a_disk(scene: Scene) -> None:
+def test_detects_leftover_replicas_on_disk(scene: Scene) -> None:
     scene.disks[1].append((scene.partition(), 9))
     scene.disks[2].append((77, 0))
     said = scene.said()
@@ -128,7 +128,7 @@ def test_what_is_left_on_a_disk(scene: Scene) -> None:
     assert "node 2 has what is left of replica 0 of group 77" in said
 
 
-def test_a_drained_node_that_keeps_what_others_could_have(scene: Scene) -> None:
+def test_detects_movable_replicas_on_a_drained_node(scene: Scene) -> None:
     group = scene.move([(1, 1), (2, 1), (3, 1)])
     scene.do(ChangeNode(1, "draining", 6))
     said = scene.said()
@@ -136,7 +136,7 @@ def test_a_drained_node_that_keeps_what_others_could_have(scene: Scene) -> None:
     assert f"group {group} is to be led by node 1, which is not to lead" in said
 
 
-def test_leaders_and_replicas_that_could_be_more_even(scene: Scene) -> None:
+def test_detects_unbalanced_leaders_and_replicas(scene: Scene) -> None:
     for group in [group for group, _ in scene.catalogue.assignments.items() if group != METADATA_GROUP]:
         assignment = scene.catalogue.assignment(group)
         assert assignment is not None
@@ -151,7 +151,7 @@ def rack(scene: Scene, node: int, name: str) -> None:
     scene.do(RegisterNode(node, f"n{node}", 2, 2, f"n{node}:1", f"n{node}:2", name, 9))
 
 
-def test_replicas_that_could_be_in_more_racks(scene: Scene) -> None:
+def test_detects_poor_rack_spread(scene: Scene) -> None:
     for number, name in enumerate(("a", "b", "a", "c"), start=1):
         rack(scene, number, name)
     group = scene.move([(1, 1), (2, 1), (3, 1)])
@@ -161,7 +161,7 @@ def test_replicas_that_could_be_in_more_racks(scene: Scene) -> None:
     assert "could be on 4 for 2" not in said
 
 
-def test_racks_come_before_evenness_and_evenness_is_asked_for_within_them(scene: Scene) -> None:
+def test_rack_spread_takes_precedence_and_balance_is_checked_within_racks(scene: Scene) -> None:
     for number, name in enumerate(("a", "b", "c", "b"), start=1):
         rack(scene, number, name)
     for group in [group for group, _ in scene.catalogue.assignments.items() if group != METADATA_GROUP]:

@@ -1,4 +1,4 @@
-"""Plans are drawn from their seeds, survive JSON, and can be cut down."""
+"""Generation, serialization and shrinking of fault plans."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from tests.sim.cluster.plan import ALL, KINDS, LAYERS, WORKLOADS, Plan, draw, la
 
 
 @pytest.mark.parametrize("layer", LAYERS)
-def test_equal_seeds_give_equal_plans_and_few_of_them_have_all_kinds(layer: str) -> None:
+def test_plans_are_deterministic_and_few_use_every_fault_kind(layer: str) -> None:
     plans = [draw(seed, layer) for seed in range(len(KINDS[layer]))]
     assert plans == [draw(seed, layer) for seed in range(len(KINDS[layer]))]
     assert {fault.kind for plan in plans for fault in plan.faults} == set(KINDS[layer])
 
 
 @pytest.mark.parametrize("layer", ["brokers", "fleets", "queues"])
-def test_each_layer_with_brokers_has_one_of_ten_seeds_and_those_have_all_kinds(layer: str) -> None:
+def test_each_broker_layer_gets_one_seed_in_ten_and_every_fault_kind(layer: str) -> None:
     seeds = [seed for seed in range(300) if layer_of(ALL, seed) == layer]
     assert len(seeds) == 30
     drawn = {fault.kind for seed in seeds for fault in draw(seed, layer).faults}
@@ -25,13 +25,13 @@ def test_each_layer_with_brokers_has_one_of_ten_seeds_and_those_have_all_kinds(l
     assert layer_of("groups", seeds[0]) == "groups"
 
 
-def test_each_workload_meets_each_kind_of_fault() -> None:
+def test_each_workload_runs_with_each_fault_kind() -> None:
     plans = [draw(seed, "queues") for seed in range(len(WORKLOADS) * len(KINDS["queues"]))]
     met = {(plan.shape.workload, fault.kind) for plan in plans for fault in plan.faults}
     assert met == {(workload, kind) for workload in WORKLOADS for kind in KINDS["queues"]}
 
 
-def test_a_plan_survives_json() -> None:
+def test_plan_round_trips_through_json() -> None:
     for seed in range(20):
         plan = draw(seed)
         assert Plan.from_json(plan.to_json()) == plan
@@ -45,7 +45,7 @@ def test_faults_are_in_order_and_end_with_the_safety_phase() -> None:
         assert all(at_ms < plan.shape.safety_ms for at_ms in times)
 
 
-def test_a_failing_plan_is_cut_down_to_what_makes_it_fail() -> None:
+def test_failing_plan_shrinks_to_its_cause() -> None:
     plan = next(draw(seed) for seed in range(100) if len(draw(seed).faults) > 8)
     culprits = {plan.faults[2], plan.faults[6]}
 
