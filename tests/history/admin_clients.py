@@ -8,7 +8,7 @@ import trio
 
 from plait.client.client import Client, Queue
 from plait.wire.errors import PlaitError
-from tests.history.delivery_options import Taker, wishing
+from tests.history.delivery_options import OptionsConsumer, options_queue
 from tests.history.programs import LOOK_S, Machine, Program
 
 SHARE = 0.4
@@ -19,14 +19,14 @@ STOP_AFTER_S = (0, 0, 0.01, 0.3)
 """How long redrives go on."""
 
 
-class Rescuer(Taker):
-    """Until the faults are over."""
+class Claimer(OptionsConsumer):
+    """Claims, purges and redrives messages until the faults end."""
 
     name = "rescuer"
 
     async def run(self) -> None:
         """Claims what takers have held for a while, and has dead letters taken away."""
-        queue, book = await wishing(self, self.client), self.world.wishes
+        queue, book = await options_queue(self, self.client), self.world.wishes
         assert book is not None, "whoever runs this has one"
         while not self.world.healed.is_set():
             await self.think()
@@ -57,8 +57,8 @@ class Rescuer(Taker):
                         await self._take(await anext(consumer))
 
 
-class Reviver(Program):
-    """Has dead letters taken to another queue again and again, and stops that at any moment."""
+class Redriver(Program):
+    """Repeatedly starts and cancels redrives."""
 
     name = "reviver"
 
@@ -86,4 +86,4 @@ def rescuers_of(machine: Machine, client: Client) -> list[Program]:
     seed = machine.world.plan.seed
     if machine.world.wishes is None or machine.number != 1 or Random(f"{seed} rescuers 40").random() >= SHARE:
         return []
-    return [Rescuer(machine, client)]
+    return [Claimer(machine, client)]

@@ -26,7 +26,7 @@ PAUSES = 3
 """So many times longer than others merchants think, and shoppers twice as long as they."""
 
 
-class Merchant(Program):
+class PricePublisher(Program):
     """Publishes some prices at once, sometimes in a transaction."""
 
     name = "merchant"
@@ -81,7 +81,7 @@ class Merchant(Program):
         return draw < COMMITTED
 
 
-class Shopper(Program):
+class PriceReader(Program):
     """Reads all prices, again and again."""
 
     name = "shopper"
@@ -134,7 +134,7 @@ def merchants_of(machine: Machine, client: Client, prices: Prices | None) -> lis
     """What runs on a machine besides, where there is such a topic."""
     if prices is None or machine.number > 2:
         return []
-    kinds = (Merchant,) if machine.number == 1 else (Merchant, Shopper)
+    kinds = (PricePublisher,) if machine.number == 1 else (PricePublisher, PriceReader)
     return [kind(machine, client, prices) for kind in kinds]
 
 

@@ -39,7 +39,7 @@ class Began(NamedTuple):
 
 @dataclass(slots=True)
 class Prices(Book):
-    """Of the compacted topic."""
+    """Ledger of the compacted topic."""
 
     tombstone_ms: int = 0
     """How long tombstones stay."""

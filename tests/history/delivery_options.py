@@ -29,7 +29,7 @@ GIVEN_UP = ("max-deliveries", "rejected", "expired")
 
 @dataclass(slots=True)
 class Wishes(Book):
-    """The queue whose messages have delivery options."""
+    """Ledger of the queue with delivery options."""
 
     asked: dict[bytes, Delivery] = field(default_factory=dict)
     letters: dict[bytes, str] = field(default_factory=dict)
@@ -166,15 +166,15 @@ class Wishes(Book):
         self.broken(f"{self.name}: {what}")
 
 
-class Wisher(Program):
-    """Publishes messages that ask for something."""
+class OptionsPublisher(Program):
+    """Publishes messages with delivery options."""
 
     name = "wisher"
     publishes = True
 
     async def run(self) -> None:
         """Until the faults are over."""
-        queue, book = await wishing(self, self.client), self.world.wishes
+        queue, book = await options_queue(self, self.client), self.world.wishes
         assert book is not None, "whoever runs this has one"
         while not self.world.healed.is_set():
             await self.think()
@@ -210,8 +210,8 @@ class Wisher(Program):
         )
 
 
-class BatchWisher(Wisher):
-    """Publishes batches, in which each message asks for something else."""
+class BatchOptionsPublisher(OptionsPublisher):
+    """Publishes batches with different delivery options for each message."""
 
     async def publish(self, queue: Queue, book: Wishes) -> None:
         """Several, and wait for the answer."""
@@ -229,14 +229,14 @@ class BatchWisher(Wisher):
         await self.think()
 
 
-class Taker(Program):
-    """Takes them, and does with them what consumers do."""
+class OptionsConsumer(Program):
+    """Consumes the queue with delivery options."""
 
     name = "taker"
 
     async def run(self) -> None:
         """Until everything has arrived."""
-        queue = await wishing(self, self.client)
+        queue = await options_queue(self, self.client)
         while not self.world.emptied.is_set():
             try:
                 async with queue.consume(prefetch=self.random.choice((1, 3, 20))) as consumer:
@@ -287,7 +287,7 @@ class Taker(Program):
         book.done(place, message.deliveries)
 
 
-WISHERS: Mix = ((Taker, Wisher), (Taker, Wisher), (Taker,))
+WISHERS: Mix = ((OptionsConsumer, OptionsPublisher), (OptionsConsumer, OptionsPublisher), (OptionsConsumer,))
 
 
 def _number(message: Received, name: str) -> int:
@@ -299,7 +299,7 @@ def _is_bad(value: bytes) -> bool:
     return int(value.split(b" ")[0].rsplit(b"/", 1)[1]) % BAD_EVERY == 0
 
 
-async def wishing(program: Program, client: Client) -> Queue:
+async def options_queue(program: Program, client: Client) -> Queue:
     """The queue, and that for its dead letters, made if they are not there."""
     book = program.world.wishes
     assert book is not None, "whoever runs this has one"

@@ -27,7 +27,7 @@ PRIORITIES = (0, 5)
 
 @dataclass(slots=True)
 class Served(Book):
-    """Of that queue."""
+    """Ledger of the queue that tests dispatch."""
 
     single: bool = False
     """It has one active consumer."""
@@ -102,7 +102,7 @@ class Worker(Consumer):
         await self._take(message, lease_s)
 
 
-class Foreman(Program):
+class PausingPublisher(Program):
     """Publishes to the queue, and pauses it now and then."""
 
     name = "foreman"
@@ -182,7 +182,7 @@ async def served(program: Program, book: Served) -> Queue:
 
 async def see_served(machine: Machine, client: Client, book: Served, tell: Callable[[str], None]) -> None:
     """Pause the queue once more, now that nothing fails, and wait until everything has arrived."""
-    foreman = Foreman(machine, client, book)
+    foreman = PausingPublisher(machine, client, book)
     queue = await served(foreman, book)
     await foreman.pause(queue)
     while True:
@@ -237,5 +237,5 @@ def servants_of(machine: Machine, client: Client, book: Served | None) -> list[P
     """What runs on a machine besides, where there is such a queue."""
     if book is None:
         return []
-    others = [Foreman(machine, client, book), Seeker(machine, client)] if machine.number == 1 else []
+    others = [PausingPublisher(machine, client, book), Seeker(machine, client)] if machine.number == 1 else []
     return [Worker(machine, client, book), *others]

@@ -10,8 +10,8 @@ from plait.client.messages import Leased
 from plait.wire.errors import PlaitError
 from plait.wire.filters import Filter
 from tests.history.programs import Machine, Program, as_it_is
-from tests.history.subscription_clients import Auditor
-from tests.history.transaction_ledger import INVOICES, Deals
+from tests.history.subscription_clients import SharedConsumer
+from tests.history.transaction_ledger import INVOICES, TransactionLedger
 
 ROUTE = "route"
 """The header that says where an invoice goes."""
@@ -44,13 +44,13 @@ async def invoices_of(program: Program) -> Topic:
     return found
 
 
-class Picker(Auditor):
+class FilteredConsumer(SharedConsumer):
     """Consumes what goes to one place."""
 
     name = "picker"
     subscription = PICKED
 
-    def __init__(self, machine: Machine, client: Client, deals: Deals) -> None:
+    def __init__(self, machine: Machine, client: Client, deals: TransactionLedger) -> None:
         super().__init__(machine, client, deals.picked)
         self._invoices = deals.invoices
 
@@ -59,23 +59,23 @@ class Picker(Auditor):
         return await invoices_of(self)
 
     def consume(self, topic: Topic, prefetch: int) -> Consumer:
-        """See Auditor."""
+        """See SharedConsumer."""
         return topic.subscribe(self.subscription, shared=True, prefetch=prefetch, filter=filters_of(PLACES[0])[1])
 
     async def take(self, message: Leased) -> None:
-        """See Auditor. It sees what is committed, as everybody does."""
+        """See SharedConsumer. It sees what is committed, as everybody does."""
         self._invoices.seen(message.value, (message.partition, message.offset))
         if not is_picked(message.value):
             self.world.events.break_promise(f"{self.who} is given what goes to {route_of(message.value)}")
         await super().take(message)
 
 
-class Sampler(Program):
+class FilteredReader(Program):
     """Reads all that goes to one place, again and again."""
 
     name = "sampler"
 
-    def __init__(self, machine: Machine, client: Client, deals: Deals) -> None:
+    def __init__(self, machine: Machine, client: Client, deals: TransactionLedger) -> None:
         super().__init__(machine, client)
         self._invoices = deals.invoices
 

@@ -14,7 +14,7 @@ Broken = Callable[[str], None]
 Place = tuple[int, int]
 """(partition, offset)."""
 
-UNDER_WAY = "under way"
+IN_FLIGHT = "under way"
 ACKNOWLEDGED = "acknowledged"
 REFUSED = "refused"
 
@@ -28,13 +28,13 @@ class Published:
     number: int
     floors: Mapping[int, int]
     """By partition, the highest offset that anybody knew of when its publishing began."""
-    fate: str = UNDER_WAY
+    fate: str = IN_FLIGHT
     place: Place | None = None
 
 
 @dataclass(slots=True)
 class Book:
-    """Of one topic or queue."""
+    """Ledger of one topic or queue."""
 
     name: str
     broken: Broken

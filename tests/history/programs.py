@@ -113,7 +113,7 @@ class Machine(Protocol):
 
 
 class Program:
-    """One of a client's process."""
+    """One task of a client process."""
 
     name: ClassVar[str] = "program"
     publishes: ClassVar[bool] = False
@@ -321,7 +321,7 @@ class Tailer(Program):
                 await self.think()
 
 
-class Looker(Program):
+class CatchUpReader(Program):
     """Reads what is new up to the present, again and again: it must see all that was known before."""
 
     name = "looker"
@@ -379,7 +379,7 @@ class Subscriber(Program):
                 await self.think()
 
 
-class Sharer(Program):
+class GroupMember(Program):
     """One of a group that shares a subscription; it comes and goes, and is slow at times."""
 
     name = "sharer"
@@ -497,7 +497,7 @@ class Consumer(Program):
             book.done(place, message.deliveries)
 
 
-class Clerk(Program):
+class TopicAdmin(Program):
     """Makes topics, looks whether they are there, and deletes them."""
 
     name = "clerk"
@@ -539,9 +539,9 @@ class Clerk(Program):
 Mix = tuple[tuple[type[Program], ...], ...]
 """Programs of the first machine, of the second, ...; the last ones are those of all further machines, too."""
 EVERYDAY: Mix = (
-    (Publisher, Consumer, Sharer, Subscriber, Looker),
-    (Publisher, Consumer, Sharer, Streamer, Tailer, Clerk),
-    (Publisher, Consumer, Sharer, Streamer, Consumer, Looker),
+    (Publisher, Consumer, GroupMember, Subscriber, CatchUpReader),
+    (Publisher, Consumer, GroupMember, Streamer, Tailer, TopicAdmin),
+    (Publisher, Consumer, GroupMember, Streamer, Consumer, CatchUpReader),
 )
 
 

@@ -20,8 +20,8 @@ AGAIN_S = 0.2
 """Polling interval while waiting for the run to end."""
 
 
-class Auditor(Program):
-    """Consumes it, with others of its kind."""
+class SharedConsumer(Program):
+    """One consumer of the shared subscription."""
 
     name = "auditor"
     subscription: ClassVar[str] = AUDIT

@@ -18,11 +18,11 @@ from plait.client.consumer import Consumer as Consuming
 from plait.client.messages import Leased
 from plait.client.transaction import Transaction
 from plait.wire.errors import PlaitError
-from tests.history.filter_clients import PICKED, ROUTE, Picker, Sampler, is_picked, route_of
+from tests.history.filter_clients import PICKED, ROUTE, FilteredConsumer, FilteredReader, is_picked, route_of
 from tests.history.ledger import Book
 from tests.history.programs import LOOK_S, Consumer, Machine, Program, as_it_is
 from tests.history.subscription_clients import see_subscription
-from tests.history.transaction_ledger import INVOICES, MAILS, ORDERS, Deal, Deals
+from tests.history.transaction_ledger import INVOICES, MAILS, ORDERS, TransactionLedger, TransactionRecord
 
 LIMITS_S = (1.0, 3.0, 10.0)
 """Time limits of transactions."""
@@ -32,10 +32,10 @@ REPLACED, LEFT, CANCELLED, GIVEN_UP = 0.06, 0.14, 0.2, 0.3
 """Below which number, of those from 0 to 1, a transaction that is drawn ends so; others are committed."""
 
 
-class Dealing(Program):
-    """What they have in common."""
+class TransactionProgram(Program):
+    """Base of the transaction workload programs."""
 
-    def __init__(self, machine: Machine, client: Client, deals: Deals) -> None:
+    def __init__(self, machine: Machine, client: Client, deals: TransactionLedger) -> None:
         super().__init__(machine, client)
         self.deals = deals
 
@@ -49,7 +49,7 @@ class Dealing(Program):
         return await self.insist(lambda: as_it_is(self.client.queue, name, settings))
 
 
-class Supplier(Dealing):
+class OrderPublisher(TransactionProgram):
     """Publishes orders, some of them several in a batch."""
 
     name = "supplier"
@@ -76,8 +76,8 @@ class Supplier(Dealing):
                 book.stored(value)
 
 
-class Dealer(Dealing):
-    """Answers orders, and is the only one of its name, or believes so."""
+class OrderProcessor(TransactionProgram):
+    """Processes orders in transactions, and may be fenced."""
 
     name = "dealer"
 
@@ -145,7 +145,7 @@ class Dealer(Dealing):
                 return False  # some may be on lease still
         return True
 
-    async def _work(self, transaction: Transaction, deal: Deal, order: Leased) -> None:
+    async def _work(self, transaction: Transaction, deal: TransactionRecord, order: Leased) -> None:
         for where, book in ((self._invoices, self.deals.invoices), (self._mails, self.deals.mails)):
             value = self.new_value()
             self.deals.publishing(deal, book, value, self._number)
@@ -154,7 +154,7 @@ class Dealer(Dealing):
         await transaction.ack(order)
 
     async def _commit(
-        self, transaction: Transaction, deal: Deal, orders: list[Leased], *, cancelled: bool
+        self, transaction: Transaction, deal: TransactionRecord, orders: list[Leased], *, cancelled: bool
     ) -> None:
         self.deals.asking(deal, orders)
         with trio.move_on_after(self.random.uniform(0, 0.1) if cancelled else math.inf) as patience:
@@ -167,7 +167,7 @@ class Dealer(Dealing):
         self.world.events.note("committed", str(deal), len(orders))
 
 
-class Postman(Dealing, Consumer):
+class MailConsumer(TransactionProgram, Consumer):
     """Takes what transactions publish to a queue, as consumers do."""
 
     name = "postman"
@@ -184,8 +184,8 @@ class Postman(Dealing, Consumer):
         return found
 
 
-class Bookkeeper(Dealing):
-    """Reads what they publish to a topic, where what was given up leaves gaps."""
+class InvoiceReader(TransactionProgram):
+    """Reads the invoices topic, where aborted transactions leave gaps."""
 
     name = "bookkeeper"
 
@@ -210,18 +210,18 @@ class Bookkeeper(Dealing):
                 await self.think()
 
 
-def dealers_of(machine: Machine, client: Client, deals: Deals | None) -> list[Program]:
+def dealers_of(machine: Machine, client: Client, deals: TransactionLedger | None) -> list[Program]:
     """What runs on a machine besides, where there are transactions."""
     if deals is None:
         return []
-    kinds: dict[int, tuple[type[Dealing | Picker | Sampler], ...]] = {
-        1: (Supplier, Dealer, Postman, Picker),
-        2: (Dealer, Bookkeeper, Sampler),
+    kinds: dict[int, tuple[type[TransactionProgram | FilteredConsumer | FilteredReader], ...]] = {
+        1: (OrderPublisher, OrderProcessor, MailConsumer, FilteredConsumer),
+        2: (OrderProcessor, InvoiceReader, FilteredReader),
     }
     return [kind(machine, client, deals) for kind in kinds.get(machine.number, ())]
 
 
-async def see_deals(client: Client, deals: Deals, tell: Callable[[str], None]) -> None:
+async def see_deals(client: Client, deals: TransactionLedger, tell: Callable[[str], None]) -> None:
     """Wait until everything is answered, and judge; `tell`: what is missing."""
     orders, mails = await client.queue(ORDERS), await client.queue(MAILS)
     invoices = await client.topic(INVOICES)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from plait.client.messages import Leased
-from tests.history.ledger import ACKNOWLEDGED, UNDER_WAY, Book, Broken, Place
+from tests.history.ledger import ACKNOWLEDGED, IN_FLIGHT, Book, Broken, Place
 
 ORDERS = "orders"
 """The queue that transactions take from."""
@@ -20,7 +20,7 @@ MAILS = "mails"
 
 
 @dataclass(eq=False, slots=True)
-class Deal:
+class TransactionRecord:
     """One transaction."""
 
     name: str
@@ -43,7 +43,7 @@ class Deal:
 class Committed(Book):
     """Of a topic or queue that transactions publish to."""
 
-    deals: dict[bytes, Deal] = field(default_factory=dict)
+    deals: dict[bytes, TransactionRecord] = field(default_factory=dict)
     """By value."""
 
     def seen(self, value: bytes, place: Place) -> None:
@@ -54,7 +54,7 @@ class Committed(Book):
         super(Committed, self).seen(value, place)
 
 
-class Deals:
+class TransactionLedger:
     """All transactions of a run."""
 
     def __init__(self, broken: Broken) -> None:
@@ -64,8 +64,8 @@ class Deals:
         self.picked = Book("picked invoices", broken)
         """Of the subscription that wants some of them."""
         self._broken = broken
-        self._all: list[Deal] = []
-        self._newest: dict[str, Deal] = {}
+        self._all: list[TransactionRecord] = []
+        self._newest: dict[str, TransactionRecord] = {}
         """By name."""
         self._came: dict[tuple[str, int], int] = {}
         """By partition and producer, the newest epoch that has come there."""
@@ -83,22 +83,22 @@ class Deals:
         """A partition's log has the end of a transaction."""
         self._ended[partition, producer] = max(self._ended.get((partition, producer), -1), epoch)
 
-    def begun(self, name: str, who: str) -> Deal:
+    def begun(self, name: str, who: str) -> TransactionRecord:
         """Record a confirmed begin. Only one program uses a transaction id at a time."""
         former = self._newest.get(name)
         if former is not None and not former.asked:
             former.followed = True
-        deal = self._newest[name] = Deal(name, who, len(self._all))
+        deal = self._newest[name] = TransactionRecord(name, who, len(self._all))
         self._all.append(deal)
         return deal
 
-    def publishing(self, deal: Deal, book: Committed, value: bytes, number: int) -> None:
+    def publishing(self, deal: TransactionRecord, book: Committed, value: bytes, number: int) -> None:
         """It publishes a value that nobody published before, the so-manieth of its program."""
         deal.published[value] = book
         book.deals[value] = deal
         book.begin(value, deal.who, number)
 
-    def asking(self, deal: Deal, orders: list[Leased]) -> None:
+    def asking(self, deal: TransactionRecord, orders: list[Leased]) -> None:
         """Its commit is asked for, with these acknowledgements."""
         deal.asked = True
         for order in orders:
@@ -106,7 +106,7 @@ class Deals:
             deal.orders[order.value] = place, order.deliveries
             self.orders.acknowledging(place)
 
-    def committed(self, deal: Deal) -> None:
+    def committed(self, deal: TransactionRecord) -> None:
         """Record a confirmed commit."""
         if deal.followed:
             self._broken(f"{deal} is committed; before that was asked for, another one was begun as {deal.name}")
@@ -115,7 +115,7 @@ class Deals:
         for place, deliveries in deal.orders.values():
             self.orders.done(place, deliveries)
 
-    def given_up(self, deal: Deal) -> None:
+    def given_up(self, deal: TransactionRecord) -> None:
         """Record that the transaction was aborted, or that its commit was never requested."""
         for value, book in deal.published.items():
             book.refused(value)
@@ -137,6 +137,6 @@ class Deals:
                 answers[order] += 1
         for order, count in answers.items():
             one = self.orders.values[order]
-            stored = one.fate == ACKNOWLEDGED or (one.fate == UNDER_WAY and one.place is not None)
+            stored = one.fate == ACKNOWLEDGED or (one.fate == IN_FLIGHT and one.place is not None)
             if count != stored:
                 self._broken(f"{order[:40]!r} is answered {count} times, and was stored {int(stored)} times")

@@ -586,8 +586,8 @@ def members(player: Player, *numbers: str) -> None:
 def progress(player: Player, number: str) -> None:
     """What a leader knows of its followers."""
     for each in player.core(number).progress.values():
-        under_way = f", {len(each.window)} under way" * bool(each.window)
-        player.cluster.tell(f"{each.replica}: {each.mode.value}, has {each.match}, next {each.next}{under_way}")
+        in_flight = f", {len(each.window)} under way" * bool(each.window)
+        player.cluster.tell(f"{each.replica}: {each.mode.value}, has {each.match}, next {each.next}{in_flight}")
 
 
 @command

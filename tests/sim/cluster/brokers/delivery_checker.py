@@ -25,7 +25,7 @@ class Asked:
 
 
 @dataclass(slots=True)
-class WishChecker:
+class DeliveryChecker:
     """Checker for all partitions of the queue with delivery options."""
 
     broken: Callable[[str], None]

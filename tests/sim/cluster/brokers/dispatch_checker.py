@@ -18,7 +18,7 @@ class Attached(NamedTuple):
     """It could take more than it was given."""
 
 
-class TurnChecker:
+class DispatchChecker:
     """Of the queue with consumers of different priorities, or with a single active one."""
 
     def __init__(self, broken: Callable[[str], None], leases: LeaseChecker, *, single: bool) -> None:

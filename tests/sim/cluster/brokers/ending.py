@@ -23,7 +23,7 @@ from tests.history.transaction_clients import see_deals
 from tests.sim.cluster.brokers.machines import ClientMachine
 
 if TYPE_CHECKING:
-    from tests.sim.cluster.brokers.process import BrokerLife
+    from tests.sim.cluster.brokers.process import BrokerProcess
     from tests.sim.cluster.brokers.world import BrokerWorld
 
 LOOK_S = 0.05
@@ -160,7 +160,7 @@ class Ending:
         while not true():  # noqa: ASYNC110 - many things must have come true at once, and none of them tells
             await trio.sleep(LOOK_S)
 
-    def _whole(self) -> list[BrokerLife]:
+    def _whole(self) -> list[BrokerProcess]:
         """The processes that must be up and equal."""
         return [life for life in self._world.lives() if not life.dead]
 

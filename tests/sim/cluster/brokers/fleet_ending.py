@@ -16,7 +16,7 @@ from tests.sim.cluster.brokers.placement_checker import Standing, unrest
 
 if TYPE_CHECKING:
     from tests.sim.cluster.brokers.fleet import FleetWorld
-    from tests.sim.cluster.brokers.process import BrokerBox, BrokerLife
+    from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 
 PATIENCE_S = 4.0
 """Seconds that the operator gives a machine whose disk is doubtful to come back by itself."""
@@ -111,7 +111,7 @@ class FleetEnding(Ending):
         yield from unrest(catalogue, leaders, disks)
 
 
-def _led(life: BrokerLife) -> Iterator[tuple[int, Standing]]:
+def _led(life: BrokerProcess) -> Iterator[tuple[int, Standing]]:
     assert life.node is not None, "it serves"
     for group, replica in life.replicas.items():
         if life.leads_group(group):

@@ -21,7 +21,7 @@ from tests.history.admin_clients import rescuers_of
 from tests.history.compaction_clients import merchants_of
 from tests.history.dispatch_clients import servants_of
 from tests.history.programs import Program, programs_of, share_of
-from tests.history.subscription_clients import Auditor
+from tests.history.subscription_clients import SharedConsumer
 from tests.history.transaction_clients import dealers_of
 from tests.sim.cluster.brokers.process import NATIVE_PORT
 from tests.sim.pauses import NODE
@@ -145,7 +145,7 @@ class ClientMachine:
             ):
                 nursery.start_soon(_until_emptied, program)
             if self.world.audit is not None:
-                nursery.start_soon(_until_emptied, Auditor(self, client, self.world.audit))
+                nursery.start_soon(_until_emptied, SharedConsumer(self, client, self.world.audit))
 
 
 async def _until_emptied(program: Program) -> None:

@@ -47,7 +47,7 @@ class BrokerBox(Box):
     """A machine of a broker; its node id is that of its disk."""
 
     world: BrokerWorld
-    life: BrokerLife | None
+    life: BrokerProcess | None
 
     def __init__(self, world: BrokerWorld, name: str, node_id: int, disk: SimDisk, clock: SimClock) -> None:
         """`node_id`: of one that founds the cluster; 0: it is off, and joins when it is switched on."""
@@ -106,7 +106,7 @@ class BrokerBox(Box):
         self.world.events.note("own disk", self.name)
 
 
-class BrokerLife:
+class BrokerProcess:
     """One process, from its start to its end."""
 
     def __init__(self, box: BrokerBox, seed: int) -> None:
@@ -240,7 +240,7 @@ class BrokerLife:
             storage=storage,
             node_id=box.node_id if box.founds else 1,
             initial={each: (one.name, PEER_PORT) for each, one in enumerate(founders, start=1)} or None,
-            join=() if box.founds else world.doors(box),
+            join=() if box.founds else world.join_addresses(box),
             peer_listen=(box.name, PEER_PORT) if shape.nodes + shape.spares > 1 else None,
             peer=(box.name, PEER_PORT) if shape.nodes + shape.spares > 1 else None,
             native=(box.name, NATIVE_PORT),

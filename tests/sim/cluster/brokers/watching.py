@@ -47,16 +47,16 @@ from tests.history.compaction_ledger import PRICES, Price, Prices
 from tests.history.delivery_options import NAME
 from tests.history.dispatch_clients import SERVED
 from tests.history.ledger import Book
-from tests.history.transaction_ledger import Deals
+from tests.history.transaction_ledger import TransactionLedger
 from tests.sim.cluster.brokers.dispatch_checker import Attached
 from tests.sim.cluster.checkers import Broken, GroupChecker
 from tests.sim.cluster.plan import Shape
 from tests.sim.cluster.settings import settings_of
 
 if TYPE_CHECKING:
-    from tests.sim.cluster.brokers.process import BrokerLife
+    from tests.sim.cluster.brokers.process import BrokerProcess
 
-LIFE: ContextVar[BrokerLife] = ContextVar("LIFE")
+LIFE: ContextVar[BrokerProcess] = ContextVar("LIFE")
 """The process that a task is of."""
 APPLYING: ContextVar[Partition | None] = ContextVar("APPLYING", default=None)
 """The queue's partition that applies entries at this moment, where the queue lets go of what it has."""
@@ -93,13 +93,13 @@ class ReplicaChecker(GroupChecker):
             self.broken(f"group {self.group}: publish {origin} is applied at {before} and at {entry.index}")
 
 
-class WatchedGroups(GroupRegistry):
-    """Groups whose replicas and cores are looked at."""
+class WatchedGroupRegistry(GroupRegistry):
+    """Attaches checkers to each replica that it opens."""
 
     async def open(
         self, group: int, replica: int, machine: Machine, members: Membership | None, *, eager: bool
     ) -> None:
-        """See Groups."""
+        """See GroupRegistry."""
         life = LIFE.get()
         assert isinstance(machine, Partition | CommandReplica), "there are no others"
         checker = life.world.checker(group)
@@ -110,7 +110,7 @@ class WatchedGroups(GroupRegistry):
         life.opened(group, machine, self.log_of(group, replica))
 
     def unregister(self, group: int) -> None:
-        """See Groups."""
+        """See GroupRegistry."""
         life, opened = LIFE.get(), self.opened.get(group)
         life.replicas.pop(group, None)
         if opened is not None and opened.lost:
@@ -119,7 +119,7 @@ class WatchedGroups(GroupRegistry):
 
 
 def _apply(
-    life: BrokerLife,
+    life: BrokerProcess,
     checker: ReplicaChecker,
     replica: Partition | CommandReplica,
     apply: Any,
@@ -131,7 +131,7 @@ def _apply(
     for entry in entries:
         if checker.applied_entry(entry) and isinstance(replica, Partition):
             if entry.kind == KIND_BATCH and life.world.wishes is not None and replica.topic.name == NAME:
-                life.world.wish_checker.stored(replica.name, entry)
+                life.world.delivery_checker.stored(replica.name, entry)
                 _tell_content(life.world.wishes, replica.number, entry)
             if life.world.prices is not None and replica.topic.name == PRICES:
                 _tell_prices(life.world.prices, replica.number, entry)
@@ -149,7 +149,7 @@ def _apply(
         APPLYING.reset(before)
 
 
-def _is_watched(life: BrokerLife, replica: Partition) -> bool:
+def _is_watched(life: BrokerProcess, replica: Partition) -> bool:
     """Whether overflow or a purge can remove records from this partition."""
     return life.world.lets_go(replica.name) or replica.topic.name == NAME
 
@@ -178,7 +178,7 @@ def _tell_prices(prices: Prices, number: int, entry: Entry) -> None:
                 prices.ended(number, *arguments[:3])
 
 
-def _tell_deals(deals: Deals, partition: str, entry: Entry) -> None:
+def _tell_deals(deals: TransactionLedger, partition: str, entry: Entry) -> None:
     for command, *arguments in decode_commands(entry.payload)[1]:
         if command == Command.BEGIN_TRANSACTION:
             deals.came(partition, *arguments[:2])
@@ -186,7 +186,7 @@ def _tell_deals(deals: Deals, partition: str, entry: Entry) -> None:
             deals.ended(partition, *arguments[:2])
 
 
-def _thinned(entry: Entry, live: Sequence[Range]) -> Entry:
+def _watched_shrink_entry(entry: Entry, live: Sequence[Range]) -> Entry:
     """Stands in for `shrink_entry`."""
     left = shrink_entry(entry, live)
     if left is not entry:
@@ -218,13 +218,13 @@ def _watched_overflow(shared: SharedSubscription, now_ms: int, limit: int, next_
     return (dead_letter_oldest if dead else drop_oldest)(shared, now_ms, limit, next_offset)
 
 
-def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
+def _tell_leases(life: BrokerProcess, partition: str, entry: Entry) -> None:
     leases = life.world.leases
     stamp_ms, commands = decode_commands(entry.payload)
-    life.world.wish_checker.passed(partition, stamp_ms)
+    life.world.delivery_checker.passed(partition, stamp_ms)
     for command, *arguments in commands:
         if command == Command.LEASE:
-            life.world.wish_checker.asked_for(partition, arguments[3])
+            life.world.delivery_checker.asked_for(partition, arguments[3])
         elif command in (Command.RETURN, Command.REJECT):
             for item in arguments[1]:
                 leases.returned(partition, *item)
@@ -248,7 +248,7 @@ def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
         elif command == Command.MAKE_DURABLE:
             life.world.events.reached("soft lease written down")
             _, consumer, lease_ms, ranges, lease_id, since_ms = arguments
-            life.world.wish_checker.asked_for(partition, ranges)
+            life.world.delivery_checker.asked_for(partition, ranges)
             leases.written_down(partition, consumer, lease_id, since_ms, since_ms + lease_ms, ranges)
         elif command == Command.EXTEND:
             for lease_id, first, last in arguments[1]:
@@ -262,17 +262,17 @@ def _tell_leases(life: BrokerLife, partition: str, entry: Entry) -> None:
         elif command == Command.SEEK:
             leases.sought(partition, arguments[2])
         elif command == Command.CLAIM:
-            leases.claimed(partition, life.world.wish_checker.log_ms(partition) - arguments[4])
+            leases.claimed(partition, life.world.delivery_checker.log_ms(partition) - arguments[4])
 
 
-class WatchedChooser(LeaseSelector):
-    """One whose choice of what is leased next is looked at."""
+class WatchedLeaseSelector(LeaseSelector):
+    """Reports each selection to the delivery checker."""
 
     partition = ""
     """Its name; "": what its messages ask for is not known."""
 
     def choose(self, limit: int, next_offset: int, ranges_max: int = ENTRY_RANGES_MAX) -> list[Range]:
-        """See LeaseChooser."""
+        """See LeaseSelector."""
         shared = self._shared
         waiting = subtract(
             shared.window.returned_within(0, shared.window.filtered_until - 1), list(shared.window.reserved)
@@ -280,7 +280,7 @@ class WatchedChooser(LeaseSelector):
         chosen = super().choose(limit, next_offset, ranges_max)
         if chosen and self.partition:
             left = subtract(waiting, chosen)
-            LIFE.get().world.wish_checker.chosen(self.partition, chosen, left, partial(_is_open, shared))
+            LIFE.get().world.delivery_checker.chosen(self.partition, chosen, left, partial(_is_open, shared))
         return chosen
 
 
@@ -288,8 +288,8 @@ def _is_open(shared: SharedSubscription, offset: int) -> bool:
     return any(state.kind != DEAD_LETTER_PENDING for _, _, state in shared.window.runs(offset, offset))
 
 
-class WatchedConsumers(Dispatcher):
-    """Consumers whose leases are looked at."""
+class WatchedDispatcher(Dispatcher):
+    """Reports consumers and leases to the checkers."""
 
     def __init__(self, name: str, source: RecordCache, tasks: Tasks) -> None:
         super().__init__(name, source, tasks)
@@ -297,7 +297,7 @@ class WatchedConsumers(Dispatcher):
         """By offset, under which lease this leader has handed it out softly."""
 
     def fail(self, error: PlaitError) -> None:
-        """See Consumers."""
+        """See Dispatcher."""
         self._softly.clear()
         super().fail(error)
 
@@ -308,28 +308,28 @@ class WatchedConsumers(Dispatcher):
         delivered: Delivered = NOTHING_DELIVERED,
         stamp_ms: int = 0,
     ) -> None:
-        """See Consumers."""
+        """See Dispatcher."""
         is_new = consumer.options.since_ms == UNRANKED
         super().add(consumer, shared, delivered, stamp_ms)
         if is_new and self._is_served:
             there = self._attached()
             new = next(each for each in there if each.name == consumer.consumer_id)
-            LIFE.get().world.turn_checker.came(self._name, new, there)
+            LIFE.get().world.dispatch_checker.came(self._name, new, there)
         chooser = self._pools[consumer.subscription].selector
-        assert isinstance(chooser, WatchedChooser), "there are no others"
+        assert isinstance(chooser, WatchedLeaseSelector), "there are no others"
         if not self._name.startswith(f"{NAME}-"):  # dead letters keep what they asked for
             chooser.partition = self._name
 
     def choose(
         self, proposed_next: int, mean_record_bytes: int, room: int = UNLIMITED_RECORDS, *, single: bool = False
     ) -> list[Grant]:
-        """See Consumers."""
+        """See Dispatcher."""
         grants = super().choose(proposed_next, mean_record_bytes, room, single=single)
         for first, last in (each for grant in grants for each in grant.ranges):
             LIFE.get().world.leases.chosen(self._name, first, last)
         if grants and self._is_served:
             names = [grant.consumer.consumer_id for grant in grants]
-            LIFE.get().world.turn_checker.chosen(self._name, names, self._attached())
+            LIFE.get().world.dispatch_checker.chosen(self._name, names, self._attached())
         return grants
 
     @property
@@ -346,7 +346,7 @@ class WatchedConsumers(Dispatcher):
         return found
 
     def deliver_lease(self, name: str, subscription: str, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
-        """See Consumers."""
+        """See Dispatcher."""
         is_soft = self.soft.holds(lease_id)
         for offset in (offset for first, last, _ in runs for offset in range(first, last + 1)):
             former = self._softly.pop(offset, lease_id)
@@ -365,9 +365,9 @@ class WatchedConsumers(Dispatcher):
                         self._name, state.consumer, lease_id, state.leased_ms, state.until_ms, [run]
                     )
                     for offset in range(run[0], run[1] + 1):
-                        LIFE.get().world.wish_checker.granted(self._name, offset, state.leased_ms)
+                        LIFE.get().world.delivery_checker.granted(self._name, offset, state.leased_ms)
                         if self._is_served:
-                            LIFE.get().world.turn_checker.granted(self._name, name, offset, state.leased_ms)
+                            LIFE.get().world.dispatch_checker.granted(self._name, name, offset, state.leased_ms)
         super().deliver_lease(name, subscription, lease_id, runs)
 
     def _newest(self, subscription: str) -> SharedSubscription | None:
@@ -383,7 +383,7 @@ class WatchedConsumers(Dispatcher):
         return newest.state.shared.get(subscription) if newest is not None else None
 
     def remove(self, consumer: Consumer) -> None:
-        """See Consumers."""
+        """See Dispatcher."""
         LIFE.get().world.leases.ended(consumer.consumer_id)
         super().remove(consumer)
 
@@ -392,9 +392,9 @@ class WatchedConsumers(Dispatcher):
 def watched(shape: Shape, coordinators: int) -> Iterator[None]:
     """Nodes that are made meanwhile are looked at, and so small that their limits are reached."""
     stand_ins = {
-        (node.node, "GroupRegistry"): WatchedGroups,
-        (node.partition.actor, "Dispatcher"): WatchedConsumers,
-        (node.dispatch.dispatcher, "LeaseSelector"): WatchedChooser,
+        (node.node, "GroupRegistry"): WatchedGroupRegistry,
+        (node.partition.actor, "Dispatcher"): WatchedDispatcher,
+        (node.dispatch.dispatcher, "LeaseSelector"): WatchedLeaseSelector,
         (node.groups.registry, "SnapshotTransfers"): partial(
             SnapshotTransfers, settings=settings_of(shape).transfers
         ),
@@ -404,7 +404,7 @@ def watched(shape: Shape, coordinators: int) -> Iterator[None]:
         (node.delivery.purge, purge.__name__): _watched_purge,
         (node.delivery.overflow, drop_oldest.__name__): partial(_watched_overflow, dead=False),
         (node.delivery.overflow, dead_letter_oldest.__name__): partial(_watched_overflow, dead=True),
-        (node.partition.retention, shrink_entry.__name__): _thinned,
+        (node.partition.retention, shrink_entry.__name__): _watched_shrink_entry,
         (node.partition.log_cleaner, "KEYS_MAX"): 8,
         (node.partition.log_cleaner, "CHUNK_BYTES"): 2_000,
         (node.partition.log_cleaner, "PASS_INTERVAL_MS"): 200,

@@ -8,12 +8,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from tests.history.admin_clients import Reviver
-from tests.history.delivery_options import WISHERS, BatchWisher, Taker, Wisher
+from tests.history.admin_clients import Redriver
+from tests.history.delivery_options import WISHERS, BatchOptionsPublisher, OptionsConsumer, OptionsPublisher
 from tests.history.programs import EVERYDAY, GROUP, SUBSCRIPTION, Consumer, Mix, Publisher, Streamer
 from tests.sim.cluster.plan import Plan
 
-WISHES_SHARE = 0.4
+OPTIONS_SHARE = 0.4
 """Share of the runs that have a queue with messages that ask for something."""
 AUDIT_EVERY = 7
 """Of so many runs one has a shared subscription of the topic: none whose seed is kept for something else."""
@@ -42,20 +42,22 @@ def workload_of(plan: Plan) -> Workload:
     seed = plan.seed
     match plan.shape.workload:
         case "wishes":
-            return Workload(wishes=((Taker, Wisher), (Taker, BatchWisher)))
+            return Workload(wishes=((OptionsConsumer, OptionsPublisher), (OptionsConsumer, BatchOptionsPublisher)))
         case "redrives":
-            return Workload(wishes=((Taker, Wisher), (Taker, Wisher, Reviver)))
+            return Workload(
+                wishes=((OptionsConsumer, OptionsPublisher), (OptionsConsumer, OptionsPublisher, Redriver))
+            )
         case "leases":
             return Workload(((Publisher, Consumer), (Streamer, Consumer)), soft=seed % 3 == 0, audit=True)
         case "serving":
             return Workload(((Consumer,), (Publisher,)))
         case "transactions" | "compaction":
             return Workload()
-    has_wishes = Random(f"{seed} wishes").random() < WISHES_SHARE
+    has_options = Random(f"{seed} wishes").random() < OPTIONS_SHARE
     return Workload(
         EVERYDAY,
         (SUBSCRIPTION, GROUP),
-        wishes=WISHERS if has_wishes else (),
+        wishes=WISHERS if has_options else (),
         soft=seed % SOFT_EVERY == SOFT_EVERY - 3,
         audit=seed % AUDIT_EVERY == 1,
     )

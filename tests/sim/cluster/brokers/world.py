@@ -18,14 +18,14 @@ from tests.history.delivery_options import NAME, Wishes
 from tests.history.dispatch_clients import SERVED, Served, Sought
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
-from tests.history.transaction_ledger import Deals
-from tests.sim.cluster.brokers.delivery_checker import WishChecker
-from tests.sim.cluster.brokers.dispatch_checker import TurnChecker
+from tests.history.transaction_ledger import TransactionLedger
+from tests.sim.cluster.brokers.delivery_checker import DeliveryChecker
+from tests.sim.cluster.brokers.dispatch_checker import DispatchChecker
 from tests.sim.cluster.brokers.ending import LOOK_S, Ending
 from tests.sim.cluster.brokers.leases import LeaseChecker
 from tests.sim.cluster.brokers.machines import ClientMachine
 from tests.sim.cluster.brokers.nemesis import BrokerNemesis
-from tests.sim.cluster.brokers.process import BrokerBox, BrokerLife
+from tests.sim.cluster.brokers.process import BrokerBox, BrokerProcess
 from tests.sim.cluster.brokers.watching import ReplicaChecker
 from tests.sim.cluster.brokers.workloads import workload_of
 from tests.sim.cluster.cluster import Cluster
@@ -52,12 +52,12 @@ class BrokerWorld(Cluster):
         self.topic = Book("events", self.events.break_promise)
         self.queue = Book("jobs", self.events.break_promise, soft=self.workload.soft)
         self.leases = LeaseChecker(self.events.break_promise)
-        self.wish_checker = WishChecker(self.events.break_promise, self.events.reached, self.leases)
+        self.delivery_checker = DeliveryChecker(self.events.break_promise, self.events.reached, self.leases)
         self.wishes = Wishes(NAME, self.events.break_promise) if self.workload.wishes else None
         """Of the queue with messages that ask for something; None: there is none in this run."""
         if self.wishes is not None:
             self.wishes.expired_dead_letters = Random(f"{plan.seed} letters").random() < 0.5
-            self.wishes.expired = partial(self.wish_checker.expired, f"{NAME}/0")
+            self.wishes.expired = partial(self.delivery_checker.expired, f"{NAME}/0")
         self.audit = Book("events", self.events.break_promise) if self.workload.audit else None
         """Of a shared subscription of the topic; None: there is none in this run."""
         self.sought: Sought | None = None
@@ -69,8 +69,8 @@ class BrokerWorld(Cluster):
             self.sought.begins = lambda partition: self.leases.begins(f"events/{partition}")
             self.audit = self.sought
         single = self.served is not None and self.served.single
-        self.turn_checker = TurnChecker(self.events.break_promise, self.leases, single=single)
-        self.deals = Deals(self.events.break_promise) if plan.shape.transactions else None
+        self.dispatch_checker = DispatchChecker(self.events.break_promise, self.leases, single=single)
+        self.deals = TransactionLedger(self.events.break_promise) if plan.shape.transactions else None
         """Of transactions; None: there are none in this run."""
         self.prices = Prices(PRICES, self.events.break_promise) if plan.shape.compaction else None
         """Of a compacted topic; None: there is none in this run."""
@@ -116,10 +116,10 @@ class BrokerWorld(Cluster):
         """See Cluster."""
         return self.boxes
 
-    def process(self, box: Box, seed: int) -> BrokerLife:
+    def process(self, box: Box, seed: int) -> BrokerProcess:
         """See Cluster."""
         assert isinstance(box, BrokerBox), "this world has no others"
-        return BrokerLife(box, seed)
+        return BrokerProcess(box, seed)
 
     def checker(self, group: int) -> ReplicaChecker:
         """What is known of a group."""
@@ -127,7 +127,7 @@ class BrokerWorld(Cluster):
             self.checkers[group] = self._groups[group] = ReplicaChecker(group, self.events.break_promise)
         return self._groups[group]
 
-    def lives(self) -> list[BrokerLife]:
+    def lives(self) -> list[BrokerProcess]:
         """Of all nodes that serve."""
         return [box.life for box in self.boxes if box.life is not None and box.life.started]
 
@@ -149,7 +149,7 @@ class BrokerWorld(Cluster):
         catalogue = self.newest()
         return node_id > 0 and catalogue is not None and catalogue.node_was_removed(node_id)
 
-    def doors(self, box: BrokerBox) -> list[tuple[str, int]]:
+    def join_addresses(self, box: BrokerBox) -> list[tuple[str, int]]:
         """Whom a machine asks that wants to join."""
         others = [(one.name, PEER_PORT) for one in self.boxes if one is not box and one.is_on]
         return box.random.sample(others, min(len(others), 2))
@@ -163,7 +163,7 @@ class BrokerWorld(Cluster):
         assert self.wishes is not None, "nobody else purges"
         for offset in offsets:
             self.wishes.let_go((partition.number, offset), dead=False)
-            self.wish_checker.purged(partition.name, offset)
+            self.delivery_checker.purged(partition.name, offset)
         self.events.reached("messages purged")
 
     def joined(self, box: BrokerBox) -> None:

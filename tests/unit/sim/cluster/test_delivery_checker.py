@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from plait.wire.delivery import Delivery
-from tests.sim.cluster.brokers.delivery_checker import WishChecker
+from tests.sim.cluster.brokers.delivery_checker import DeliveryChecker
 from tests.sim.cluster.brokers.leases import LeaseChecker
 from tests.unit.node.memory_log import batch_entry
 
@@ -35,7 +35,7 @@ def test_leases_must_follow_priority_then_publish_order(
     chosen: list[tuple[int, int]], waiting: list[tuple[int, int]], done: list[int], says: str
 ) -> None:
     broken: list[str] = []
-    checker = WishChecker(broken.append, lambda _: None, LeaseChecker(broken.append))
+    checker = DeliveryChecker(broken.append, lambda _: None, LeaseChecker(broken.append))
     for offset, asked in enumerate(ASKED):
         checker.stored("jobs/0", batch_entry(offset + 1, offset, b"x", headers=asked.headers()))
     checker.chosen("jobs/0", chosen, waiting, lambda offset: offset not in done)

@@ -8,7 +8,7 @@ import pytest
 
 from plait.client.messages import Leased
 from tests.history.compaction_ledger import Price, Prices
-from tests.history.transaction_ledger import Deal, Deals
+from tests.history.transaction_ledger import TransactionLedger, TransactionRecord
 from tests.sim.cluster.brokers.leases import LeaseChecker
 
 
@@ -27,19 +27,19 @@ class Shop:
 
     def __init__(self) -> None:
         self.broken: list[str] = []
-        self.deals = Deals(self.broken.append)
+        self.deals = TransactionLedger(self.broken.append)
         self.deals.orders.begin(b"order", "s", 1)
         self.deals.orders.stored(b"order", (0, 0))
         self.deal = self.answer(b"1")
 
-    def answer(self, number: bytes) -> Deal:
+    def answer(self, number: bytes) -> TransactionRecord:
         """Begin a transaction that publishes twice."""
         deal = self.deals.begun("name", "dealer")
         self.deals.publishing(deal, self.deals.invoices, b"invoice " + number, 1)
         self.deals.publishing(deal, self.deals.mails, b"mail " + number, 2)
         return deal
 
-    def ask(self, deal: Deal) -> None:
+    def ask(self, deal: TransactionRecord) -> None:
         """Ask for its commit."""
         self.deals.asking(deal, [cast(Leased, Order(b"order", 0))])
 

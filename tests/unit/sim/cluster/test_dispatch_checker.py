@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.cluster.brokers.dispatch_checker import Attached, TurnChecker
+from tests.sim.cluster.brokers.dispatch_checker import Attached, DispatchChecker
 from tests.sim.cluster.brokers.leases import LeaseChecker
 
 FIRST = Attached("1.1.1", priority=0, since_ms=10, has_room=True)
@@ -28,14 +28,14 @@ def test_oldest_consumer_of_the_highest_priority_must_be_served(
     single: bool, served: Attached, there: list[Attached], says: str
 ) -> None:
     broken: list[str] = []
-    TurnChecker(broken.append, LeaseChecker(broken.append), single=single).chosen("q/0", [served.name], there)
+    DispatchChecker(broken.append, LeaseChecker(broken.append), single=single).chosen("q/0", [served.name], there)
     assert len(broken) == bool(says)
     assert says in "".join(broken)
 
 
 def test_new_consumer_must_rank_after_existing_ones() -> None:
     broken: list[str] = []
-    checker = TurnChecker(broken.append, LeaseChecker(broken.append), single=True)
+    checker = DispatchChecker(broken.append, LeaseChecker(broken.append), single=True)
     checker.came("q/0", SECOND, [FIRST, SECOND])
     assert not broken
     checker.came("q/0", FIRST, [FIRST, SECOND])
@@ -46,7 +46,7 @@ def test_new_consumer_must_rank_after_existing_ones() -> None:
 def test_next_active_consumer_must_wait_for_outstanding_leases(acknowledged: bool) -> None:
     broken: list[str] = []
     leases = LeaseChecker(broken.append)
-    checker = TurnChecker(broken.append, leases, single=True)
+    checker = DispatchChecker(broken.append, leases, single=True)
     for offset, consumer, lease_id in ((0, "1.1.1", 7), (1, "1.1.2", 8)):
         leases.asked("q/0", offset, offset)
         leases.granted("q/0", consumer, lease_id, 0, 100, [(offset, offset, 1)])
