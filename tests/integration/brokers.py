@@ -34,6 +34,7 @@ class Brokers:
         self.http = {node: f"127.0.0.1:{free_port()}" for node in NODES}
         self.peers = {node: f"127.0.0.1:{free_port()}" for node in NODES}
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.python_arguments = ["-m", "plait"]
         self.secrets: dict[int, str] = {}
         """The cluster's secret, as each node is told it."""
 
@@ -104,7 +105,12 @@ class Brokers:
             "--initial": ",".join(self.peers.values()),
         }
         return subprocess.Popen(
-            [sys.executable, "-m", "plait", "serve", *(word for option in options.items() for word in option)],
+            [
+                sys.executable,
+                *self.python_arguments,
+                "serve",
+                *(word for option in options.items() for word in option),
+            ],
             env={**os.environ, "PYTHONPATH": str(ROOT), "PLAIT_CLUSTER_SECRET": self.secrets.get(node, "")},
             stderr=(self._folder / f"log-{node}").open("ab"),
         )

@@ -158,11 +158,12 @@ async def test_a_node_that_is_to_leave_hands_over_what_it_has_and_is_removed(tmp
         await publish(fleet, "events", 3)
         await fleet.node(1).metadata.change_node(2, "leaving")
         await until(lambda: fleet.node(1).metadata.catalogue.node_was_removed(2))
+        # A removed node gets no more catalogue entries, so `has_members` must not wait for it.
+        await fleet.kill(2)
         for partition in range(4):
             await fleet.has_members(group_of(fleet.node(1), "events", partition), [1, 3, 4], [])
         await fleet.has_members(METADATA_GROUP, [1, 3, 4], [])
         await all_have(fleet, "events", 3, [1, 3, 4])
-        await fleet.kill(2)
 
 
 async def test_a_node_of_another_cluster_is_told_so(tmp_path: Path) -> None:

@@ -24,13 +24,26 @@ from plait.wire.batch import BatchBuilder, BatchLimits, checksum, encode_batch
 from plait.wire.frames import encode_frame
 from plait.wire.messages import Deliver, Failed, Ok
 from plait.wire.subscribing import Subscribe
-from replication.runtime.real import real_environment
+from replication.runtime.real import RealClock, real_environment
 from tests.unit.gateways.native.raw import RawClient
 from tests.unit.gateways.native.scripted import frame
 
 LIMITS = BatchLimits(max_record_bytes=1_000, max_batch_bytes=4_000)
 WAIT_S = 60
 """How long a test waits for what must come."""
+
+
+class SkippingClock(RealClock):
+    """Real time plus an offset, so that the test decides when a long timeout expires."""
+
+    skipped_s = 0
+
+    def monotonic_ns(self) -> int:
+        return super().monotonic_ns() + self.skipped_s * 1_000_000_000
+
+    async def sleep_until(self, deadline_ns: int) -> None:
+        while self.monotonic_ns() < deadline_ns:  # noqa: ASYNC110 - the offset may change at any time
+            await trio.sleep(0.01)
 
 
 class House:
@@ -417,10 +430,13 @@ async def test_leases_that_a_consumer_does_not_have(tmp_path: Path) -> None:
 
 
 async def test_connections_that_say_nothing_are_all_closed_while_others_are_served(tmp_path: Path) -> None:
-    silent = 2_000
-    async with house(tmp_path, handshake_timeout_s=2) as broker:
+    silent, timeout_s = 2_000, 2 * WAIT_S
+    async with house(tmp_path, handshake_timeout_s=timeout_s) as broker:
+        clock = broker.gateway.clock = SkippingClock()
         clients = [await broker.connect() for _ in range(silent)]
         await broker.check_health()
+        assert broker.counters.handshakes_late == 0
+        clock.skipped_s = timeout_s
         for client in clients:
             assert await client.fails() == (0, "timed_out")
             assert await client.hear() is None

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
 
+from node.node import Node
 from plait.wire.batch import iterate
 from plait.wire.errors import (
     AlreadyExists,
@@ -20,6 +22,9 @@ from plait.wire.errors import (
     WrongKind,
 )
 from tests.integration.nodes import batch_of, consume, crashing_node, idempotent, running_node
+from tests.sim.disk import SimDisk
+from tests.sim.environment import sim_environment
+from tests.sim.run import run_sim
 
 
 async def read_all(broker: object, name: str, offset: int = 0) -> list[bytes]:
@@ -146,8 +151,13 @@ async def test_what_is_acknowledged_never_comes_again_and_what_is_not_does(tmp_p
         assert (detail.backlog_records, detail.leased, detail.start, detail.end) == (0, 0, 3, 3)
 
 
-async def test_returned_and_expired_records_come_back_in_place(tmp_path: Path) -> None:
-    async with running_node(tmp_path) as node:
+def test_returned_and_expired_records_come_back_in_place() -> None:
+    run_sim(0, requeue_and_expire)
+
+
+async def requeue_and_expire(random: Random) -> None:
+    async with trio.open_nursery() as nursery:
+        node = await Node.open(sim_environment(nursery, 0, SimDisk(random)).environment)
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
         await broker.publisher.publish("jobs", 0, batch_of(b"a", b"b", b"c"), "c").wait()
@@ -160,6 +170,7 @@ async def test_returned_and_expired_records_come_back_in_place(tmp_path: Path) -
         assert {item[2] for item in inbox.items[3:]} <= {0, 1}
         late = await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
         assert (late.records, list(late.lost)) == (0, [(0, 0)])
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_consumer_that_leaves_gives_back_what_it_holds(tmp_path: Path) -> None:

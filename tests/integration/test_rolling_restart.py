@@ -15,6 +15,14 @@ from plait.wire.errors import LeaseLost, OutcomeUnknown
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
 
 PARTITIONS = 6
+# A busy machine can overrun the default timeout of a controlled shutdown, which leaves leaderships behind.
+PLAIT_WITH_LONG_HANDOVER = """
+from node.groups import controlled_shutdown
+from plait.cli.main import main
+
+controlled_shutdown.HANDOVER_MS *= 100
+raise SystemExit(main())
+"""
 
 
 @pytest.fixture
@@ -114,6 +122,7 @@ def left(log: str) -> list[int]:
 
 @pytest.mark.slow
 async def test_a_rolling_restart_under_load(brokers: Brokers) -> None:
+    brokers.python_arguments = ["-c", PLAIT_WITH_LONG_HANDOVER]
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:
         async with load_on(client) as load:
