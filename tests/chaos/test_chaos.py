@@ -12,7 +12,7 @@ KINDS = ("kill", "drop one way", "stop and go", "full disk", "clock step", "loss
 
 
 @pytest.mark.verify
-async def test_nothing_is_lost_or_doubled_through_faults_of_many_kinds(tmp_path: Path) -> None:
+async def test_mixed_faults_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
     report = await Chaos(tmp_path, faults=len(KINDS), nodes=3, seed=1, kinds=KINDS, quiet=True).run()
     assert report.good, report.text()
     assert report.acknowledged > 0

@@ -10,7 +10,7 @@ from tests.chaos.soak import Soak
 
 
 @pytest.mark.slow
-async def test_five_kills_under_load_lose_nothing_and_double_nothing(tmp_path: Path) -> None:
+async def test_five_kills_under_load_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
     report = await Soak(tmp_path, kills=5, seed=1, quiet=True).run()
     assert report.kills == 5
     assert report.acknowledged > 0

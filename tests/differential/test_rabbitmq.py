@@ -59,57 +59,53 @@ def pair(rabbitmq: pika.BlockingConnection, client: plait.blocking.Client) -> Pa
 
 @played(15)
 @given(steps=histories(*USUAL))
-def test_messages_come_go_back_to_their_place_and_are_given_up_alike(
-    pair: Pair, steps: list[tuple[str, int]]
-) -> None:
+def test_delivery_requeue_and_reject_match_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps)
 
 
 @played(15)
 @given(steps=histories(*USUAL))
-def test_the_highest_priority_comes_first_at_both(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_priority_order_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps, Rules(priorities=True))
 
 
 @played(10)
 @given(steps=histories(*USUAL, "publish expired"))
-def test_what_has_expired_is_a_dead_letter_at_both(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_ttl_dead_lettering_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps, late_expiry=True)
 
 
 @played(10)
 @given(steps=histories(*USUAL, "publish later", "publish later"))
-def test_what_comes_later_comes_in_the_same_order(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_delayed_delivery_order_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps)
 
 
 @played(10)
 @given(steps=histories(*USUAL, "publish", "publish"))
-def test_the_oldest_leave_a_queue_that_is_full(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_overflow_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps, Rules(max_length=3))
 
 
 @played(10)
 @given(steps=histories(*USUAL, "nack", "nack"))
-def test_what_comes_back_too_often_is_given_up_at_the_same_delivery(
-    pair: Pair, steps: list[tuple[str, int]]
-) -> None:
+def test_delivery_limit_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps, Rules(max_deliveries=3))
 
 
 @played(15)
 @given(steps=histories(*USUAL, "ack up to", "nack up to", "reject up to", "purge"))
-def test_many_are_settled_or_removed_at_once_alike(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_cumulative_settle_and_purge_match_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps)
 
 
 @played(10)
 @given(steps=histories(*USUAL, "attach", "leave"))
-def test_one_consumer_at_a_time_is_served_alike(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_single_active_consumer_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps, Rules(one_at_a_time=True))
 
 
 @played(10)
 @given(steps=histories(*USUAL, "attach"))
-def test_consumers_of_a_high_priority_are_served_first_at_both(pair: Pair, steps: list[tuple[str, int]]) -> None:
+def test_consumer_priority_matches_rabbitmq(pair: Pair, steps: list[tuple[str, int]]) -> None:
     pair.play(steps, Rules(consumer_priorities=True))

@@ -30,7 +30,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[redis.Redis]:
 
 @played(15)
 @given(steps=histories("publish", "publish", "publish", "attach", "ack", "ack", "nack", "leave", "claim"))
-def test_a_group_delivers_counts_and_forgets_alike(
+def test_deliveries_and_acks_match_redis_consumer_group(
     server: redis.Redis, client: plait.blocking.Client, steps: list[tuple[str, int]]
 ) -> None:
     name, rules = f"s{next(_numbers)}", Rules()

@@ -58,7 +58,9 @@ FIGURES = {
 
 
 @pytest.mark.parametrize("part", sampled(FIGURES, ["queues"]))
-def test_a_part(part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_benchmark_part_reports_results_and_cleans_up(
+    part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     code = main(["bench", "cluster", "--only", part, "--data", str(tmp_path / "new"), *SMALL])
     out, said = capfd.readouterr()
     assert code == exit_codes.DONE, said
@@ -69,13 +71,13 @@ def test_a_part(part: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) ->
     assert list((tmp_path / "new").iterdir()) == []
 
 
-def test_wrong_usage(capfd: pytest.CaptureFixture[str]) -> None:
+def test_invalid_arguments_are_rejected(capfd: pytest.CaptureFixture[str]) -> None:
     assert main(["bench", "cluster", "--only", "everything"]) == exit_codes.USAGE
     assert "choose from batched, through, failover, join, queues, delivery" in capfd.readouterr().err
     assert main(["bench", "cluster", "--kills", "0"]) == exit_codes.USAGE
 
 
-def test_sigterm_ends_its_brokers_too(tmp_path: Path) -> None:
+def test_sigterm_stops_benchmark_brokers(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "plait", "bench", "cluster", "--only", "queues", "--data", str(tmp_path)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         while _processes_of(tmp_path) < 3:

@@ -89,7 +89,7 @@ async def test_pages_go_through_all_partitions(plait_broker: PlaitBroker) -> Non
             await queue.peek(partition=3)
 
 
-async def test_what_is_pending_is_listed_by_owner(plait_broker: PlaitBroker) -> None:
+async def test_pending_messages_are_listed_by_owner(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", lease_ms=60_000)
         await queue.publish_many([b"%d" % number for number in range(10)])
@@ -110,7 +110,7 @@ async def test_what_is_pending_is_listed_by_owner(plait_broker: PlaitBroker) -> 
             assert sorted(owners) == sorted({message.consumer for message in await queue.peek(state="leased")})
 
 
-async def test_a_trace_tells_what_has_happened_to_a_message(plait_broker: PlaitBroker) -> None:
+async def test_trace_shows_message_history(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         queue = await client.queue("orders", max_deliveries=2, dead_letter="dead")
@@ -142,7 +142,7 @@ async def test_a_trace_tells_what_has_happened_to_a_message(plait_broker: PlaitB
             await queue.trace(0, 2)
 
 
-async def test_a_shared_subscription_is_looked_into_like_a_queue(plait_broker: PlaitBroker) -> None:
+async def test_shared_subscription_can_be_browsed(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=2)
         for number in range(4):
@@ -176,7 +176,7 @@ async def test_a_trace_says_where_a_shared_subscription_sent_its_dead_letters(pl
         assert (found.events[-1].what, found.events[-1].queue) == ("moved", "dead")
 
 
-def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
+def test_blocking_client_can_browse(plait_broker: PlaitBroker) -> None:
     with plait.blocking.connect(plait_broker.address) as client:
         topic = client.topic("blocking-events")
         topic.create_subscription("billing")
@@ -190,7 +190,7 @@ def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
         assert queue.trace(0, 0).state == "ready"
 
 
-async def test_a_new_leader_shows_the_same(tmp_path: Path) -> None:
+async def test_browse_results_survive_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
         await brokers.start(*NODES)

@@ -78,9 +78,7 @@ def shown_first(page: str, heading: str) -> list[list[str]]:
         ("docs/reference/cli.md", "## Topic example\n", "alarms"),
     ],
 )
-def test_what_a_page_shows_first_works_as_it_stands_there(
-    plait: CommandLine, tmp_path: Path, page: str, heading: str, last: str
-) -> None:
+def test_documented_commands_run(plait: CommandLine, tmp_path: Path, page: str, heading: str, last: str) -> None:
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     (tmp_path / "orders.txt").write_text("two\nthree\n")
     commands = shown_first(page, heading)
@@ -89,7 +87,7 @@ def test_what_a_page_shows_first_works_as_it_stands_there(
     assert last in said[-1]
 
 
-def test_a_queue_from_beginning_to_end(plait: CommandLine) -> None:
+def test_queue_lifecycle(plait: CommandLine) -> None:
     assert "is ready with 1 partition" in plait.run("queue", "create", "orders", "--lease", "1m")
     assert "offset 0" in plait.run("publish", "orders", "one", "--key", "k", "--header", "a=b")
     assert "published 2 messages" in plait.run("publish", "orders", "--from", "-", given=b"two\nthree\n")
@@ -102,7 +100,7 @@ def test_a_queue_from_beginning_to_end(plait: CommandLine) -> None:
     assert "[not_found]" in plait.run("queue", "describe", "orders", code=1)
 
 
-def test_a_dead_letter_queue_that_is_not_there_is_pointed_out(plait: CommandLine) -> None:
+def test_missing_dead_letter_queue_is_reported(plait: CommandLine) -> None:
     plait.run("queue", "create", "mistyped", "--dead-letter", "fialed")
     assert plait.aside == "plait: queue fialed does not exist yet; dead letters are kept until it is created\n"
     plait.run("queue", "create", "failed-ones")
@@ -112,7 +110,7 @@ def test_a_dead_letter_queue_that_is_not_there_is_pointed_out(plait: CommandLine
     assert plait.aside == ""
 
 
-def test_another_door_of_the_broker_is_not_taken_for_it(broker: BrokerProcess) -> None:
+def test_connecting_to_the_wrong_listener_is_reported(broker: BrokerProcess) -> None:
     said = CommandLine(broker.http).run("queue", "list", code=1)
     assert f"{broker.http} does not speak Plait's protocol" in said
 
@@ -132,7 +130,7 @@ def test_settings_are_changed_and_a_queue_is_paused(plait: CommandLine) -> None:
     assert plait.run("consume", "changed", "--priority", "3", "--exclusive") == "one\n"
 
 
-def test_looking_into_a_queue_leaves_everything_there(plait: CommandLine) -> None:
+def test_inspecting_a_queue_removes_nothing(plait: CommandLine) -> None:
     plait.run("queue", "create", "peek")
     plait.run("publish", "peek", "--from", "-", given=b"a\nb\n")
     assert plait.run("consume", "peek", "--no-ack") == "a\nb\n"
@@ -171,7 +169,7 @@ def test_settings_of_a_queue_are_shown_as_they_were_given(plait: CommandLine) ->
     assert "[already_exists]" in plait.run("queue", "create", "bounded", "--lease", "5s", code=1)
 
 
-def test_messages_that_ask_for_something(plait: CommandLine) -> None:
+def test_publish_with_delivery_options(plait: CommandLine) -> None:
     plait.run("queue", "create", "asking-dead")
     flags = ("--delay", "0s", "--message-ttl", "1h", "--expired", "dead-letter", "--dead-letter", "asking-dead")
     plait.run("queue", "create", "asking", *flags, "--dedup-window", "10m", "--max-deliveries", "3")
@@ -203,7 +201,7 @@ def test_dead_letters_that_wait_for_their_queue_are_shown_with_the_reason(plait:
     assert partition["dead_letters_problem"].startswith("there is no topic or queue 'not-yet'")
 
 
-def test_times_and_replies_that_messages_ask_for(plait: CommandLine) -> None:
+def test_publish_with_time_and_reply_options(plait: CommandLine) -> None:
     plait.run("queue", "create", "timed")
     plait.run("publish", "timed", "later", "--deliver-at", "2100-01-01T00:00:00Z")
     plait.run("publish", "timed", "over", "--expires-at", "2001-01-01")
@@ -215,7 +213,7 @@ def test_times_and_replies_that_messages_ask_for(plait: CommandLine) -> None:
     assert asked["headers"] == {"plait.correlation-id": "q-1", "plait.reply-to": "answers"}
 
 
-def test_consuming_ends_when_there_is_nothing_to_be_had_now(plait: CommandLine) -> None:
+def test_consume_exits_when_no_message_is_available(plait: CommandLine) -> None:
     plait.run("queue", "create", "resting")
     plait.run("publish", "resting", "later", "--delay", "1h")
     plait.run("publish", "resting", "now")
@@ -226,7 +224,7 @@ def test_consuming_ends_when_there_is_nothing_to_be_had_now(plait: CommandLine) 
     assert "queue resting is paused" in plait.aside
 
 
-def test_whoever_wants_some_messages_of_a_queue_does_not_lose_all(plait: CommandLine) -> None:
+def test_selective_consume_does_not_lose_queue_messages(plait: CommandLine) -> None:
     plait.run("queue", "create", "picked")
     plait.run("publish", "picked", "one")
     for flags in (["--header", "kind=book"], ["--pattern", "a.*"], ["--from", "end"], ["--subscription", "s"]):
@@ -239,7 +237,7 @@ def test_whoever_wants_some_messages_of_a_queue_does_not_lose_all(plait: Command
     )
 
 
-def test_transactions_are_listed_described_and_given_up(plait: CommandLine) -> None:
+def test_transactions_are_listed_described_and_aborted(plait: CommandLine) -> None:
     plait.run("topic", "create", "invoices")
     with (
         connect(plait.server) as client,
@@ -275,7 +273,7 @@ def test_a_compacted_topic_and_its_tombstones(plait: CommandLine) -> None:
     assert [(line["key"], line["value"]) for line in lines] == [("apples", "10"), ("apples", None)]
 
 
-def test_a_topic_is_replayed_and_a_subscription_goes_on(plait: CommandLine) -> None:
+def test_topic_replay_and_subscription_resume(plait: CommandLine) -> None:
     plait.run("topic", "create", "events", "--retention", "none")
     plait.run("publish", "events", "--from", "-", given=b"a\nb\nc\n")
     assert plait.run("consume", "events") == "a\nb\nc\n"
@@ -292,7 +290,7 @@ def test_a_topic_is_replayed_and_a_subscription_goes_on(plait: CommandLine) -> N
     assert [each["subscription"] for each in found["subscriptions"]] == ["s"]
 
 
-def test_subscriptions_of_a_topic_are_made_consumed_sought_and_deleted(plait: CommandLine) -> None:
+def test_subscription_create_consume_seek_and_delete(plait: CommandLine) -> None:
     plait.run("topic", "create", "orders.log")
     plait.run("queue", "create", "orders.failed")
     assert "create one with" in plait.run("subscription", "list", "orders.log")
@@ -327,7 +325,7 @@ def test_subscriptions_of_a_topic_are_made_consumed_sought_and_deleted(plait: Co
         assert flag not in plait.run("subscription", "list", "orders.log")
 
 
-def test_a_group_is_listed_and_described_while_somebody_reads(plait: CommandLine) -> None:
+def test_active_group_is_listed_and_described(plait: CommandLine) -> None:
     plait.run("topic", "create", "shared", "--partitions", "2")
     plait.run("publish", "shared", "one")
     command = [
@@ -362,7 +360,7 @@ def test_a_group_is_listed_and_described_while_somebody_reads(plait: CommandLine
     plait.run("consume", "shared", "--group", code=2)
 
 
-def test_what_consume_prints_as_json_can_be_published_again(plait: CommandLine) -> None:
+def test_json_output_can_be_republished(plait: CommandLine) -> None:
     plait.run("queue", "create", "first")
     plait.run("queue", "create", "second")
     line = (
@@ -377,7 +375,7 @@ def test_what_consume_prints_as_json_can_be_published_again(plait: CommandLine) 
     assert again[1]["value"] == '{"a":1}'
 
 
-def test_a_line_that_is_no_message_is_named_and_those_before_it_are_there(plait: CommandLine) -> None:
+def test_invalid_line_is_reported_and_earlier_lines_are_published(plait: CommandLine) -> None:
     plait.run("queue", "create", "broken-lines")
     said = plait.run(
         "publish", "broken-lines", "--from", "-", "--ndjson", given=b'{"value": "x"}\nnot json\n', code=1
@@ -394,7 +392,7 @@ def test_a_file_is_published_line_by_line(plait: CommandLine) -> None:
     assert plait.run("consume", "quakes").count("\n") == 1707
 
 
-def test_names_of_one_kind_are_not_taken_for_the_other(plait: CommandLine) -> None:
+def test_queue_and_topic_commands_reject_the_other_kind(plait: CommandLine) -> None:
     plait.run("topic", "create", "a-topic")
     assert "a-topic is a topic, not a queue" in plait.run("queue", "delete", "a-topic", code=1)
     assert "[wrong_kind]" in plait.run("queue", "describe", "a-topic", code=1)
@@ -407,12 +405,12 @@ def test_namespaces_do_not_see_each_other(plait: CommandLine) -> None:
     assert plait.json("--namespace", "yours", "queue", "list") == []
 
 
-def test_waiting_in_vain_ends_with_4(plait: CommandLine) -> None:
+def test_timeout_exits_with_4(plait: CommandLine) -> None:
     plait.run("queue", "create", "empty")
     assert "--timeout" in plait.run("consume", "empty", "--follow", "--timeout", "0.5", code=4)
 
 
-def test_a_reader_that_leaves_gets_what_it_read_and_the_queue_keeps_the_rest(plait: CommandLine) -> None:
+def test_closed_output_pipe_leaves_remaining_messages_queued(plait: CommandLine) -> None:
     plait.run("queue", "create", "piped")
     plait.run("publish", "piped", "--from", "-", given=b"".join(b"%06d\n" % number for number in range(30_000)))
     command = [sys.executable, "-m", "plait", "consume", "piped"]
@@ -431,7 +429,7 @@ def test_a_reader_that_leaves_gets_what_it_read_and_the_queue_keeps_the_rest(pla
     assert "000000" not in rest
 
 
-def test_ctrl_c_is_silent_and_130(plait: CommandLine) -> None:
+def test_ctrl_c_exits_silently_with_130(plait: CommandLine) -> None:
     plait.run("queue", "create", "followed")
     plait.run("publish", "followed", "x")
     process = subprocess.Popen(
@@ -453,7 +451,7 @@ def serve(*flags: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_S, env=environment())
 
 
-def test_an_address_in_use_is_one_clear_line(broker: BrokerProcess, tmp_path: Path) -> None:
+def test_address_in_use_gives_one_line_error(broker: BrokerProcess, tmp_path: Path) -> None:
     done = serve("--native", broker.address, "--data", str(tmp_path / "data"))
     assert done.returncode == 1
     assert (
@@ -463,14 +461,14 @@ def test_an_address_in_use_is_one_clear_line(broker: BrokerProcess, tmp_path: Pa
     assert "Traceback" not in done.stderr
 
 
-def test_a_folder_in_use_is_one_clear_line(broker: BrokerProcess) -> None:
+def test_locked_data_directory_gives_one_line_error(broker: BrokerProcess) -> None:
     done = serve("--native", "127.0.0.1:0", "--data", str(broker.folder / "data"))
     assert done.returncode == 1
     assert "another process has this data directory open" in done.stderr
     assert "Traceback" not in done.stderr
 
 
-def test_a_folder_that_cannot_be_made_is_one_clear_line(tmp_path: Path) -> None:
+def test_uncreatable_data_directory_gives_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = serve("--native", "127.0.0.1:0", "--data", str(tmp_path / "file" / "data"))
     assert done.returncode == 1
@@ -478,7 +476,7 @@ def test_a_folder_that_cannot_be_made_is_one_clear_line(tmp_path: Path) -> None:
     assert done.stderr.count("\n") == 1
 
 
-def test_the_ready_file_says_where_it_listens_and_goes_when_it_ends(tmp_path: Path) -> None:
+def test_ready_file_lists_addresses_and_is_removed_on_exit(tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path)
     broker.start()
     found = json.loads((tmp_path / "ready.json").read_text())
@@ -491,7 +489,7 @@ def test_the_ready_file_says_where_it_listens_and_goes_when_it_ends(tmp_path: Pa
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_the_broker_cleanly_and_its_data_stay(number: signal.Signals, tmp_path: Path) -> None:
+def test_signal_stops_broker_cleanly_and_keeps_data(number: signal.Signals, tmp_path: Path) -> None:
     broker = BrokerProcess(tmp_path, ["--log-format", "json"])
     broker.start()
     CommandLine(broker.address).run("queue", "create", "kept")
@@ -503,7 +501,7 @@ def test_a_signal_ends_the_broker_cleanly_and_its_data_stay(number: signal.Signa
         assert CommandLine(broker.address).run("consume", "kept") == "x\n"
 
 
-def test_a_queue_is_purged_helped_out_and_given_back_its_dead_letters(plait: CommandLine) -> None:
+def test_queue_purge_claim_and_redrive(plait: CommandLine) -> None:
     plait.run("queue", "create", "graves")
     plait.run("queue", "create", "acts", "--dead-letter", "graves", "--max-deliveries", "1")
     plait.run("publish", "acts", "one")

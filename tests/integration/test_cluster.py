@@ -17,7 +17,7 @@ from tests.integration.nodes import Inbox, batch_of, consume, idempotent
 from tests.integration.test_node import read_all
 
 
-async def test_any_node_takes_a_creation_and_all_of_them_have_it(tmp_path: Path) -> None:
+async def test_create_through_any_node_reaches_all_nodes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for node_id in NODES:
             made = await patiently(lambda n=node_id: cluster.node(n).broker.admin.create("queue", f"q{n}", {}))  # type: ignore[misc]
@@ -51,7 +51,7 @@ async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path)
         await cluster.agreed("events")
 
 
-async def test_leases_of_a_dead_node_stand_until_it_starts_again(tmp_path: Path) -> None:
+async def test_leases_of_a_dead_node_last_until_it_restarts(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
         leader = await cluster.leader("jobs")
@@ -69,7 +69,7 @@ async def test_leases_of_a_dead_node_stand_until_it_starts_again(tmp_path: Path)
         assert again.items[0][4] == b"a"
 
 
-async def test_deadlines_hold_over_a_change_of_leader(tmp_path: Path) -> None:
+async def test_deadlines_survive_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 4_000}))
         leader = await cluster.leader("jobs")
@@ -82,7 +82,7 @@ async def test_deadlines_hold_over_a_change_of_leader(tmp_path: Path) -> None:
         assert again.items[0][4] == b"a"
 
 
-async def test_a_node_that_was_away_finds_what_was_created_and_loses_what_was_deleted(tmp_path: Path) -> None:
+async def test_restarted_node_applies_missed_creates_and_deletes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "old", {"partitions": 2}))
         await until(lambda: all(node.metadata.catalogue.topic("old") is not None for node in cluster.nodes))
@@ -101,7 +101,7 @@ async def test_a_node_that_was_away_finds_what_was_created_and_loses_what_was_de
         await cluster.agreed("new")
 
 
-async def test_a_node_that_was_away_for_long_is_given_a_snapshot(tmp_path: Path) -> None:
+async def test_lagging_node_receives_a_snapshot(tmp_path: Path) -> None:
     small = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
     async with running_cluster(tmp_path, small) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
@@ -134,7 +134,7 @@ async def test_a_node_that_was_away_for_long_is_given_a_snapshot(tmp_path: Path)
         assert [value.split(b" ")[0] for value in again.values[:4]] == [b"0", b"10", b"20", b"30"]
 
 
-async def test_a_cluster_starts_again_when_all_nodes_were_down(tmp_path: Path) -> None:
+async def test_cluster_recovers_from_full_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 3}))
         leader = await cluster.leader("events")
@@ -158,7 +158,7 @@ async def test_a_cluster_starts_again_when_all_nodes_were_down(tmp_path: Path) -
         ).base_offset == 10
 
 
-async def test_a_minority_serves_nothing_and_says_so(tmp_path: Path) -> None:
+async def test_minority_rejects_requests(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         leader = await cluster.leader("events")

@@ -20,7 +20,7 @@ def brokers(tmp_path: Path) -> Iterator[Brokers]:
     brokers.kill_all()
 
 
-async def test_publishing_goes_on_when_the_leader_is_killed_and_nothing_is_lost_or_doubled(
+async def test_leader_kill_causes_no_loss_or_duplicates(
     brokers: Brokers,
 ) -> None:
     await brokers.start(*NODES)
@@ -52,7 +52,7 @@ async def test_publishing_goes_on_when_the_leader_is_killed_and_nothing_is_lost_
     assert found.count(b"x") == 2
 
 
-async def test_what_was_acknowledged_is_there_when_all_were_killed_at_once(brokers: Brokers) -> None:
+async def test_acknowledged_messages_survive_killing_all_nodes(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:
         queue = await client.queue("orders")
@@ -74,7 +74,7 @@ async def test_what_was_acknowledged_is_there_when_all_were_killed_at_once(broke
     assert seen == {b"%d" % number for number in range(10, 100)}
 
 
-async def test_a_node_that_lost_its_disk_is_not_let_in_under_its_id(brokers: Brokers, tmp_path: Path) -> None:
+async def test_wiped_node_cannot_rejoin_with_its_old_id(brokers: Brokers, tmp_path: Path) -> None:
     await brokers.start(*NODES)
     brokers.kill(3)
     (tmp_path / "data-3").rename(tmp_path / "lost")
@@ -82,9 +82,7 @@ async def test_a_node_that_lost_its_disk_is_not_let_in_under_its_id(brokers: Bro
     assert "disk was rolled back or replaced" in (tmp_path / "log-3").read_text()
 
 
-async def test_an_older_copy_of_a_disk_is_not_let_in_however_often_it_is_tried(
-    brokers: Brokers, tmp_path: Path
-) -> None:
+async def test_stale_disk_copy_is_rejected_on_every_attempt(brokers: Brokers, tmp_path: Path) -> None:
     await brokers.start(*NODES)
     data, copy = tmp_path / "data-1", tmp_path / "copy"
     brokers.kill(1)

@@ -30,7 +30,7 @@ async def said(brokers: Brokers, node: int, sentence: str) -> None:
             await anyio.sleep(0.01)
 
 
-async def test_nodes_with_the_same_secret_are_a_cluster_and_one_with_another_or_none_is_left_out(
+async def test_node_with_wrong_or_missing_secret_is_rejected(
     brokers: Brokers,
 ) -> None:
     await brokers.start(*NODES)

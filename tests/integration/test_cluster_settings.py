@@ -33,7 +33,7 @@ async def value(node: Node, name: str) -> Any:
     return next(each.value for each in found if each.name == name)
 
 
-async def test_a_limit_that_the_cluster_has_counts_for_queues_that_are_there_at_once(tmp_path: Path) -> None:
+async def test_cluster_limit_applies_to_existing_queues_immediately(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "orders", {}).wait()
@@ -51,7 +51,7 @@ async def test_a_limit_that_the_cluster_has_counts_for_queues_that_are_there_at_
         await broker.publisher.publish("orders", 0, batch_of(b"c"), "test").wait()
 
 
-async def test_a_publish_that_waits_goes_ahead_when_the_cluster_allows_more(tmp_path: Path) -> None:
+async def test_raising_cluster_limit_unblocks_a_publish(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "orders", {"overflow": "block"}).wait()
@@ -64,7 +64,7 @@ async def test_a_publish_that_waits_goes_ahead_when_the_cluster_allows_more(tmp_
         await waiting.wait()
 
 
-async def test_they_are_the_same_on_all_nodes_whoever_is_asked_to_change_them(tmp_path: Path) -> None:
+async def test_settings_changed_through_any_node_reach_all_nodes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await cluster.leader()
         for number, node in enumerate(cluster.nodes, start=3):
@@ -81,7 +81,7 @@ async def test_they_are_the_same_on_all_nodes_whoever_is_asked_to_change_them(tm
         assert back.metadata.catalogue.settings.moves == 9
 
 
-async def test_what_is_defined_is_on_all_nodes_and_comes_back_after_a_restart(tmp_path: Path) -> None:
+async def test_definitions_are_replicated_and_survive_restart(tmp_path: Path) -> None:
     secret = hash_password("open sesame", b"salt", 1_000)
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
@@ -109,7 +109,7 @@ async def test_what_is_defined_is_on_all_nodes_and_comes_back_after_a_restart(tm
         assert verify_password("open sesame", kept.password)
 
 
-async def test_nothing_of_it_is_proposed_while_a_node_is_older(
+async def test_changes_are_not_proposed_while_a_node_is_older(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.node.FEATURES", 2)
@@ -126,7 +126,7 @@ async def test_nothing_of_it_is_proposed_while_a_node_is_older(
         assert await value(node, "moves") == 3
 
 
-async def test_the_command_line_and_the_sdk_show_and_change_them(brokers: Brokers) -> None:
+async def test_cli_and_sdk_show_and_change_cluster_settings(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     command = CommandLine(brokers.addresses)
 

@@ -147,7 +147,7 @@ async def _publish_through_a_cut(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_leader_that_is_cut_off_loses_and_doubles_nothing(seed: int) -> None:
+def test_isolated_leader_causes_no_loss_or_duplicates(seed: int) -> None:
     simulate(seed, _publish_through_a_cut)
 
 
@@ -195,7 +195,7 @@ async def _ask_a_stale_leader(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_stale_leader_answers_nothing_about_the_present(seed: int) -> None:
+def test_stale_leader_serves_no_linearizable_reads(seed: int) -> None:
     simulate(seed, _ask_a_stale_leader)
 
 
@@ -229,5 +229,5 @@ async def _consume_through_a_cut(world: World) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_leases_of_a_node_that_was_cut_off_come_back_when_it_is_heard_again(seed: int) -> None:
+def test_leases_of_isolated_node_are_released_when_it_reconnects(seed: int) -> None:
     simulate(seed, _consume_through_a_cut)

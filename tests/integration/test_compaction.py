@@ -37,7 +37,7 @@ async def test_a_compacted_topic_keeps_the_newest_record_of_each_key(plait_broke
         assert (await newest(prices))[-1] == (b"key 1", b"again")
 
 
-async def test_what_a_transaction_gave_up_replaces_nothing(plait_broker: PlaitBroker) -> None:
+async def test_aborted_record_does_not_supersede_its_key(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         prices = await client.topic("prices", cleanup="compact")
         for value in (b"1", b"2"):
@@ -75,7 +75,7 @@ def disk_bytes(folder: Path) -> int:
     return found
 
 
-async def test_one_old_message_does_not_pin_the_disk_of_what_came_behind_it(tmp_path: Path) -> None:
+async def test_one_unacked_message_does_not_pin_later_disk_space(tmp_path: Path) -> None:
     """In batches of fifty, of which the first record and every thousandth are not acknowledged."""
     async with crashing_node(tmp_path, SMALL) as node:
         broker = node.broker

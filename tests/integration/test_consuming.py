@@ -23,7 +23,7 @@ async def until_consumed_by(queue: plait.Queue, consumers: int) -> None:
 
 
 @in_virtual_time
-async def test_settings_are_changed_while_the_queue_serves(plait_broker: PlaitBroker) -> None:
+async def test_settings_change_on_a_live_queue(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         await client.queue("dead")
         queue = await client.queue("orders", max_backlog_records=1)
@@ -45,7 +45,7 @@ async def test_settings_are_changed_while_the_queue_serves(plait_broker: PlaitBr
             await queue.change(partitions=2)
 
 
-async def test_dead_letters_go_where_the_queue_says_now_and_back_again(plait_broker: PlaitBroker) -> None:
+async def test_dead_lettering_and_redrive_follow_a_changed_target(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         places = [await client.queue("here"), await client.queue("there")]
         queue = await client.queue("orders", dead_letter="here")
@@ -57,7 +57,7 @@ async def test_dead_letters_go_where_the_queue_says_now_and_back_again(plait_bro
             assert await take(places[number % 2], 1) == [b"%d" % number]
 
 
-async def test_a_topic_forgets_what_its_new_retention_does_not_keep(plait_broker: PlaitBroker) -> None:
+async def test_reduced_retention_trims_the_topic(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish_many([b"x" * 1000] * 10)
@@ -86,7 +86,7 @@ async def test_a_paused_queue_takes_messages_and_delivers_none(plait_broker: Pla
             assert (await anext(consumer)).value == b"during"
 
 
-async def test_consumers_are_given_no_more_than_the_rate(plait_broker: PlaitBroker) -> None:
+async def test_delivery_rate_limit_is_enforced(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", max_deliver_records_per_s=20)
         await queue.publish_many([b"x"] * 30)
@@ -95,7 +95,7 @@ async def test_consumers_are_given_no_more_than_the_rate(plait_broker: PlaitBrok
         assert anyio.current_time() - began_s >= 0.45, "twenty at once, and ten at their rate"
 
 
-async def test_one_consumer_is_served_and_the_next_when_it_has_gone(plait_broker: PlaitBroker) -> None:
+async def test_single_active_consumer_fails_over(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", single_active_consumer=True, partitions=3)
         async with queue.consume(prefetch=30) as first:
@@ -133,7 +133,7 @@ async def test_a_higher_priority_is_served_first(plait_broker: PlaitBroker) -> N
             assert [(await anext(low)).value for _ in range(2)] == [b"2", b"3"]
 
 
-async def test_the_only_consumer_keeps_the_others_out(plait_broker: PlaitBroker) -> None:
+async def test_exclusive_consumer_blocks_other_consumers(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", partitions=2)
         await queue.publish(b"one", partition=1)
@@ -155,7 +155,7 @@ async def gone(client: plait.Client, name: str) -> None:
             await anyio.sleep(0.02)
 
 
-async def test_a_queue_goes_with_its_last_consumer(plait_broker: PlaitBroker) -> None:
+async def test_queue_is_auto_deleted_after_its_last_consumer(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", auto_delete=True, partitions=2)
         await queue.publish(b"one")
@@ -171,7 +171,7 @@ async def test_a_queue_goes_with_its_last_consumer(plait_broker: PlaitBroker) ->
 
 
 @in_virtual_time
-async def test_a_queue_that_nobody_uses_expires_and_one_that_is_used_does_not(plait_broker: PlaitBroker) -> None:
+async def test_only_unused_queues_expire(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         used = await client.queue("used", expires_ms=600)
         await client.queue("unused", expires_ms=600)
@@ -184,7 +184,7 @@ async def test_a_queue_that_nobody_uses_expires_and_one_that_is_used_does_not(pl
         await gone(client, "used")
 
 
-async def test_an_exclusive_queue_is_its_connections_and_goes_with_it(plait_broker: PlaitBroker) -> None:
+async def test_exclusive_queue_is_private_and_deleted_on_disconnect(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         async with plait_broker.connect() as owner:
             answers = await owner.queue("answers", exclusive=True)
@@ -198,7 +198,7 @@ async def test_an_exclusive_queue_is_its_connections_and_goes_with_it(plait_brok
         await gone(client, "answers")
 
 
-async def test_unused_queues_and_those_of_dead_connections_go_through_changes_of_leaders(tmp_path: Path) -> None:
+async def test_unused_and_exclusive_queues_are_deleted_across_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
         await brokers.start(*NODES)
@@ -222,7 +222,7 @@ async def test_unused_queues_and_those_of_dead_connections_go_through_changes_of
         brokers.kill_all()
 
 
-async def test_changes_hold_in_a_cluster_through_any_node_and_its_next_leader(tmp_path: Path) -> None:
+async def test_settings_changed_through_any_node_survive_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
         await brokers.start(*NODES)

@@ -53,7 +53,7 @@ def rot(path: Path, *positions: int) -> None:
     path.write_bytes(data)
 
 
-async def test_entries_that_have_rotted_are_brought_back_by_the_others(tmp_path: Path) -> None:
+async def test_corrupt_entries_are_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         rotten_id = await fill(cluster)
         await cluster.kill(rotten_id)
@@ -66,7 +66,7 @@ async def test_entries_that_have_rotted_are_brought_back_by_the_others(tmp_path:
         await mended(cluster, rotten_id)
 
 
-async def test_a_snapshot_that_has_rotted_is_brought_back_by_the_others(tmp_path: Path) -> None:
+async def test_corrupt_snapshot_is_repaired_from_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, SMALL) as cluster:
         rotten_id = await fill(cluster)
         log = log_of(cluster, rotten_id)

@@ -42,7 +42,7 @@ async def until_there(queue: plait.Queue, count: int) -> None:
     await until(are_there)
 
 
-async def test_they_arrive_though_their_queue_goes_with_its_last_consumer(plait_broker: PlaitBroker) -> None:
+async def test_dead_letters_survive_queue_auto_delete(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         failed = await client.queue("failed")
         queue = await client.queue("orders", auto_delete=True, dead_letter="failed", partitions=2)
@@ -53,7 +53,7 @@ async def test_they_arrive_though_their_queue_goes_with_its_last_consumer(plait_
         await until_there(failed, COUNT)
 
 
-async def test_they_arrive_though_their_subscription_goes_with_its_last_consumer(
+async def test_dead_letters_survive_subscription_auto_delete(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -71,7 +71,7 @@ async def test_they_arrive_though_their_subscription_goes_with_its_last_consumer
         await until(is_gone)
 
 
-async def test_they_arrive_though_their_queue_goes_with_its_connection(plait_broker: PlaitBroker) -> None:
+async def test_dead_letters_survive_exclusive_queue_deletion(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         failed = await client.queue("failed")
         async with plait_broker.connect() as owner:
@@ -85,7 +85,7 @@ async def test_they_arrive_though_their_queue_goes_with_its_connection(plait_bro
 
 @pytest.mark.parametrize("goes", [{"auto_delete": True}, {"expires_ms": 100}])
 @in_virtual_time
-async def test_a_queue_stays_and_serves_while_they_cannot_go(
+async def test_blocked_dead_letters_postpone_queue_deletion(
     plait_broker: PlaitBroker, goes: dict[str, Any]
 ) -> None:
     async with plait_broker.connect() as client:
@@ -101,7 +101,7 @@ async def test_a_queue_stays_and_serves_while_they_cannot_go(
         await gone(client, "orders")
 
 
-async def test_they_arrive_though_the_broker_dies_before(tmp_path: Path) -> None:
+async def test_pending_dead_letters_survive_a_broker_crash(tmp_path: Path) -> None:
     broker = Broker(tmp_path)
     try:
         await broker.start()

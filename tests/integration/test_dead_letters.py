@@ -23,7 +23,7 @@ async def ended(queue: plait.Queue, offset: int) -> str:
             await anyio.sleep(0.02)
 
 
-async def test_what_only_expires_between_two_queues_is_dropped_after_one_round(plait_broker: PlaitBroker) -> None:
+async def test_expiry_cycle_is_dropped_after_one_round(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         settings: dict[str, Any] = {"expired": "dead-letter", "message_ttl_ms": 1}
         first = await client.queue("first", dead_letter="second", **settings)
@@ -33,7 +33,7 @@ async def test_what_only_expires_between_two_queues_is_dropped_after_one_round(p
         assert [await ended(second, 0), await ended(second, 1)] == ["dropped", "dropped"]
 
 
-async def test_dead_letters_name_queues_as_whoever_gets_them_does(plait_broker: PlaitBroker) -> None:
+async def test_dead_letter_queue_names_are_relative_to_the_namespace(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         work = await client.queue("work", dead_letter="failed")
         failed = await client.queue("failed", dead_letter="history")
@@ -51,7 +51,7 @@ async def test_dead_letters_name_queues_as_whoever_gets_them_does(plait_broker: 
                 assert [death.queue for death in (await anext(reader)).deaths] == ["failed", "work"]
 
 
-async def test_what_a_consumer_has_had_on_the_way_goes_round_as_often_as_it_fails(
+async def test_cycle_with_consumer_failures_is_not_dropped(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -69,7 +69,7 @@ async def test_what_a_consumer_has_had_on_the_way_goes_round_as_often_as_it_fail
                         await message.nack()
 
 
-async def test_a_topic_waits_for_dead_letters_that_nobody_takes_but_not_for_ever(
+async def test_topic_waits_a_limited_time_for_blocked_dead_letters(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -102,7 +102,7 @@ async def test_a_compacted_topic_takes_dead_letters_without_a_key_and_keeps_them
             await graves.publish(b"of a client")
 
 
-async def test_large_and_small_batches_are_given_up_together(plait_broker: PlaitBroker) -> None:
+async def test_large_and_small_batches_are_dead_lettered_together(plait_broker: PlaitBroker) -> None:
     """What a client publishes must not end the broker."""
     async with plait_broker.connect() as client:
         graves = await client.queue("graves")

@@ -26,7 +26,7 @@ async def ready(queue: plait.Queue, at_least: int = 0) -> list[bytes]:
     return values
 
 
-async def test_a_message_comes_when_it_was_asked_to_come(plait_broker: PlaitBroker) -> None:
+async def test_delayed_message_is_delivered_when_due(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         soon = datetime.now(UTC) + timedelta(seconds=1)
@@ -39,7 +39,7 @@ async def test_a_message_comes_when_it_was_asked_to_come(plait_broker: PlaitBrok
 
 
 @in_virtual_time
-async def test_a_queue_delays_and_forgets_as_it_is_set(plait_broker: PlaitBroker) -> None:
+async def test_queue_default_delay_and_ttl_apply(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", delay_ms=500, message_ttl_ms=60_000)
         await queue.publish_many([b"later", plait.Message(b"now", delay_s=0), plait.Message(b"never", ttl_s=0)])
@@ -49,7 +49,7 @@ async def test_a_queue_delays_and_forgets_as_it_is_set(plait_broker: PlaitBroker
                 await anyio.sleep(0.02)
 
 
-async def test_what_expires_is_never_delivered_and_may_become_a_dead_letter(plait_broker: PlaitBroker) -> None:
+async def test_expired_message_is_not_delivered_and_can_be_dead_lettered(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         queue = await client.queue("orders", dead_letter="dead", expired="dead-letter")
@@ -65,7 +65,7 @@ async def test_what_expires_is_never_delivered_and_may_become_a_dead_letter(plai
         assert await take(queue, 1) == [b"good"]
 
 
-async def test_the_highest_priority_comes_first_and_what_is_returned_keeps_its_place(
+async def test_priority_order_is_kept_after_requeue(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -84,7 +84,7 @@ async def test_the_highest_priority_comes_first_and_what_is_returned_keeps_its_p
         assert seen == [b"2", b"5", b"1", b"4", b"0", b"3"]
 
 
-async def test_publishes_that_share_a_batch_are_told_where_each_message_is(plait_broker: PlaitBroker) -> None:
+async def test_batched_publishes_get_their_own_offsets(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         offsets: dict[bytes, int] = {}
@@ -100,7 +100,7 @@ async def test_publishes_that_share_a_batch_are_told_where_each_message_is(plait
         assert sorted(offsets.values()) == list(range(30))
 
 
-async def test_a_transactions_messages_of_one_priority_are_neighbours(plait_broker: PlaitBroker) -> None:
+async def test_transaction_messages_of_equal_priority_are_contiguous(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         async with client.transaction("worker") as transaction:
@@ -109,7 +109,7 @@ async def test_a_transactions_messages_of_one_priority_are_neighbours(plait_brok
         assert [message.value for message in await queue.peek()] == [b"0", b"2", b"1", b"3"]
 
 
-async def test_of_a_group_one_message_is_out_at_a_time_in_order(plait_broker: PlaitBroker) -> None:
+async def test_message_group_is_delivered_one_at_a_time_in_order(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         names = [(group, number) for number in range(3) for group in (b"a", b"b")]
@@ -151,7 +151,7 @@ async def test_a_deduplication_id_is_delivered_once_within_its_window(plait_brok
         assert await take(queue, 1) == [b"much later"]
 
 
-async def test_groups_and_ids_hold_on_queues_of_many_partitions(plait_broker: PlaitBroker) -> None:
+async def test_message_groups_and_deduplication_work_across_partitions(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         await client.queue("dead")
         queue = await client.queue("orders", partitions=4, dead_letter="dead")
@@ -177,7 +177,7 @@ async def test_groups_and_ids_hold_on_queues_of_many_partitions(plait_broker: Pl
         assert (await queue.backlog()).records == 1
 
 
-async def test_a_message_that_fails_too_often_is_given_up(plait_broker: PlaitBroker) -> None:
+async def test_message_is_dead_lettered_at_max_deliveries(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         queue = await client.queue("orders", max_deliveries=2, dead_letter="dead")
@@ -198,7 +198,7 @@ async def test_a_message_that_fails_too_often_is_given_up(plait_broker: PlaitBro
         assert (await queue.backlog()).records == 0
 
 
-async def test_a_message_is_returned_for_later_or_rejected(plait_broker: PlaitBroker) -> None:
+async def test_delayed_nack_and_reject(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         queue = await client.queue("orders", dead_letter="dead")
@@ -221,7 +221,7 @@ async def test_a_message_is_returned_for_later_or_rejected(plait_broker: PlaitBr
             break
 
 
-async def test_who_asks_for_nonsense_is_told_and_nothing_is_stored(plait_broker: PlaitBroker) -> None:
+async def test_invalid_delivery_options_are_rejected(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         with pytest.raises(plait.BadRequest, match="priority"):
@@ -235,7 +235,7 @@ async def test_who_asks_for_nonsense_is_told_and_nothing_is_stored(plait_broker:
         assert (await queue.backlog()).records == 0
 
 
-async def test_a_program_is_answered_by_another_one(plait_broker: PlaitBroker) -> None:
+async def test_request_reply(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         questions, answers = await client.queue("questions"), await client.queue("answers")
         await questions.publish(b"2 + 2", correlation_id="q-1", reply_to="answers")
@@ -250,7 +250,7 @@ async def test_a_program_is_answered_by_another_one(plait_broker: PlaitBroker) -
             break
 
 
-def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
+def test_blocking_client_supports_delivery_options(plait_broker: PlaitBroker) -> None:
     with plait.blocking.connect(plait_broker.address) as client:
         client.queue("dead")
         queue = client.queue("orders", dead_letter="dead")
@@ -270,7 +270,7 @@ def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
         assert seen == [b"high", b"low", b"later"]
 
 
-async def test_times_priorities_and_orders_outlive_their_leader(tmp_path: Path) -> None:
+async def test_delivery_options_survive_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
         await brokers.start(*NODES)

@@ -180,7 +180,7 @@ async def test_a_consumer_that_waits_for_a_batch_gets_all_suspects(plait_broker:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-async def test_a_broker_restart_is_excused(tmp_path: Path, killed: bool) -> None:
+async def test_broker_restart_does_not_count_as_a_failed_delivery(tmp_path: Path, killed: bool) -> None:
     broker = BrokerProcess(tmp_path)
     with broker:
         async with plait.connect(broker.address) as client:

@@ -65,7 +65,7 @@ async def all_have(fleet: Fleet, name: str, end: int, nodes: list[int]) -> None:
     await until(look)
 
 
-async def test_a_broker_that_ran_alone_grows_into_a_cluster_with_its_data(tmp_path: Path) -> None:
+async def test_single_broker_grows_into_a_cluster_with_its_data(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
         await first.broker.admin.create("topic", "events", {}).wait()
@@ -89,7 +89,7 @@ async def test_a_broker_that_ran_alone_grows_into_a_cluster_with_its_data(tmp_pa
         await all_have(fleet, "events", 20, [2, 3])
 
 
-async def test_a_node_that_joined_comes_back_as_it_was(tmp_path: Path) -> None:
+async def test_joined_node_keeps_id_and_data_after_restart(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
         await first.broker.admin.create("topic", "events", {}).wait()
@@ -130,7 +130,7 @@ async def test_new_topics_are_spread_over_nodes_and_leaders_are_even(tmp_path: P
         await until(lambda: led() == [2, 2, 2, 2])
 
 
-async def test_a_dead_node_is_replaced_and_what_it_had_is_elsewhere(tmp_path: Path) -> None:
+async def test_replicas_of_a_dead_node_move_to_its_replacement(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         for number in (1, 2, 3):
             fleet.begin(number, initial=(1, 2, 3))
@@ -149,7 +149,7 @@ async def test_a_dead_node_is_replaced_and_what_it_had_is_elsewhere(tmp_path: Pa
         await until(lambda: INITIAL_REPLICA not in fleet.node(2).groups.replicas_of(group))
 
 
-async def test_a_node_that_is_to_leave_hands_over_what_it_has_and_is_removed(tmp_path: Path) -> None:
+async def test_leaving_node_is_drained_and_removed(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         for number in (1, 2, 3, 4):
             fleet.begin(number, initial=(1, 2, 3, 4))
@@ -166,7 +166,7 @@ async def test_a_node_that_is_to_leave_hands_over_what_it_has_and_is_removed(tmp
         await all_have(fleet, "events", 3, [1, 3, 4])
 
 
-async def test_a_node_of_another_cluster_is_told_so(tmp_path: Path) -> None:
+async def test_node_of_another_cluster_cannot_join(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         await fleet.start(1)
         await fleet.start(2)

@@ -27,7 +27,7 @@ async def test_a_node_joins_with_the_clusters_secret_and_not_with_another(tmp_pa
         await until(lambda: first.peers.is_up(2))
 
 
-async def test_a_node_without_a_secret_is_told_to_get_one(tmp_path: Path) -> None:
+async def test_join_without_secret_reports_that_one_is_required(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         fleet.secrets = {1: SECRET}
         await fleet.start(1)

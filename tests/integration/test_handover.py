@@ -55,7 +55,7 @@ async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
         await patiently(lambda: others[0].broker.publisher.publish("events", 7, batch_of(b"x"), "test"))
 
 
-async def test_a_node_that_came_back_is_given_leadership_again(tmp_path: Path) -> None:
+async def test_restarted_node_regains_leadership(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()
         await patiently(lambda: leader.broker.admin.create("topic", "events", {"partitions": 12}))
@@ -67,7 +67,7 @@ async def test_a_node_that_came_back_is_given_leadership_again(tmp_path: Path) -
         await until(lambda: bool(led(cluster.node(node_id))))
 
 
-async def test_whoever_is_alone_has_nobody_to_hand_over_to(tmp_path: Path) -> None:
+async def test_single_node_shutdown_transfers_nothing(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("topic", "events", {}).wait()
         await node.hand_over()
@@ -75,7 +75,7 @@ async def test_whoever_is_alone_has_nobody_to_hand_over_to(tmp_path: Path) -> No
         await node.broker.publisher.publish("events", 0, batch_of(b"x"), "test").wait()
 
 
-async def test_what_nobody_can_take_over_is_led_on(tmp_path: Path) -> None:
+async def test_leadership_is_kept_when_there_is_no_successor(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()
         await patiently(lambda: leader.broker.admin.create("topic", "events", {}))

@@ -29,7 +29,7 @@ def coordinators(node: Node) -> list[Coordinator]:
     return [each for each in found if each is not None]
 
 
-async def test_commits_of_no_position_leave_nothing_behind(tmp_path: Path) -> None:
+async def test_empty_offset_commits_leave_no_state(tmp_path: Path) -> None:
     """Each would be kept by every replica until its transaction ends, and counts for nothing in any limit."""
     async with running_node(tmp_path) as node:
         broker = node.broker
@@ -67,7 +67,7 @@ def positions_waiting(node: Node) -> int:
         (lambda broker: broker.subscriptions.position("events", "billing", 0, 60_000), positions_waiting),
     ],
 )
-async def test_what_clients_that_are_gone_waited_for_takes_no_room_of_others(
+async def test_pending_requests_of_disconnected_clients_free_their_capacity(
     ask: Callable[[Broker], Promise[Any]], count: Callable[[Node], int], tmp_path: Path
 ) -> None:
     """Else whoever connects again and again, each time with all that a connection may ask, shuts out everybody."""

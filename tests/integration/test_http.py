@@ -39,7 +39,7 @@ def pair_of_ports() -> int:
             continue
 
 
-def test_a_broker_says_that_it_is_healthy_and_ready(tmp_path: Path) -> None:
+def test_broker_reports_healthy_and_ready(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path) as broker:
         address = http_of(broker)
         assert f"http    {address}" in broker.log_tail()
@@ -49,20 +49,20 @@ def test_a_broker_says_that_it_is_healthy_and_ready(tmp_path: Path) -> None:
         assert page(f"http://{address}/")[1]["pages"] == ["/healthz", "/readyz", "/metrics"]
 
 
-def test_pages_are_two_ports_above_the_native_one(tmp_path: Path) -> None:
+def test_default_http_port_is_native_port_plus_two(tmp_path: Path) -> None:
     port = pair_of_ports()
     with BrokerProcess(tmp_path, port=port) as broker:
         assert http_of(broker) == f"127.0.0.1:{port + 2}"
 
 
-def test_a_broker_that_runs_alone_goes_without_pages_where_their_place_is_taken(tmp_path: Path) -> None:
+def test_single_broker_starts_without_http_if_default_port_is_taken(tmp_path: Path) -> None:
     port = pair_of_ports()
     with socket.create_server(("127.0.0.1", port + 2)), BrokerProcess(tmp_path, port=port) as broker:
         assert http_of(broker) == ""
         assert "no health, readiness or metrics pages" in broker.log_tail()
 
 
-def test_an_address_that_was_asked_for_and_is_taken_is_an_error(tmp_path: Path) -> None:
+def test_explicit_http_address_in_use_is_an_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         where = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(BrokerFailed) as failed:
@@ -70,7 +70,7 @@ def test_an_address_that_was_asked_for_and_is_taken_is_an_error(tmp_path: Path) 
         assert f"{where} is in use by another program; choose another address with --http" in str(failed.value)
 
 
-def test_pages_can_be_switched_off(tmp_path: Path) -> None:
+def test_http_can_be_disabled(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, ["--http", "off"]) as broker:
         assert http_of(broker) == ""
         ends = time.monotonic() + READY_LIMIT_S

@@ -52,7 +52,7 @@ async def figures_of(scrape: Callable[[], Awaitable[bytes]]) -> Figures:
     }
 
 
-async def test_figures_agree_with_what_was_done(tmp_path: Path) -> None:
+async def test_metrics_match_the_workload(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "dead", {}).wait()
@@ -107,7 +107,7 @@ async def test_dead_letters_are_counted(tmp_path: Path) -> None:
                 found = await figures_of(metrics.scrape)
 
 
-async def test_totals_keep_what_went_through_topics_that_are_gone(tmp_path: Path) -> None:
+async def test_totals_include_deleted_topics(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         for name in ("one", "two"):
@@ -120,9 +120,7 @@ async def test_totals_keep_what_went_through_topics_that_are_gone(tmp_path: Path
         assert ("topic_published_records_total", "one") not in found
 
 
-async def test_only_so_many_topics_have_figures_of_their_own(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_per_topic_metrics_are_capped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metrics_module, "METRICS_TOPICS_MAX", 2)
     async with running_node(tmp_path) as node:
         broker = node.broker
@@ -134,7 +132,7 @@ async def test_only_so_many_topics_have_figures_of_their_own(
         assert shown == {"a": 1, "b": 1, OTHER: 2}
 
 
-async def test_collecting_lets_others_have_their_turn(tmp_path: Path) -> None:
+async def test_collection_yields_to_the_event_loop(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("topic", "wide", {"partitions": 1_000}).wait()
         metrics = metrics_of(node, EagerClock())
@@ -154,7 +152,7 @@ async def test_collecting_lets_others_have_their_turn(tmp_path: Path) -> None:
         assert turns >= 10
 
 
-async def test_whoever_asks_at_once_again_gets_the_same_page(tmp_path: Path) -> None:
+async def test_immediate_second_scrape_is_cached(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         metrics = metrics_of(node)
         pages: list[bytes] = []
@@ -168,7 +166,7 @@ async def test_whoever_asks_at_once_again_gets_the_same_page(tmp_path: Path) -> 
         assert len(set(pages)) == 1
 
 
-async def test_before_the_node_is_open_there_is_a_page_already(tmp_path: Path) -> None:
+async def test_metrics_are_served_before_the_node_opens(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         metrics = MetricsCollector(node._environment, node.health)
         found = await figures_of(metrics.scrape)
@@ -176,7 +174,7 @@ async def test_before_the_node_is_open_there_is_a_page_already(tmp_path: Path) -
         assert ("raft_replicas",) not in found
 
 
-async def test_a_replica_that_is_down_shows_and_comes_back(tmp_path: Path) -> None:
+async def test_metrics_show_replica_outage_and_recovery(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {"partitions": 4}))
         other = 3
@@ -207,7 +205,7 @@ async def test_a_replica_that_is_down_shows_and_comes_back(tmp_path: Path) -> No
         assert found[("peer_messages_total", "sent")] > 0
 
 
-async def test_nothing_is_told_that_is_not_in_the_documentation(tmp_path: Path) -> None:
+async def test_all_metrics_are_documented(tmp_path: Path) -> None:
     known = {metric.name for metric in all_metrics()}
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "orders", {}).wait()

@@ -32,7 +32,7 @@ def paced_bytes(fleet: Fleet) -> int:
     )
 
 
-async def test_what_new_replicas_lack_is_sent_at_the_rate_of_moves_and_what_a_late_one_lacks_is_not(
+async def test_move_rate_throttles_new_replicas_but_not_lagging_ones(
     tmp_path: Path,
 ) -> None:
     async with running_fleet(tmp_path) as fleet:
@@ -53,7 +53,7 @@ async def test_what_new_replicas_lack_is_sent_at_the_rate_of_moves_and_what_a_la
         assert paced_bytes(fleet) <= moved
 
 
-async def test_a_move_that_is_slow_stops_nothing_and_ends_when_the_cluster_allows_more(tmp_path: Path) -> None:
+async def test_throttled_move_blocks_nothing_and_finishes_when_rate_is_raised(tmp_path: Path) -> None:
     async with running_fleet(tmp_path) as fleet:
         first = await fleet.start(1)
         await first.broker.admin.create("topic", "events", {}).wait()

@@ -136,7 +136,7 @@ async def test_malformed_streams_end_their_own_connection_only(tmp_path: Path) -
         assert await bystander.is_served()
 
 
-async def test_versions_that_nobody_speaks(tmp_path: Path) -> None:
+async def test_unsupported_protocol_versions_are_rejected(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         for low, high in ((2, 9), (0, 0), (255, 255)):
             client = await broker.connect()
@@ -145,7 +145,7 @@ async def test_versions_that_nobody_speaks(tmp_path: Path) -> None:
             assert await client.hear() is None
 
 
-async def test_namespaces_keep_clients_apart_and_must_be_legal(tmp_path: Path) -> None:
+async def test_namespaces_are_isolated_and_validated(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         for namespace in ("a.b", "x" * 41, "plait", "ä", "a b"):
             client = await broker.connect()
@@ -163,7 +163,7 @@ async def test_namespaces_keep_clients_apart_and_must_be_legal(tmp_path: Path) -
         assert "two." not in answer.message
 
 
-async def test_a_subscription_is_looked_at_in_its_own_namespace(tmp_path: Path) -> None:
+async def test_subscription_is_browsed_in_its_own_namespace(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         one = await (await broker.connect()).hello("one")
         await expect(one, messages.Create(2, "topic", "events", {}))
@@ -337,7 +337,7 @@ async def test_damaged_batches_are_refused_and_nothing_of_them_is_stored(tmp_pat
 # names, kinds, settings, places
 
 
-async def test_names_kinds_and_places_that_are_wrong(tmp_path: Path) -> None:
+async def test_invalid_names_kinds_and_positions_are_rejected(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, "queue", "jobs", {}))
@@ -387,7 +387,7 @@ async def test_names_kinds_and_places_that_are_wrong(tmp_path: Path) -> None:
         assert sorted(each["name"] for each in listed) == ["events", "jobs"]
 
 
-async def test_sequences_with_gaps_and_old_epochs(tmp_path: Path) -> None:
+async def test_sequence_gaps_and_stale_epochs_are_rejected(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, "topic", "events", {}))
@@ -408,7 +408,7 @@ async def test_sequences_with_gaps_and_old_epochs(tmp_path: Path) -> None:
         assert await code_of(client, publish, payload=batch(1)) == "producer_fenced"
 
 
-async def test_leases_that_a_consumer_does_not_have(tmp_path: Path) -> None:
+async def test_consumer_cannot_settle_leases_it_does_not_hold(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         one, two = await broker.client(), await broker.client()
         await expect(one, messages.Create(2, "queue", "jobs", {}))
@@ -429,7 +429,7 @@ async def test_leases_that_a_consumer_does_not_have(tmp_path: Path) -> None:
 # clients that are slow, or gone
 
 
-async def test_connections_that_say_nothing_are_all_closed_while_others_are_served(tmp_path: Path) -> None:
+async def test_silent_connections_time_out_while_others_are_served(tmp_path: Path) -> None:
     silent, timeout_s = 2_000, 2 * WAIT_S
     async with house(tmp_path, handshake_timeout_s=timeout_s) as broker:
         clock = broker.gateway.clock = SkippingClock()
@@ -444,7 +444,7 @@ async def test_connections_that_say_nothing_are_all_closed_while_others_are_serv
         assert broker.counters.handshakes_late == silent
 
 
-async def test_half_a_frame_is_waited_for_only_so_long(tmp_path: Path) -> None:
+async def test_partial_frame_times_out(tmp_path: Path) -> None:
     async with house(tmp_path, frame_stall_s=0.2) as broker:
         client = await broker.client()
         await client.stream.send_all(frame(messages.Publish(2, "jobs", 0), GOOD)[:-1])
@@ -452,7 +452,7 @@ async def test_half_a_frame_is_waited_for_only_so_long(tmp_path: Path) -> None:
         assert await client.hear() is None
 
 
-async def test_a_consumer_that_does_not_read_is_cut_off_and_others_get_its_records(tmp_path: Path) -> None:
+async def test_stalled_consumer_is_disconnected_and_its_records_requeued(tmp_path: Path) -> None:
     records, size_bytes = 60, 400_000
     limits = BatchLimits(max_record_bytes=1 << 20, max_batch_bytes=1 << 20)
     async with house(
@@ -480,7 +480,7 @@ async def test_a_consumer_that_does_not_read_is_cut_off_and_others_get_its_recor
         assert broker.counters.connections_stalled == 1
 
 
-async def test_clients_that_vanish_in_the_middle_leave_nothing_behind(tmp_path: Path) -> None:
+async def test_abrupt_disconnects_leak_nothing(tmp_path: Path) -> None:
     async with house(tmp_path) as broker:
         good = await broker.client()
         await expect(good, messages.Create(2, "queue", "jobs", {}))

@@ -56,7 +56,7 @@ async def with_topic(cluster: Cluster) -> tuple[Node, Node]:
     return await cluster.leader("events"), other
 
 
-async def test_a_nearest_fetch_is_answered_by_the_own_replica_and_waits_there(tmp_path: Path) -> None:
+async def test_nearest_fetch_long_polls_the_local_replica(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
         await leader.broker.publisher.publish("events", 0, batch_of(b"x"), "c").wait()
@@ -73,7 +73,7 @@ async def test_a_nearest_fetch_is_answered_by_the_own_replica_and_waits_there(tm
         assert (empty.next_offset, len(empty.batches)) == (2, 0)
 
 
-async def test_what_the_own_replica_does_not_have_the_leader_is_asked_for(tmp_path: Path) -> None:
+async def test_nearest_fetch_falls_back_to_the_leader(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
         await leader.broker.publisher.publish("events", 0, batch_of(b"x", b"y", b"z"), "c").wait()
@@ -87,7 +87,7 @@ async def test_what_the_own_replica_does_not_have_the_leader_is_asked_for(tmp_pa
         assert (await other.broker.reader.fetch("events", 0, 0, 1_000, 0, True).wait()).next_offset == 3
 
 
-async def test_a_replica_that_was_just_made_is_read_of_a_compacted_topic_once_it_has_everything(
+async def test_new_compacted_replica_serves_reads_only_after_catching_up(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
@@ -109,7 +109,7 @@ async def test_a_replica_that_was_just_made_is_read_of_a_compacted_topic_once_it
         waiting.abandon()
 
 
-async def test_nearest_readers_read_on_while_leaders_change(tmp_path: Path) -> None:
+async def test_nearest_readers_survive_leader_changes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         _, other = await with_topic(cluster)
         values = [b"%d" % number for number in range(300)]
@@ -135,7 +135,7 @@ async def test_nearest_readers_read_on_while_leaders_change(tmp_path: Path) -> N
             assert all_of_it == values, "the end is the leader's, however far this replica is"
 
 
-async def test_a_producer_goes_straight_to_the_leader_and_after_it(tmp_path: Path) -> None:
+async def test_producer_connects_to_the_leader_and_follows_changes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
         wires, values = Wires(), [b"%d" % number for number in range(600)]
@@ -153,7 +153,7 @@ async def test_a_producer_goes_straight_to_the_leader_and_after_it(tmp_path: Pat
             assert found == values
 
 
-async def test_without_a_way_to_the_leader_publishes_stay_forwarded(tmp_path: Path) -> None:
+async def test_publishes_are_forwarded_when_the_leader_is_unreachable(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader, other = await with_topic(cluster)
         wires = Wires()
@@ -165,9 +165,7 @@ async def test_without_a_way_to_the_leader_publishes_stay_forwarded(tmp_path: Pa
         assert wires.made == [address_of(other), address_of(leader)]
 
 
-async def test_fetches_of_a_client_that_goes_are_called_off_at_the_leader(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_disconnect_cancels_forwarded_fetches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetcher, "FETCH_WAIT_MS", FETCH_WAIT_MS_MAX)
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))

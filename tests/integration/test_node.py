@@ -38,7 +38,7 @@ async def read_all(broker: object, name: str, offset: int = 0) -> list[bytes]:
         offset = fetched.next_offset
 
 
-async def test_what_is_published_to_a_topic_can_be_read_again_and_again(tmp_path: Path) -> None:
+async def test_topic_can_be_read_repeatedly(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {}).wait()
@@ -50,7 +50,7 @@ async def test_what_is_published_to_a_topic_can_be_read_again_and_again(tmp_path
 
 
 @pytest.mark.parametrize("end", [running_node, crashing_node])
-async def test_everything_acknowledged_is_there_after_a_restart(tmp_path: Path, end: object) -> None:
+async def test_acknowledged_publishes_survive_restart(tmp_path: Path, end: object) -> None:
     async with end(tmp_path) as node:  # type: ignore[operator]
         await node.broker.admin.create("topic", "events", {}).wait()
         for number in range(50):
@@ -133,7 +133,7 @@ async def test_a_queue_gives_each_record_to_one_consumer(tmp_path: Path) -> None
         assert two.items, "the work is shared out"
 
 
-async def test_what_is_acknowledged_never_comes_again_and_what_is_not_does(tmp_path: Path) -> None:
+async def test_only_unacked_records_are_redelivered_after_a_crash(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {}).wait()
         await node.broker.publisher.publish("jobs", 0, batch_of(b"a", b"b", b"c"), "c").wait()
@@ -151,7 +151,7 @@ async def test_what_is_acknowledged_never_comes_again_and_what_is_not_does(tmp_p
         assert (detail.backlog_records, detail.leased, detail.start, detail.end) == (0, 0, 3, 3)
 
 
-def test_returned_and_expired_records_come_back_in_place() -> None:
+def test_nacked_and_expired_records_are_requeued_in_place() -> None:
     run_sim(0, requeue_and_expire)
 
 
@@ -173,7 +173,7 @@ async def requeue_and_expire(random: Random) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_consumer_that_leaves_gives_back_what_it_holds(tmp_path: Path) -> None:
+async def test_detach_requeues_leased_records(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {}).wait()
         await node.broker.publisher.publish("jobs", 0, batch_of(b"a", b"b"), "c").wait()
@@ -197,7 +197,7 @@ async def test_prefetch_bounds_what_a_consumer_holds(tmp_path: Path) -> None:
         assert (await node.broker.admin.describe("jobs").wait()).partitions_detail[0].leased == 3
 
 
-async def test_stream_positions_are_kept(tmp_path: Path) -> None:
+async def test_committed_offsets_are_stored(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         await node.broker.admin.create("topic", "events", {"partitions": 2}).wait()
         await node.broker.offsets.commit("billing", "events", [(0, 3), (1, 5)]).wait()
@@ -209,7 +209,7 @@ async def test_stream_positions_are_kept(tmp_path: Path) -> None:
             await node.broker.offsets.commit("billing", "events", [(2, 0)]).wait()
 
 
-async def test_a_full_queue_refuses_or_makes_place_as_its_policy_says(tmp_path: Path) -> None:
+async def test_full_queue_applies_its_overflow_policy(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "strict", {"max_backlog_records": 2}).wait()
@@ -225,7 +225,7 @@ async def test_a_full_queue_refuses_or_makes_place_as_its_policy_says(tmp_path: 
         assert inbox.values == [b"b", b"c"]
 
 
-async def test_a_blocking_queue_takes_the_publish_when_there_is_place(tmp_path: Path) -> None:
+async def test_blocked_publish_completes_when_capacity_frees_up(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "patient", {"max_backlog_records": 1, "overflow": "block"}).wait()
@@ -239,7 +239,7 @@ async def test_a_blocking_queue_takes_the_publish_when_there_is_place(tmp_path: 
             assert (await blocked.wait()).base_offset == 1
 
 
-async def test_what_overflows_goes_to_the_dead_letter_queue_once(tmp_path: Path) -> None:
+async def test_overflow_is_dead_lettered_once(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "dead", {}).wait()
@@ -255,7 +255,7 @@ async def test_what_overflows_goes_to_the_dead_letter_queue_once(tmp_path: Path)
         assert inbox.values == [b"c", b"d"]
 
 
-async def test_a_deleted_queue_tells_its_consumers_and_is_gone_for_good(tmp_path: Path) -> None:
+async def test_queue_deletion_notifies_consumers_and_is_permanent(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         broker = node.broker
         first_id = (await broker.admin.create("queue", "jobs", {}).wait()).id
@@ -273,7 +273,7 @@ async def test_a_deleted_queue_tells_its_consumers_and_is_gone_for_good(tmp_path
         assert again.partitions_detail[0].end == 0
 
 
-async def test_a_queue_is_not_taken_for_an_earlier_one_that_is_deleted_again(tmp_path: Path) -> None:
+async def test_repeated_delete_spares_a_recreated_queue(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         first_id = (await broker.admin.create("queue", "jobs", {}).wait()).id
@@ -284,7 +284,7 @@ async def test_a_queue_is_not_taken_for_an_earlier_one_that_is_deleted_again(tmp
         assert (await broker.admin.describe("jobs", local=True).wait()).id == again.id
 
 
-async def test_the_same_create_again_is_no_error_and_another_one_is(tmp_path: Path) -> None:
+async def test_create_is_idempotent_and_rejects_conflicts(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         first = await node.broker.admin.create("topic", "events", {"partitions": 2}).wait()
         assert (await node.broker.admin.create("topic", "events", {"partitions": 2}).wait()).id == first.id
@@ -295,7 +295,7 @@ async def test_the_same_create_again_is_no_error_and_another_one_is(tmp_path: Pa
         assert [found.name for found in await node.broker.admin.names("").wait()] == ["events"]
 
 
-async def test_bad_batches_are_refused_and_harm_nobody(tmp_path: Path) -> None:
+async def test_invalid_batches_are_rejected_without_side_effects(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"max_record_bytes": 1_000}).wait()

@@ -17,7 +17,7 @@ from tests.integration.test_node import read_all
 from tests.integration.test_routing import follower
 
 
-async def test_publishes_of_clients_elsewhere_go_to_the_next_leader_and_are_stored_once(tmp_path: Path) -> None:
+async def test_forwarded_publishes_are_stored_once_across_shutdown(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         via = await follower(cluster, "events")
@@ -40,7 +40,7 @@ async def test_publishes_of_clients_elsewhere_go_to_the_next_leader_and_are_stor
         assert sorted(await read_all(via.broker, "events")) == sorted([*values, b"begun"])
 
 
-async def test_what_a_node_has_not_begun_when_it_ends_is_for_the_next_leader(tmp_path: Path) -> None:
+async def test_shutdown_redirects_unstarted_publishes_to_the_next_leader(tmp_path: Path) -> None:
     """Another code would be the last word for whoever has sent it, though an earlier try may be stored."""
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))

@@ -31,7 +31,7 @@ async def detail(broker: Broker, name: str) -> PartitionInfo:
     return (await broker.admin.describe(name).wait()).partitions_detail[0]
 
 
-async def test_a_consumer_whose_callbacks_fail_harms_no_other_and_not_the_queue(tmp_path: Path) -> None:
+async def test_failing_consumer_callbacks_are_isolated(tmp_path: Path) -> None:
     def fails(*_: object) -> None:
         raise ValueError("a gateway's defect")
 
@@ -54,7 +54,7 @@ async def test_a_consumer_whose_callbacks_fail_harms_no_other_and_not_the_queue(
         assert isinstance(good.error, NotFound)
 
 
-async def test_a_publisher_whose_callback_fails_is_the_only_one_that_notices(tmp_path: Path) -> None:
+async def test_failing_publisher_callback_is_isolated(tmp_path: Path) -> None:
     def fails(_: object) -> None:
         raise ValueError("a gateway's defect")
 
@@ -72,7 +72,7 @@ async def test_a_publisher_whose_callback_fails_is_the_only_one_that_notices(tmp
         assert partition_of(node, "events").admission.permits_held == 0
 
 
-async def test_a_consumer_of_many_partitions_is_told_once_that_it_is_over(tmp_path: Path) -> None:
+async def test_multi_partition_consumer_is_notified_of_closure_once(tmp_path: Path) -> None:
     ends: list[PlaitError] = []
     async with running_node(tmp_path) as node:
         broker = node.broker
@@ -87,7 +87,7 @@ async def test_a_consumer_of_many_partitions_is_told_once_that_it_is_over(tmp_pa
         assert len(ends) == 1
 
 
-async def test_a_consumer_that_cannot_have_every_partition_has_none(tmp_path: Path) -> None:
+async def test_attach_is_all_or_nothing_across_partitions(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {"partitions": 3}).wait()
@@ -99,7 +99,7 @@ async def test_a_consumer_that_cannot_have_every_partition_has_none(tmp_path: Pa
                 await trio.lowlevel.checkpoint()
 
 
-async def test_who_detaches_when_told_of_the_end_is_answered(tmp_path: Path) -> None:
+async def test_detach_from_the_close_callback_completes(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
@@ -112,7 +112,7 @@ async def test_who_detaches_when_told_of_the_end_is_answered(tmp_path: Path) -> 
             await answers[0].wait()
 
 
-async def test_leases_have_a_shortest_and_a_longest_time(tmp_path: Path) -> None:
+async def test_lease_duration_is_bounded(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {}).wait()
         for lease_ms in (-1, 1, 1 << 40):
@@ -120,7 +120,7 @@ async def test_leases_have_a_shortest_and_a_longest_time(tmp_path: Path) -> None
                 await consume(node.broker, "jobs", lease_ms=lease_ms)
 
 
-async def test_delayed_records_come_back_one_after_the_other_though_nobody_consumes(tmp_path: Path) -> None:
+async def test_delayed_records_become_available_without_consumers(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
@@ -138,7 +138,7 @@ async def test_delayed_records_come_back_one_after_the_other_though_nobody_consu
                 await trio.lowlevel.checkpoint()
 
 
-async def test_a_turn_that_fails_in_the_middle_leaves_nobody_waiting(
+async def test_failed_actor_turn_resolves_all_pending_requests(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_node(tmp_path) as node:
@@ -166,7 +166,7 @@ async def test_a_turn_that_fails_in_the_middle_leaves_nobody_waiting(
                     continue
 
 
-async def test_what_a_queue_has_delivered_keeps_no_memory(tmp_path: Path) -> None:
+async def test_delivered_records_are_not_kept_in_memory(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
@@ -181,7 +181,7 @@ async def test_what_a_queue_has_delivered_keeps_no_memory(tmp_path: Path) -> Non
                 await trio.lowlevel.checkpoint()
 
 
-async def test_a_consumer_that_is_paused_gets_nothing_and_starves_nobody(tmp_path: Path) -> None:
+async def test_paused_consumer_gets_nothing_and_does_not_starve_others(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {}).wait()
@@ -234,7 +234,7 @@ async def test_no_consumer_ever_holds_more_than_its_prefetch(tmp_path: Path) -> 
         assert (await detail(broker, "jobs")).backlog_records == 0
 
 
-async def test_what_is_claimed_is_held_for_as_long_as_the_queue_says(tmp_path: Path) -> None:
+async def test_claim_uses_the_queue_lease_duration(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "jobs", {"lease_ms": 600_000}).wait()
@@ -263,7 +263,7 @@ class Behind:
         return getattr(self._clock, name)
 
 
-async def test_no_clock_makes_a_newcomer_the_single_active_consumer(
+async def test_clock_skew_does_not_displace_the_single_active_consumer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_node(tmp_path) as node:
@@ -280,7 +280,7 @@ async def test_no_clock_makes_a_newcomer_the_single_active_consumer(
         assert newcomer.values == []
 
 
-async def test_leases_of_a_former_life_come_back_though_too_much_was_under_way_at_first(
+async def test_release_of_previous_incarnation_leases_is_retried_after_overload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with crashing_node(tmp_path) as node:
@@ -306,7 +306,7 @@ async def test_leases_of_a_former_life_come_back_though_too_much_was_under_way_a
         assert (again.values, len(refused)) == ([b"a"], 1)
 
 
-async def test_word_of_a_subscription_that_comes_when_it_is_deleted_changes_nothing(tmp_path: Path) -> None:
+async def test_late_update_for_a_deleted_subscription_is_ignored(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("topic", "events", {}).wait()
         await node.broker.subscriptions.subscribe("events", "billing", {}).wait()
@@ -323,7 +323,7 @@ async def test_word_of_a_subscription_that_comes_when_it_is_deleted_changes_noth
         assert not partition.state.topic_subscriptions
 
 
-async def test_who_has_lost_its_connection_makes_its_queue_again_before_that_is_noticed(tmp_path: Path) -> None:
+async def test_client_recreates_its_queue_before_its_disconnect_is_detected(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         lost, again = (broker.exclusives.begin(client) for client in ("1", "2"))

@@ -12,7 +12,7 @@ from replication.machine.interface import Proposal
 from tests.integration.nodes import batch_of, crashing_node, running_node
 
 
-async def test_an_entry_that_cannot_be_applied_ends_its_own_partition_only(tmp_path: Path) -> None:
+async def test_unappliable_entry_fails_only_its_partition(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         broker = node.broker
         for name in ("bad", "good"):

@@ -42,7 +42,7 @@ async def hear(broker: Broker, member: str, acknowledged: int = 0, known: int = 
                 return told
 
 
-async def test_a_second_member_gets_its_share_when_the_first_has_let_go(tmp_path: Path) -> None:
+async def test_second_member_gets_partitions_after_the_first_releases_them(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 4}).wait()
@@ -59,7 +59,7 @@ async def test_a_second_member_gets_its_share_when_the_first_has_let_go(tmp_path
         assert sorted(kept.partitions["events"] + given.partitions["events"]) == [0, 1, 2, 3]
 
 
-async def test_commits_are_fenced_and_outlive_the_node(tmp_path: Path) -> None:
+async def test_commits_are_fenced_and_survive_restart(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 2}).wait()
@@ -85,7 +85,7 @@ async def test_commits_are_fenced_and_outlive_the_node(tmp_path: Path) -> None:
         assert (await hear(node.broker, "ben")).partitions == {"events": [0, 1]}
 
 
-async def test_whoever_is_silent_is_out_and_whoever_speaks_is_not(tmp_path: Path) -> None:
+async def test_only_members_without_heartbeats_are_evicted(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 2}).wait()
@@ -97,7 +97,7 @@ async def test_whoever_is_silent_is_out_and_whoever_speaks_is_not(tmp_path: Path
             await broker.groups.heartbeat("billing", "silent", 0, 0, 0).wait()
 
 
-async def test_a_node_that_starts_again_gives_everybody_a_session_and_then_no_more(tmp_path: Path) -> None:
+async def test_restart_grants_members_one_session_timeout(tmp_path: Path) -> None:
     async with crashing_node(tmp_path) as node:
         await node.broker.admin.create("topic", "events", {"partitions": 2}).wait()
         await join(node.broker, "ann", SHORT_MS)
@@ -110,7 +110,7 @@ async def test_a_node_that_starts_again_gives_everybody_a_session_and_then_no_mo
         assert [each.member for each in described.members] == ["ben"]
 
 
-async def test_a_topic_that_is_deleted_leaves_its_groups(tmp_path: Path) -> None:
+async def test_deleted_topic_is_removed_from_its_groups(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 2}).wait()
@@ -181,7 +181,7 @@ async def coordinating(cluster: Cluster) -> Node:
     return next(node for node in cluster.nodes if leads_coordinator(node))
 
 
-async def test_a_group_outlives_the_leader_of_its_coordinator(tmp_path: Path) -> None:
+async def test_group_survives_coordinator_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
         leader = await coordinating(cluster)
@@ -205,7 +205,7 @@ async def test_a_group_outlives_the_leader_of_its_coordinator(tmp_path: Path) ->
         assert told.partitions == {"events": [0, 1, 2, 3]}
 
 
-async def test_a_new_leader_ends_the_sessions_of_those_who_are_silent(tmp_path: Path) -> None:
+async def test_new_coordinator_expires_silent_members(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         leader = await coordinating(cluster)
@@ -220,7 +220,7 @@ async def test_a_new_leader_ends_the_sessions_of_those_who_are_silent(tmp_path: 
         assert told.partitions == {"events": [0, 1]}
 
 
-async def test_a_coordinator_whose_replica_has_failed_is_asked_elsewhere(tmp_path: Path) -> None:
+async def test_requests_bypass_a_failed_coordinator_replica(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         leader = await coordinating(cluster)
@@ -232,7 +232,7 @@ async def test_a_coordinator_whose_replica_has_failed_is_asked_elsewhere(tmp_pat
         assert told.partitions == ann.partitions
 
 
-async def test_a_lone_coordinator_that_has_failed_says_so(tmp_path: Path) -> None:
+async def test_failed_sole_coordinator_returns_an_error(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("topic", "events", {}).wait()
         await join(node.broker, "ann")
@@ -243,7 +243,7 @@ async def test_a_lone_coordinator_that_has_failed_says_so(tmp_path: Path) -> Non
             await node.broker.groups.heartbeat("billing", "ann", 0, 0, 0).wait()
 
 
-async def test_partitions_that_are_added_are_given_out(tmp_path: Path) -> None:
+async def test_added_partitions_are_assigned(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         broker = cluster.node(2).broker

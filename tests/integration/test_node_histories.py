@@ -123,7 +123,7 @@ class History:
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_a_queue_keeps_its_word_through_crashes(tmp_path: Path, seed: int) -> None:
+async def test_queue_guarantees_hold_through_crashes(tmp_path: Path, seed: int) -> None:
     history = History(seed)
     async with crashing_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {"partitions": seed % 3 + 1, "lease_ms": 60_000}).wait()
@@ -150,7 +150,7 @@ def is_busy(partition: Partition) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_nothing_is_held_after_a_history_of_full_queues(tmp_path: Path, seed: int) -> None:
+async def test_overflow_history_leaks_no_resources(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     overflow = ("refuse", "block", "drop-oldest", "dead-letter")[seed % 4]
     limits = {"max_backlog_records": 20, "max_backlog_bytes": 20_000, "overflow": overflow, "dead_letter": "dead"}

@@ -33,7 +33,7 @@ async def test_publishes_that_are_stored_together_are_not_counted_twice(tmp_path
                 await promise.wait()
 
 
-async def test_what_is_dropped_for_a_record_is_never_the_record_itself(tmp_path: Path) -> None:
+async def test_overflow_never_drops_the_incoming_record(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "rolling", {"max_backlog_records": 2, "overflow": "drop-oldest"}).wait()
@@ -48,7 +48,7 @@ async def test_what_is_dropped_for_a_record_is_never_the_record_itself(tmp_path:
         assert other.values == [b"d"]
 
 
-async def test_a_batch_that_is_refused_makes_no_place_for_itself(tmp_path: Path) -> None:
+async def test_rejected_batch_evicts_nothing(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "rolling", {"max_backlog_records": 2, "overflow": "drop-oldest"}).wait()
@@ -62,7 +62,7 @@ async def test_a_batch_that_is_refused_makes_no_place_for_itself(tmp_path: Path)
 
 
 @pytest.mark.parametrize("kind", ["queue", "topic"])
-async def test_what_becomes_large_is_opened_by_threads_and_stays_in_its_place(
+async def test_large_batches_are_decompressed_in_threads_and_stay_in_order(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened: dict[str, set[str]] = {}
@@ -89,7 +89,7 @@ async def test_what_becomes_large_is_opened_by_threads_and_stays_in_its_place(
     assert opened == {"thread": {"gzip"}}
 
 
-async def test_what_was_looked_at_for_so_long_that_another_term_began_is_sent_again(tmp_path: Path) -> None:
+async def test_term_change_during_validation_requires_a_retry(tmp_path: Path) -> None:
     """What the same client sent before it may have been lost with the former term."""
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {}).wait()
@@ -107,7 +107,7 @@ async def test_what_was_looked_at_for_so_long_that_another_term_began_is_sent_ag
                 assert (await publish.promise.wait()).base_offset == 0
 
 
-async def test_a_batch_that_waits_and_is_sent_again_is_stored_once_and_answered_twice(tmp_path: Path) -> None:
+async def test_retry_of_blocked_batch_is_stored_once_and_both_are_acknowledged(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "patient", {"max_backlog_records": 1, "overflow": "block"}).wait()
@@ -126,7 +126,7 @@ async def test_a_batch_that_waits_and_is_sent_again_is_stored_once_and_answered_
         assert inbox.values == [b"a", b"b"]
 
 
-async def test_publishes_nobody_waits_for_any_more_are_passed_over(tmp_path: Path) -> None:
+async def test_abandoned_publishes_are_skipped(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "patient", {"max_backlog_records": 1, "overflow": "block"}).wait()
@@ -144,7 +144,7 @@ async def test_publishes_nobody_waits_for_any_more_are_passed_over(tmp_path: Pat
             assert (await last.wait()).base_offset == 1
 
 
-async def test_an_idempotent_producer_that_leaves_the_partition_to_the_broker_keeps_one(tmp_path: Path) -> None:
+async def test_idempotent_producer_sticks_to_its_broker_chosen_partition(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"partitions": 4}).wait()
@@ -172,7 +172,7 @@ async def test_large_dead_letters_move_in_batches_that_stay_small(tmp_path: Path
         assert [value[:1] for value in dead.values] == [b"0", b"1", b"2", b"3", b"4"]
 
 
-async def test_dead_letters_arrive_once_though_the_node_ends_before_it_can_say_so(
+async def test_dead_letters_arrive_once_after_a_crash_before_confirmation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = {"max_backlog_records": 2, "overflow": "dead-letter", "dead_letter": "dead"}
@@ -197,7 +197,7 @@ async def test_dead_letters_arrive_once_though_the_node_ends_before_it_can_say_s
         assert detail.end == 4
 
 
-async def test_dead_letters_arrive_once_and_all_though_their_queue_gets_more_partitions(
+async def test_dead_letters_arrive_once_when_the_target_is_resized(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = {"max_backlog_records": 1, "overflow": "dead-letter", "dead_letter": "dead"}
@@ -234,7 +234,7 @@ async def test_dead_letters_wait_for_their_queue(tmp_path: Path) -> None:
         assert dead.values == [b"a", b"b"]
 
 
-async def test_a_queue_whose_dead_letters_nobody_takes_is_full_in_the_end(
+async def test_blocked_dead_letters_eventually_fill_the_source_queue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(publishing, "OUTBOX_RECORDS_MIN", 3)
@@ -253,7 +253,7 @@ async def test_a_queue_whose_dead_letters_nobody_takes_is_full_in_the_end(
         await broker.publisher.publish("small", 0, batch_of(b"e"), "c").wait()
 
 
-async def test_publishes_under_way_are_answered_when_their_queue_is_deleted(tmp_path: Path) -> None:
+async def test_queue_deletion_resolves_in_flight_publishes(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("queue", "patient", {"max_backlog_records": 1, "overflow": "block"}).wait()
@@ -267,7 +267,7 @@ async def test_publishes_under_way_are_answered_when_their_queue_is_deleted(tmp_
         assert (node.pressure.wait_budget.size_bytes, node.pressure.in_flight_bytes) == (0, 0)
 
 
-async def test_a_topic_that_is_created_and_deleted_at_once_answers_both(tmp_path: Path) -> None:
+async def test_concurrent_create_and_delete_both_complete(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         for _ in range(5):

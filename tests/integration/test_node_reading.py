@@ -25,7 +25,7 @@ def resealed(batch: bytearray) -> bytes:
     return bytes(batch)
 
 
-async def test_a_header_that_lies_about_its_times_misleads_no_search(tmp_path: Path) -> None:
+async def test_time_search_tolerates_wrong_header_timestamps(tmp_path: Path) -> None:
     lying = bytearray(encode_batch([b"a"], 1_000, compression="gzip"))
     struct.pack_into(">q", lying, MAX_TIMESTAMP_AT, 9_000_000)
     async with running_node(tmp_path) as node:
@@ -38,7 +38,7 @@ async def test_a_header_that_lies_about_its_times_misleads_no_search(tmp_path: P
             assert (await broker.reader.locate("events", 0, 6_000).wait()).offset == 2
 
 
-async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> None:
+async def test_time_search_tolerates_an_undecodable_batch(tmp_path: Path) -> None:
     rubbish = bytearray(encode_batch([b"a" * 100], 1_000, compression="gzip"))
     rubbish[RECORDS_AT:] = b"\xff" * (len(rubbish) - RECORDS_AT)
     async with running_node(tmp_path) as node:
@@ -51,7 +51,7 @@ async def test_a_batch_that_cannot_be_opened_stops_no_search(tmp_path: Path) -> 
             assert (await broker.reader.locate("events", 0, 900).wait()).offset == 1
 
 
-async def test_retention_comes_to_a_topic_that_got_one_batch_and_no_more(tmp_path: Path) -> None:
+async def test_retention_applies_to_an_idle_topic_with_one_batch(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {"retention_ms": 50}).wait()
@@ -66,7 +66,7 @@ async def test_retention_comes_to_a_topic_that_got_one_batch_and_no_more(tmp_pat
         assert await read_all(broker, "events", 1) == [b"b"]
 
 
-async def test_retention_by_size_keeps_what_it_must_and_sets_no_alarm_for_nothing(tmp_path: Path) -> None:
+async def test_size_retention_keeps_enough_and_sets_no_needless_timer(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         broker = node.broker
         settings = {"retention_ms": None, "retention_bytes": 1_000}
@@ -83,9 +83,7 @@ async def test_retention_by_size_keeps_what_it_must_and_sets_no_alarm_for_nothin
                 await trio.lowlevel.checkpoint()
 
 
-async def test_fetches_that_nobody_waits_for_any_more_take_no_place(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_abandoned_fetches_free_their_slots(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("node.partition.fetch.WAITING_FETCHES", 3)
     async with running_node(tmp_path) as node:
         broker = node.broker

@@ -30,7 +30,7 @@ async def node_of(client: plait.Client, number: int) -> dict[str, Any] | None:
     return next((node for node in nodes if node["node"] == number), None)
 
 
-async def test_a_node_is_drained_taken_back_and_removed_while_everybody_goes_on(brokers: Brokers) -> None:
+async def test_node_is_drained_restored_and_removed_while_serving(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     command = CommandLine(f"{brokers.native[1]},{brokers.native[2]}")
     async with plait.connect([brokers.native[1], brokers.native[2]]) as client:
@@ -53,7 +53,7 @@ async def test_a_node_is_drained_taken_back_and_removed_while_everybody_goes_on(
         assert "node 3 was removed from this cluster" in brokers.log(3).splitlines()[-1]
 
 
-async def test_a_topic_grows_while_it_serves(brokers: Brokers) -> None:
+async def test_live_topic_is_resized(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     command = CommandLine(brokers.addresses)
     async with plait.connect(brokers.addresses) as client:

@@ -86,7 +86,7 @@ async def goes_on(client: plait.Client) -> None:
 
 
 @WHERE
-async def test_a_full_queue_that_refuses_is_an_error_at_the_deadline(tmp_path: Path, at_leader: bool) -> None:
+async def test_reject_policy_fails_publish_at_the_deadline(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, **FULL) as (_, _, client):
         jobs = await client.queue("jobs", create=False)
         await publish_all(jobs, b"a", b"b")
@@ -100,9 +100,7 @@ async def test_a_full_queue_that_refuses_is_an_error_at_the_deadline(tmp_path: P
 
 
 @WHERE
-async def test_a_full_queue_that_refuses_is_a_delay_where_the_deadline_leaves_time(
-    tmp_path: Path, at_leader: bool
-) -> None:
+async def test_reject_policy_is_retried_within_the_deadline(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, **FULL) as (_, leader, client):
         jobs = await client.queue("jobs", create=False)
         await publish_all(jobs, b"a", b"b")
@@ -115,7 +113,7 @@ async def test_a_full_queue_that_refuses_is_a_delay_where_the_deadline_leaves_ti
 
 
 @WHERE
-async def test_a_full_queue_that_blocks_is_a_delay(tmp_path: Path, at_leader: bool) -> None:
+async def test_block_policy_delays_publish(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, overflow="block", **FULL) as (cluster, leader, client):
         jobs = await client.queue("jobs", create=False)
         await publish_all(jobs, b"a", b"b")
@@ -129,9 +127,7 @@ async def test_a_full_queue_that_blocks_is_a_delay(tmp_path: Path, at_leader: bo
 
 
 @WHERE
-async def test_a_full_queue_that_blocks_beyond_the_deadline_is_an_error_and_stores_nothing(
-    tmp_path: Path, at_leader: bool
-) -> None:
+async def test_block_policy_fails_at_the_deadline_and_stores_nothing(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, overflow="block", **FULL) as (cluster, leader, client):
         jobs = await client.queue("jobs", create=False)
         await publish_all(jobs, b"a", b"b")
@@ -145,7 +141,7 @@ async def test_a_full_queue_that_blocks_beyond_the_deadline_is_an_error_and_stor
 
 
 @WHERE
-async def test_a_full_queue_that_drops_its_oldest_takes_everything(tmp_path: Path, at_leader: bool) -> None:
+async def test_drop_oldest_policy_accepts_every_publish(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, overflow="drop-oldest", **FULL) as (_, _, client):
         jobs = await client.queue("jobs", create=False)
         await publish_all(jobs, b"a", b"b", b"c", b"d")
@@ -154,7 +150,7 @@ async def test_a_full_queue_that_drops_its_oldest_takes_everything(tmp_path: Pat
 
 
 @WHERE
-async def test_a_full_queue_with_dead_letters_takes_everything_and_moves_its_oldest(
+async def test_dead_letter_policy_accepts_every_publish_and_moves_the_oldest(
     tmp_path: Path, at_leader: bool
 ) -> None:
     settings = {"overflow": "dead-letter", "dead_letter": "dead", **FULL}
@@ -167,7 +163,7 @@ async def test_a_full_queue_with_dead_letters_takes_everything_and_moves_its_old
 
 
 @WHERE
-async def test_a_rate_makes_its_producers_slower_and_nobody_else(tmp_path: Path, at_leader: bool) -> None:
+async def test_rate_limit_throttles_only_its_own_producers(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader, max_publish_records_per_s=20) as (_, leader, client):
         jobs = await client.queue("jobs", create=False)
         values = [b"%d" % number for number in range(40)]
@@ -179,7 +175,9 @@ async def test_a_rate_makes_its_producers_slower_and_nobody_else(tmp_path: Path,
 
 
 @WHERE
-async def test_who_fills_a_queue_can_empty_it_on_the_same_connection(tmp_path: Path, at_leader: bool) -> None:
+async def test_blocked_publisher_can_drain_the_queue_on_the_same_connection(
+    tmp_path: Path, at_leader: bool
+) -> None:
     """More waits than a connection may have unanswered: its acknowledgements must not stand behind it."""
     settings = {"overflow": "block", "max_backlog_records": 1, "partitions": 8}
     async with producer_of(tmp_path, at_leader, **settings) as (_, leader, client):
@@ -202,7 +200,7 @@ async def flood(queue: plait.Queue, values: list[bytes]) -> None:
 
 
 @WHERE
-async def test_a_slow_follower_slows_nobody_and_catches_up(tmp_path: Path, at_leader: bool) -> None:
+async def test_slow_follower_does_not_block_publishes_and_catches_up(tmp_path: Path, at_leader: bool) -> None:
     machines = Machines()
     async with producer_of(tmp_path, at_leader, machines) as (cluster, leader, client):
         jobs = await client.queue("jobs", create=False)
@@ -220,7 +218,7 @@ async def test_a_slow_follower_slows_nobody_and_catches_up(tmp_path: Path, at_le
 
 
 @WHERE
-async def test_a_follower_that_is_stopped_stops_nobody(tmp_path: Path, at_leader: bool) -> None:
+async def test_stopped_follower_does_not_block_publishes(tmp_path: Path, at_leader: bool) -> None:
     async with producer_of(tmp_path, at_leader) as (cluster, leader, client):
         jobs = await client.queue("jobs", create=False)
         number = bystander(cluster, leader).node_id
@@ -238,7 +236,7 @@ async def test_a_follower_that_is_stopped_stops_nobody(tmp_path: Path, at_leader
 
 
 @WHERE
-async def test_a_leader_that_is_short_of_memory_lets_publishes_wait_and_refuses_those_with_less_time(
+async def test_leader_memory_pressure_blocks_publishes_until_their_deadline(
     tmp_path: Path, at_leader: bool
 ) -> None:
     machines = Machines()
@@ -258,7 +256,7 @@ async def test_a_leader_that_is_short_of_memory_lets_publishes_wait_and_refuses_
         assert await take(jobs, 1) == [b"c"]
 
 
-async def test_a_node_that_is_short_of_memory_takes_nothing_on_its_way_to_another_one(tmp_path: Path) -> None:
+async def test_node_under_memory_pressure_forwards_no_publishes(tmp_path: Path) -> None:
     machines = Machines()
     async with producer_of(tmp_path, False, machines) as (cluster, leader, client):
         jobs = await client.queue("jobs", create=False)

@@ -44,7 +44,7 @@ async def stored(broker: Broker, name: str, *values: bytes) -> None:
 
 
 @pytest.mark.parametrize("through_leader", [True, False])
-async def test_a_leader_whose_disk_is_full_gives_leadership_away_and_no_publish_fails(
+async def test_leader_with_full_disk_transfers_leadership_without_failed_publishes(
     tmp_path: Path, through_leader: bool
 ) -> None:
     machines = Machines()
@@ -63,7 +63,7 @@ async def test_a_leader_whose_disk_is_full_gives_leadership_away_and_no_publish_
 
 
 @pytest.mark.parametrize("through_leader", [True, False])
-async def test_a_follower_whose_disk_is_full_stops_nobody(tmp_path: Path, through_leader: bool) -> None:
+async def test_follower_with_full_disk_does_not_block_publishes(tmp_path: Path, through_leader: bool) -> None:
     machines = Machines()
     async with cluster_of(tmp_path, machines) as cluster:
         leader = await cluster.leader("jobs")
@@ -77,7 +77,7 @@ async def test_a_follower_whose_disk_is_full_stops_nobody(tmp_path: Path, throug
         await cluster.agreed("jobs")
 
 
-async def test_leadership_comes_back_when_there_is_space_again(tmp_path: Path) -> None:
+async def test_leadership_returns_when_disk_space_is_freed(tmp_path: Path) -> None:
     machines = Machines()
     async with running_cluster(tmp_path, LOOKS_OFTEN, adjust=machines.adjust, spread_leaders=True) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
@@ -92,7 +92,7 @@ async def test_leadership_comes_back_when_there_is_space_again(tmp_path: Path) -
         await until(lambda: cluster.replica(wanted, "jobs").failure is None)
 
 
-async def test_a_partition_that_nobody_else_has_is_refused_on_a_full_disk(tmp_path: Path) -> None:
+async def test_unreplicated_partition_rejects_publishes_on_a_full_disk(tmp_path: Path) -> None:
     machines = Machines()
     async with cluster_of(tmp_path, machines) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "single", {"replicas": 1}))
@@ -117,7 +117,7 @@ def _leads_single(node: Node) -> bool:
 
 
 @pytest.mark.parametrize("free_bytes", [LOW, CRITICAL])
-async def test_full_disks_on_a_majority_refuse_publishes_until_there_is_space_and_nothing_else(
+async def test_full_disks_on_a_majority_reject_only_publishes_until_space_is_freed(
     tmp_path: Path, free_bytes: int
 ) -> None:
     machines = Machines()
@@ -189,7 +189,7 @@ def fill(folder: Path, left_bytes: int) -> Path:
     return filler
 
 
-async def test_real_disks_run_full_and_have_space_again(disks: Path) -> None:
+async def test_cluster_recovers_from_real_full_disks(disks: Path) -> None:
     async with running_cluster(disks, SMALL) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         full = await cluster.leader("jobs")

@@ -64,7 +64,7 @@ def reverse(node: int, head: list[Any], payload: memoryview) -> Promise[Response
     return promise
 
 
-async def test_two_nodes_carry_messages_and_questions_of_any_size(tmp_path: Path) -> None:
+async def test_links_carry_messages_and_rpcs_of_any_size(tmp_path: Path) -> None:
     async with running(tmp_path, 1) as (a, a_port), running(tmp_path, 2) as (b, b_port):
         member = Member(7)
         b.add(member)
@@ -85,7 +85,7 @@ async def test_two_nodes_carry_messages_and_questions_of_any_size(tmp_path: Path
         assert len(payload) == (8 << 20) + 3
 
 
-async def test_a_node_that_ends_is_seen_at_once_and_comes_back(tmp_path: Path) -> None:
+async def test_peer_disconnect_and_reconnect_are_detected(tmp_path: Path) -> None:
     async with running(tmp_path, 1) as (a, a_port):
         member = Member(7)
         a.add(member)
@@ -100,7 +100,7 @@ async def test_a_node_that_ends_is_seen_at_once_and_comes_back(tmp_path: Path) -
             assert a.incarnations == {2: Incarnation(2)}
 
 
-async def test_strangers_at_the_door_are_turned_away_and_harm_nobody(tmp_path: Path) -> None:
+async def test_invalid_peer_connections_are_rejected_without_side_effects(tmp_path: Path) -> None:
     settings = PeerSettings(handshakes_max=8, handshake_ms=300)
     async with running(tmp_path, 1, settings=settings) as (a, a_port), running(tmp_path, 2) as (b, b_port):
         noisy = await trio.open_tcp_stream("127.0.0.1", a_port)

@@ -21,7 +21,7 @@ async def some_of(consumer: plait.Consumer, count: int) -> list[plait.Leased]:
     return [await anext(consumer) for _ in range(count)]
 
 
-async def test_all_up_to_a_message_is_acknowledged(plait_broker: PlaitBroker) -> None:
+async def test_cumulative_ack(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"%d" % number for number in range(6)])
@@ -34,7 +34,7 @@ async def test_all_up_to_a_message_is_acknowledged(plait_broker: PlaitBroker) ->
         assert sorted(await take(queue, 3)) == [b"1", b"4", b"5"]
 
 
-async def test_what_is_given_back_before_stays_in_the_queue(plait_broker: PlaitBroker) -> None:
+async def test_cumulative_ack_skips_requeued_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"%d" % number for number in range(4)])
@@ -46,7 +46,7 @@ async def test_what_is_given_back_before_stays_in_the_queue(plait_broker: PlaitB
             assert (await anext(consumer)).value == b"1"
 
 
-async def test_all_up_to_a_message_goes_back_or_is_given_up(plait_broker: PlaitBroker) -> None:
+async def test_cumulative_nack_and_reject(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"%d" % number for number in range(6)])
@@ -58,7 +58,7 @@ async def test_all_up_to_a_message_goes_back_or_is_given_up(plait_broker: PlaitB
         assert (await queue.backlog()).records == 4
 
 
-async def test_a_purge_removes_what_nobody_holds(plait_broker: PlaitBroker) -> None:
+async def test_purge_removes_only_unleased_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", partitions=2)
         await queue.publish_many([plait.Message(b"%d" % number, key=b"%d" % number) for number in range(50)])
@@ -77,7 +77,7 @@ async def test_a_purge_removes_what_nobody_holds(plait_broker: PlaitBroker) -> N
         assert (await queue.backlog()).records == 0
 
 
-async def test_a_purge_that_was_meant_for_a_former_queue_leaves_the_new_one_alone(
+async def test_stale_purge_spares_a_recreated_queue(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -102,7 +102,7 @@ async def test_only_queues_are_purged(plait_broker: PlaitBroker) -> None:
             await queue.purge()
 
 
-def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
+def test_blocking_client_supports_queue_administration(plait_broker: PlaitBroker) -> None:
     with plait.blocking.connect(plait_broker.address) as client:
         queue = client.queue("blocking-acts")
         queue.publish_many([b"1", b"2", b"3", b"4"])
@@ -115,7 +115,7 @@ def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
         queue.delete()
 
 
-async def test_a_consumer_takes_over_what_others_have_held_for_long(plait_broker: PlaitBroker) -> None:
+async def test_consumer_claims_idle_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", lease_ms=60_000)
         await queue.publish_many([b"%d" % number for number in range(6)])
@@ -134,7 +134,7 @@ async def test_a_consumer_takes_over_what_others_have_held_for_long(plait_broker
         assert (await queue.backlog()).records == 0
 
 
-async def test_who_claims_says_what(plait_broker: PlaitBroker) -> None:
+async def test_claim_requires_a_selection(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         async with queue.consume() as consumer:
@@ -144,7 +144,7 @@ async def test_who_claims_says_what(plait_broker: PlaitBroker) -> None:
                 await consumer.claim(idle_s=0, limit=0)
 
 
-async def test_a_claim_of_more_offsets_than_are_looked_at_is_refused(plait_broker: PlaitBroker) -> None:
+async def test_claim_with_too_many_offsets_is_rejected(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         async with queue.consume() as consumer:
@@ -177,7 +177,7 @@ async def test_a_claimed_message_keeps_its_group_and_ends_as_a_dead_letter(plait
         assert await take(dead, 1) == [b"a0"]
 
 
-async def test_what_is_claimed_stays_claimed_though_the_leader_dies(tmp_path: Path) -> None:
+async def test_claim_survives_failover(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
         await brokers.start(*NODES)

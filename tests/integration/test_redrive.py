@@ -61,7 +61,7 @@ async def two_with_dead_letters(client: plait.Client) -> tuple[plait.Queue, plai
     return dead, one, other
 
 
-async def test_what_has_died_twice_goes_back_step_by_step(plait_broker: PlaitBroker) -> None:
+async def test_twice_dead_lettered_message_is_redriven_one_step_at_a_time(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         last = await client.queue("last")
         middle = await client.queue("middle", dead_letter="last")
@@ -75,7 +75,7 @@ async def test_what_has_died_twice_goes_back_step_by_step(plait_broker: PlaitBro
             assert (await former.backlog()).records == 1
 
 
-async def test_what_has_lost_its_queue_does_not_go_to_one_where_it_was_before(plait_broker: PlaitBroker) -> None:
+async def test_redrive_does_not_fall_back_to_an_earlier_source_queue(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, _, other = await two_with_dead_letters(client)
         await dead.redrive(from_="one", to="other")
@@ -86,7 +86,7 @@ async def test_what_has_lost_its_queue_does_not_go_to_one_where_it_was_before(pl
         assert (done.moved, done.stayed) == (0, {"its queue is gone": 4})
 
 
-async def test_dead_letters_go_back_to_where_they_came_from(plait_broker: PlaitBroker) -> None:
+async def test_redrive_returns_messages_to_their_source_queues(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, one, other = await two_with_dead_letters(client)
         assert (await dead.redriven()).state == "none"
@@ -102,7 +102,7 @@ async def test_dead_letters_go_back_to_where_they_came_from(plait_broker: PlaitB
             break
 
 
-async def test_some_of_them_go_and_all_to_another_queue(plait_broker: PlaitBroker) -> None:
+async def test_redrive_with_a_limit_or_another_target(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, *_ = await two_with_dead_letters(client)
         again = await client.topic("again")
@@ -113,7 +113,7 @@ async def test_some_of_them_go_and_all_to_another_queue(plait_broker: PlaitBroke
         assert (await dead.backlog()).records == 1
 
 
-async def test_a_dead_letter_that_somebody_has_put_off_goes_back_too(plait_broker: PlaitBroker) -> None:
+async def test_redrive_includes_delayed_dead_letters(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, one, _ = await two_with_dead_letters(client)
         async with dead.consume() as consumer:
@@ -122,7 +122,7 @@ async def test_a_dead_letter_that_somebody_has_put_off_goes_back_too(plait_broke
         assert await take(one, 2) == [b"0", b"2"]
 
 
-async def test_no_topic_gets_a_message_again_that_one_subscription_gave_up(plait_broker: PlaitBroker) -> None:
+async def test_subscription_dead_letter_is_not_redriven_to_its_topic(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         events = await client.topic("events")
@@ -133,7 +133,7 @@ async def test_no_topic_gets_a_message_again_that_one_subscription_gave_up(plait
         assert [message async for message in events.read(to_end=True)] == []
 
 
-async def test_what_cannot_be_is_refused_and_nothing_moves(plait_broker: PlaitBroker) -> None:
+async def test_invalid_redrive_is_rejected_and_moves_nothing(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead, _, _ = await two_with_dead_letters(client)
         with pytest.raises(plait.NotFound, match="nowhere"):
@@ -145,14 +145,14 @@ async def test_what_cannot_be_is_refused_and_nothing_moves(plait_broker: PlaitBr
         assert (await dead.backlog()).records == 5
 
 
-async def test_an_order_without_a_token_is_refused(plait_broker: PlaitBroker) -> None:
+async def test_redrive_without_a_token_is_rejected(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         with pytest.raises(plait.BadRequest, match="token"):
             await dead._connection.request(lambda: Redrive(0, "dead", "", "", "", 0), Listed)
 
 
-async def test_whoever_begins_in_some_partitions_only_is_told_so(plait_broker: PlaitBroker) -> None:
+async def test_partially_started_redrive_is_reported(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead", partitions=2)
         small = await client.queue("small", max_backlog_records=1)
@@ -168,7 +168,7 @@ async def test_whoever_begins_in_some_partitions_only_is_told_so(plait_broker: P
         assert await take(small, 2) == [b"in the way", b"1"]
 
 
-async def test_a_full_queue_is_waited_for(plait_broker: PlaitBroker) -> None:
+async def test_redrive_waits_for_a_full_target(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         queue = await client.queue("small", dead_letter="dead", max_backlog_records=1)
@@ -210,7 +210,7 @@ async def test_a_forged_header_reaches_no_other_queue_and_no_other_namespace(pla
         await dead.delete()
 
 
-async def test_dead_letters_go_to_a_topic_and_tell_of_earlier_deaths(plait_broker: PlaitBroker) -> None:
+async def test_dead_letters_in_a_topic_carry_their_history(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         graves = await client.topic("graves")
         dead = await client.queue("dead", dead_letter="graves")
@@ -230,7 +230,7 @@ async def test_dead_letters_go_to_a_topic_and_tell_of_earlier_deaths(plait_broke
             break
 
 
-async def test_a_queue_that_has_its_producers_wait_holds_up_no_other(plait_broker: PlaitBroker) -> None:
+async def test_blocking_target_does_not_delay_other_targets(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         slow = await client.queue("slow", dead_letter="dead", max_backlog_records=1, overflow="block")
@@ -246,7 +246,7 @@ async def test_a_queue_that_has_its_producers_wait_holds_up_no_other(plait_broke
         assert await take(slow, 2) == [b"in the way", b"0"]
 
 
-async def test_what_was_to_go_to_a_deleted_queue_stays(plait_broker: PlaitBroker) -> None:
+async def test_messages_for_a_deleted_target_stay_in_the_dead_letter_queue(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         small = await client.queue("small", max_backlog_records=1)
@@ -262,7 +262,7 @@ async def test_what_was_to_go_to_a_deleted_queue_stays(plait_broker: PlaitBroker
         assert await take(dead, 2) == [b"1", b"2"]
 
 
-async def test_whoever_stops_a_redrive_has_back_what_was_not_sent(plait_broker: PlaitBroker) -> None:
+async def test_stopping_a_redrive_requeues_unsent_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         small = await client.queue("small", max_backlog_records=1)
@@ -280,7 +280,7 @@ async def test_whoever_stops_a_redrive_has_back_what_was_not_sent(plait_broker: 
         assert (await dead.backlog()).records == 1_000 - MOVE_RECORDS
 
 
-async def test_each_arrives_once_though_leaders_die(tmp_path: Path) -> None:
+async def test_redrive_is_exactly_once_across_failovers(tmp_path: Path) -> None:
     brokers = Brokers(tmp_path)
     try:
         await brokers.start(*NODES)
@@ -301,7 +301,7 @@ async def test_each_arrives_once_though_leaders_die(tmp_path: Path) -> None:
         brokers.kill_all()
 
 
-async def test_a_limit_is_for_all_partitions_together_whatever_each_has(plait_broker: PlaitBroker) -> None:
+async def test_redrive_limit_spans_all_partitions(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         orders = await client.queue("orders", dead_letter="dead")

@@ -121,7 +121,7 @@ def left(log: str) -> list[int]:
 
 
 @pytest.mark.slow
-async def test_a_rolling_restart_under_load(brokers: Brokers) -> None:
+async def test_rolling_restart_under_load_loses_nothing(brokers: Brokers) -> None:
     brokers.python_arguments = ["-c", PLAIT_WITH_LONG_HANDOVER]
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:
@@ -138,7 +138,7 @@ async def test_a_rolling_restart_under_load(brokers: Brokers) -> None:
         assert load.seen == {b"%d" % number for number in range(load.queued)}
 
 
-async def test_all_may_be_restarted_at_once(brokers: Brokers) -> None:
+async def test_simultaneous_restart_loses_nothing(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:
         topic = await client.topic("events", partitions=PARTITIONS)

@@ -17,7 +17,7 @@ BIG = bytes(150_000)
 """More than one piece of a link: a small one that is sent behind it may overtake it there."""
 
 
-async def test_a_node_that_does_not_lead_does_everything_a_leader_does(tmp_path: Path) -> None:
+async def test_follower_forwards_every_operation(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         broker = (await follower(cluster, "events")).broker
@@ -37,7 +37,7 @@ async def test_a_node_that_does_not_lead_does_everything_a_leader_does(tmp_path:
             await broker.publisher.publish("events", 0, batch_of(b"x"), "c").wait()
 
 
-async def test_a_fetch_through_another_node_waits_for_what_comes(tmp_path: Path) -> None:
+async def test_forwarded_fetch_long_polls(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         broker = (await follower(cluster, "events")).broker
@@ -59,7 +59,7 @@ async def test_publishes_of_a_client_keep_their_order_whatever_their_sizes(tmp_p
         assert [(await promise.wait()).base_offset for promise in promises] == list(range(60))
 
 
-async def test_a_publish_outlives_its_leader_and_counts_once(tmp_path: Path) -> None:
+async def test_forwarded_publish_is_stored_once_across_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         values: list[bytes] = []

@@ -33,7 +33,7 @@ async def test_a_full_queue_refuses_through_any_node(tmp_path: Path) -> None:
         assert refused.value.details["reason"] == "backlog"
 
 
-async def test_a_publish_waits_for_room_at_the_leader_and_others_go_past_it(tmp_path: Path) -> None:
+async def test_blocked_forwarded_publish_does_not_delay_others(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(
             lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
@@ -51,7 +51,7 @@ async def test_a_publish_waits_for_room_at_the_leader_and_others_go_past_it(tmp_
         assert (await waiting.wait()).base_offset == 1
 
 
-async def test_what_waits_for_a_client_or_a_node_that_is_gone_is_dropped(tmp_path: Path) -> None:
+async def test_blocked_publishes_are_dropped_when_their_client_or_node_disconnects(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(
             lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
@@ -74,7 +74,7 @@ async def test_what_waits_for_a_client_or_a_node_that_is_gone_is_dropped(tmp_pat
         await until(lambda: admission.waiting == 0)
 
 
-async def test_full_partitions_leave_room_on_the_link_for_the_leaders_others(tmp_path: Path) -> None:
+async def test_full_partitions_do_not_exhaust_the_peer_link(tmp_path: Path) -> None:
     """As many waiting publishes as the link between two nodes takes questions, and more."""
     partitions, clients = 17, 8
     async with running_cluster(tmp_path) as cluster:
@@ -100,7 +100,7 @@ async def test_full_partitions_leave_room_on_the_link_for_the_leaders_others(tmp
         assert share.publishes <= PEER_WAITING_PUBLISHES_MAX // LONG_WAITS_DIVISOR
 
 
-async def test_a_publish_that_finds_no_place_in_its_lane_is_refused_when_its_time_is_over(tmp_path: Path) -> None:
+async def test_publish_times_out_when_the_publish_queue_is_full(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(
             lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
@@ -126,7 +126,7 @@ def reason_of(publish: Promise[Published]) -> str:
     return str(publish.error.details["reason"])
 
 
-async def test_a_node_remembers_nothing_of_deleted_queues_publishes(tmp_path: Path) -> None:
+async def test_queue_deletion_frees_publish_routing_state(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for turn in range(3):
             await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))

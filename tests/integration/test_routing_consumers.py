@@ -19,7 +19,7 @@ from tests.integration.nodes import Inbox, batch_of, consume
 from tests.integration.test_routing import follower, other_leader
 
 
-async def test_messages_from_a_leader_elsewhere_are_delivered_and_settled(tmp_path: Path) -> None:
+async def test_remote_consumer_receives_and_settles_messages(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
         via = (await follower(cluster, "jobs")).broker
@@ -38,7 +38,7 @@ async def test_messages_from_a_leader_elsewhere_are_delivered_and_settled(tmp_pa
         assert [each.consumers for each in described.partitions_detail] == [0] * 3
 
 
-async def test_prefetch_bounds_what_is_out_and_pausing_stops_it(tmp_path: Path) -> None:
+async def test_remote_consumer_honours_prefetch_and_pause(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = (await follower(cluster, "jobs")).broker
@@ -55,7 +55,7 @@ async def test_prefetch_bounds_what_is_out_and_pausing_stops_it(tmp_path: Path) 
         assert inbox.values == [b"a", b"b", b"c", b"d"]
 
 
-async def test_what_a_consumer_holds_stays_its_own_when_the_leader_dies(tmp_path: Path) -> None:
+async def test_remote_consumer_keeps_leases_across_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = await follower(cluster, "jobs")
@@ -80,7 +80,7 @@ async def test_what_a_consumer_holds_stays_its_own_when_the_leader_dies(tmp_path
         assert (await via.broker.admin.describe("jobs").wait()).partitions_detail[0].backlog_records == 0
 
 
-async def test_consuming_goes_on_while_leaders_change_under_load(tmp_path: Path) -> None:
+async def test_consuming_continues_through_leader_changes_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         consumers = [await consume(node.broker, "jobs", prefetch=7) for node in cluster.nodes]
@@ -126,7 +126,7 @@ def told_to_leave(node: Node, dead: int) -> Promise[Any]:
 
 
 @pytest.mark.parametrize("given_up", [declared_dead, told_to_leave], ids=["declared dead", "removed"])
-async def test_what_consumers_of_a_dead_node_hold_comes_back_when_it_is_given_up(
+async def test_leases_are_released_when_a_node_is_declared_dead_or_removed(
     tmp_path: Path, given_up: Callable[[Node, int], Promise[Any]]
 ) -> None:
     async with running_cluster(tmp_path) as cluster:

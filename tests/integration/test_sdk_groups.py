@@ -89,7 +89,7 @@ async def settle(topic: plait.Topic) -> set[Place]:
     return {(each["partition"], offset) for each in ends for offset in range(each["end"])}
 
 
-async def test_scaling_out_to_three_and_back_skips_nothing_and_doubles_nothing(plait_broker: PlaitBroker) -> None:
+async def test_scaling_out_and_in_causes_no_gaps_or_duplicates(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as one, plait_broker.connect() as two, anyio.create_task_group() as tasks:
         topic = await one.topic("events", partitions=PARTITIONS)
         again = await two.topic("events", create=False)
@@ -129,7 +129,7 @@ async def close(reader: Reader) -> None:
 
 
 @in_virtual_time
-async def test_what_a_member_had_that_died_goes_to_others_after_its_session(plait_broker: PlaitBroker) -> None:
+async def test_partitions_of_a_dead_member_move_after_session_timeout(plait_broker: PlaitBroker) -> None:
     async with anyio.create_task_group() as tasks, plait_broker.connect() as client:
         topic = await client.topic("events", partitions=PARTITIONS)
         await topic.publish_many([plait.Message(b"%d" % n, key=b"%d" % n) for n in range(500)])
@@ -188,7 +188,7 @@ def test_a_member_that_is_cancelled_leaves_on_asyncio_too(plait_broker: PlaitBro
     anyio.run(_leaves_when_it_is_cancelled, plait_broker)
 
 
-async def test_a_partition_is_handed_over_when_the_message_in_hand_is_processed(plait_broker: PlaitBroker) -> None:
+async def test_rebalance_waits_for_the_current_message(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=2)
         for partition in (0, 1):
@@ -236,7 +236,7 @@ async def test_a_partition_is_handed_over_when_the_message_in_hand_is_processed(
         ]
 
 
-async def test_a_slow_consumer_gives_up_its_partition_after_a_while(plait_broker: PlaitBroker) -> None:
+async def test_slow_consumer_loses_its_partition_after_handover_timeout(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=1)
         await topic.publish_many([b"a", b"b"])
@@ -257,7 +257,7 @@ async def test_a_slow_consumer_gives_up_its_partition_after_a_while(plait_broker
             assert [(await anext(first)).value for _ in range(2)] == [b"a", b"b"]
 
 
-async def test_members_come_back_after_a_session_that_was_lost(plait_broker: PlaitBroker) -> None:
+async def test_members_rejoin_after_session_loss(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=2)
         await topic.publish(b"a", partition=0)
@@ -276,7 +276,7 @@ async def test_members_come_back_after_a_session_that_was_lost(plait_broker: Pla
             await subscription.commit()
 
 
-async def test_a_group_that_begins_at_the_end_skips_nothing_when_it_changes(plait_broker: PlaitBroker) -> None:
+async def test_group_starting_at_end_skips_nothing_on_rebalance(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=1)
         await topic.publish(b"before")
@@ -288,7 +288,7 @@ async def test_a_group_that_begins_at_the_end_skips_nothing_when_it_changes(plai
             assert (await anext(second)).value == b"between"
 
 
-async def test_what_cannot_be_joined_says_so(plait_broker: PlaitBroker) -> None:
+async def test_invalid_join_raises(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         with pytest.raises(plait.SettingInvalid):
@@ -302,7 +302,7 @@ async def test_what_cannot_be_joined_says_so(plait_broker: PlaitBroker) -> None:
             await anext(topic.subscribe("billing", group=True))
 
 
-async def test_a_callback_that_fails_is_seen_by_the_loop(plait_broker: PlaitBroker) -> None:
+async def test_callback_error_is_raised_in_the_consume_loop(plait_broker: PlaitBroker) -> None:
     async def fail(partitions: list[int]) -> None:
         raise RuntimeError("no room")
 
@@ -312,7 +312,7 @@ async def test_a_callback_that_fails_is_seen_by_the_loop(plait_broker: PlaitBrok
             await anext(topic.subscribe("billing", group=True, on_assigned=fail))
 
 
-async def test_a_subscription_that_is_dropped_leaves(plait_broker: PlaitBroker) -> None:
+async def test_dropped_subscription_leaves_the_group(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=2)
         await topic.publish(b"x")
@@ -324,7 +324,7 @@ async def test_a_subscription_that_is_dropped_leaves(plait_broker: PlaitBroker) 
             await until(lambda: second.assigned == [0, 1])
 
 
-def test_works_without_a_loop(plait_broker: PlaitBroker) -> None:
+def test_blocking_client_supports_groups(plait_broker: PlaitBroker) -> None:
     with plait_broker.connect_blocking() as one, plait_broker.connect_blocking() as two:
         topic = one.topic("events", partitions=2)
         again = two.topic("events", create=False)
@@ -336,7 +336,7 @@ def test_works_without_a_loop(plait_broker: PlaitBroker) -> None:
         assert len(set(places)) == 400
 
 
-def test_works_on_asyncio_too(plait_broker: PlaitBroker) -> None:
+def test_groups_work_on_asyncio(plait_broker: PlaitBroker) -> None:
     async def main() -> list[bytes]:
         async with plait_broker.connect() as client:
             topic = await client.topic("events", partitions=2)

@@ -30,7 +30,7 @@ def test_crashes(plait_broker_process, plait_broker):
 """
 
 
-def test_a_namespace_is_empty_and_the_name_is_ones_own(plait_broker: PlaitBroker) -> None:
+def test_each_test_gets_an_empty_namespace(plait_broker: PlaitBroker) -> None:
     with plait_broker.connect_blocking() as client:
         assert client.list() == []
         client.queue("orders").publish(b"one")
@@ -42,7 +42,7 @@ def test_the_same_name_means_another_queue_in_the_next_test(plait_broker: PlaitB
         assert client.queue("orders").backlog().records == 0
 
 
-def test_what_a_test_made_is_deleted_behind_it(tmp_path: Path) -> None:
+def test_resources_are_deleted_after_each_test(tmp_path: Path) -> None:
     made = tmp_path / "test_made.py"
     made.write_text(
         """
@@ -71,13 +71,13 @@ def test_makes(after, plait_broker):
 @pytest.mark.parametrize(
     "end", ["os.kill(os.getpid(), signal.SIGKILL)", "os._exit(3)", "raise KeyboardInterrupt", "assert False"]
 )
-def test_the_broker_ends_with_its_tests_however_they_end(tmp_path: Path, end: str) -> None:
+def test_broker_stops_however_the_test_run_ends(tmp_path: Path, end: str) -> None:
     (tmp_path / "test_crash.py").write_text(CRASH.format(end=end), encoding="utf-8")
     assert run_pytest(tmp_path).returncode != 0
     wait_until_gone(int((tmp_path / "pid").read_text()))
 
 
-def test_importing_plait_loads_nothing_of_it() -> None:
+def test_importing_plait_does_not_load_the_plugin() -> None:
     program = "import plait, sys; print([name for name in sys.modules if name.startswith(('plait.', 'anyio'))])"
     found = subprocess.run(
         [sys.executable, "-c", program], env=environment(), capture_output=True, text=True, check=True

@@ -23,7 +23,7 @@ async def take(queue: plait.Queue, count: int) -> list[bytes]:
     return values
 
 
-async def test_a_message_is_gone_when_it_is_acknowledged(plait_broker: PlaitBroker) -> None:
+async def test_ack_removes_the_message(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish(b"one", key=b"k", headers={"a": b"b"}, timestamp_ms=1234)
@@ -69,7 +69,7 @@ async def test_consumers_share_the_messages(plait_broker: PlaitBroker) -> None:
     assert sorted(seen) == sorted(b"%d" % number for number in range(300))
 
 
-async def test_a_returned_message_comes_again_in_its_place(plait_broker: PlaitBroker) -> None:
+async def test_nacked_message_is_requeued_in_place(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"one", b"two"])
@@ -82,7 +82,7 @@ async def test_a_returned_message_comes_again_in_its_place(plait_broker: PlaitBr
             break
 
 
-async def test_what_a_closed_consumer_had_goes_to_the_next(plait_broker: PlaitBroker) -> None:
+async def test_closing_a_consumer_requeues_its_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"one", b"two"])
@@ -91,7 +91,7 @@ async def test_what_a_closed_consumer_had_goes_to_the_next(plait_broker: PlaitBr
         assert await take(queue, 2) == [b"one", b"two"]
 
 
-async def test_what_a_closed_client_had_goes_to_the_next(plait_broker: PlaitBroker) -> None:
+async def test_closing_a_client_requeues_its_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish(b"one")
@@ -101,7 +101,7 @@ async def test_what_a_closed_client_had_goes_to_the_next(plait_broker: PlaitBrok
 
 
 @in_virtual_time
-async def test_a_lease_that_is_not_extended_ends(plait_broker: PlaitBroker) -> None:
+async def test_unextended_lease_expires(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish(b"one")
@@ -114,7 +114,7 @@ async def test_a_lease_that_is_not_extended_ends(plait_broker: PlaitBroker) -> N
 
 
 @in_virtual_time
-async def test_a_lease_is_extended_by_hand(plait_broker: PlaitBroker) -> None:
+async def test_lease_can_be_extended_manually(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", lease_ms=200)
         await queue.publish_many([b"kept", b"left"])
@@ -129,7 +129,7 @@ async def test_a_lease_is_extended_by_hand(plait_broker: PlaitBroker) -> None:
             await kept.ack()
 
 
-async def test_settling_again_tells_the_same_again(plait_broker: PlaitBroker) -> None:
+async def test_settling_twice_gives_the_same_result(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         await queue.publish_many([b"one", b"two"])
@@ -147,7 +147,7 @@ async def test_settling_again_tells_the_same_again(plait_broker: PlaitBroker) ->
 
 
 @in_virtual_time
-async def test_a_full_queue_refuses_and_says_so(plait_broker: PlaitBroker) -> None:
+async def test_publish_to_a_full_queue_raises(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect(deadline_s=0.5) as client:
         queue = await client.queue("orders", max_backlog_records=2)
         await queue.publish_many([b"one", b"two"])
@@ -170,7 +170,7 @@ async def test_deleting_a_queue_ends_its_consumers(plait_broker: PlaitBroker) ->
             await queue.publish(b"two")
 
 
-async def test_who_consumes_already_is_given_what_comes_into_new_partitions(plait_broker: PlaitBroker) -> None:
+async def test_running_consumer_receives_from_added_partitions(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", partitions=1)
         async with queue.consume(prefetch=4) as consumer:
@@ -201,7 +201,7 @@ async def publish_everywhere(queue: plait.Queue, partitions: int) -> None:
             seen.add((await queue.publish(b"x")).partition)
 
 
-async def test_who_knew_a_queue_before_it_got_more_partitions_learns_of_them(
+async def test_existing_queue_handle_discovers_added_partitions(
     plait_broker: PlaitBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(accumulator, "PARTITIONS_REFRESH_S", 0)
@@ -236,7 +236,7 @@ async def test_names_and_settings_are_checked(plait_broker: PlaitBroker) -> None
             await client.delete("nothing")
 
 
-async def test_nothing_is_no_name_in_a_namespace_either(plait_broker: PlaitBroker) -> None:
+async def test_empty_name_is_rejected_in_a_namespace(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         with pytest.raises(plait.NameInvalid):
             await client.queue("", lease_ms=5_000)

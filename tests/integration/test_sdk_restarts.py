@@ -74,7 +74,7 @@ def broker(tmp_path: Path) -> Iterator[Broker]:
     broker.kill()
 
 
-async def test_a_producer_goes_on_and_nothing_is_lost_or_doubled(broker: Broker) -> None:
+async def test_producer_survives_restart_without_loss_or_duplicates(broker: Broker) -> None:
     await broker.start()
     values = [b"%d" % number for number in range(20_000)]
     async with plait.connect(broker.address) as client, anyio.create_task_group() as tasks:
@@ -99,7 +99,7 @@ async def test_a_producer_goes_on_and_nothing_is_lost_or_doubled(broker: Broker)
         assert [message.value async for message in topic.read(to_end=True)] == values
 
 
-async def test_consumers_and_subscriptions_go_on(broker: Broker) -> None:
+async def test_consumers_and_subscriptions_survive_restart(broker: Broker) -> None:
     await broker.start()
     async with plait.connect(broker.address) as client:
         topic, queue = await client.topic("events"), await client.queue("orders")
@@ -121,9 +121,7 @@ async def test_consumers_and_subscriptions_go_on(broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
-async def test_a_queue_that_goes_with_its_last_consumer_is_there_after_a_restart(
-    broker: Broker, how: signal.Signals
-) -> None:
+async def test_auto_delete_queue_survives_restart(broker: Broker, how: signal.Signals) -> None:
     await broker.start()
     async with plait.connect(broker.address) as client:
         queue = await client.queue("orders", auto_delete=True)

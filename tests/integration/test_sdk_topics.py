@@ -16,7 +16,7 @@ def numbers(count: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip", "snappy", "lz4", "zstd"])
-async def test_what_a_producer_sends_is_read_in_order(plait_broker: PlaitBroker, compression: str) -> None:
+async def test_produced_messages_are_read_in_order(plait_broker: PlaitBroker, compression: str) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         async with topic.producer(batch_bytes=1000, compression=compression) as producer:  # type: ignore[arg-type]
@@ -50,7 +50,7 @@ async def test_every_subscription_gets_everything(plait_broker: PlaitBroker) -> 
             assert sorted(values) == sorted(numbers(300))
 
 
-async def test_a_subscription_goes_on_where_it_was(plait_broker: PlaitBroker) -> None:
+async def test_subscription_resumes_at_its_committed_offset(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish_many(numbers(10))
@@ -64,7 +64,7 @@ async def test_a_subscription_goes_on_where_it_was(plait_broker: PlaitBroker) ->
             assert (await anext(subscription)).offset == 4
 
 
-async def test_a_reader_waits_for_what_comes(plait_broker: PlaitBroker) -> None:
+async def test_reader_waits_for_new_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish(b"before")
@@ -83,7 +83,7 @@ async def test_replays_from_an_offset_and_a_time(plait_broker: PlaitBroker) -> N
         assert [message.offset async for message in topic.read(from_=since, to_end=True)] == [4, 5, 6, 7, 8, 9]
 
 
-async def test_keys_headers_and_times_come_back(plait_broker: PlaitBroker) -> None:
+async def test_keys_headers_and_timestamps_round_trip(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish(b"v", key=b"k", headers=[("a", b"1"), ("a", b"2")], timestamp_ms=5)
@@ -94,14 +94,14 @@ async def test_keys_headers_and_times_come_back(plait_broker: PlaitBroker) -> No
         assert (second.value, second.key, second.headers) == (b"plain", None, {})
 
 
-async def test_an_offset_behind_the_end_is_an_error(plait_broker: PlaitBroker) -> None:
+async def test_offset_past_the_end_is_an_error(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         with pytest.raises(plait.OffsetOutOfRange):
             await anext(topic.read(from_=99))
 
 
-async def test_large_records_pass_and_larger_ones_do_not(plait_broker: PlaitBroker) -> None:
+async def test_record_size_limit_is_enforced(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         large = bytes(1 << 20)
@@ -111,7 +111,7 @@ async def test_large_records_pass_and_larger_ones_do_not(plait_broker: PlaitBrok
         assert [message.value async for message in topic.read(to_end=True)] == [large]
 
 
-def test_works_on_asyncio_too(plait_broker: PlaitBroker) -> None:
+def test_topics_work_on_asyncio(plait_broker: PlaitBroker) -> None:
     async def main() -> list[bytes]:
         async with plait_broker.connect() as client:
             topic = await client.topic("events")
@@ -123,7 +123,7 @@ def test_works_on_asyncio_too(plait_broker: PlaitBroker) -> None:
     assert anyio.run(main, backend="asyncio") == numbers(1000)
 
 
-def test_works_without_a_loop(plait_broker: PlaitBroker) -> None:
+def test_blocking_client_supports_topics(plait_broker: PlaitBroker) -> None:
     with plait_broker.connect_blocking() as client:
         topic = client.topic("events")
         with topic.producer() as producer:

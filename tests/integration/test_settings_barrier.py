@@ -84,7 +84,7 @@ async def _catch_up(world: World) -> None:
         assert (successor.group.term, successor.topic.settings.lease_ms) == (term, 5_000)
 
 
-def test_a_leader_serves_as_soon_as_its_node_has_heard() -> None:
+def test_leader_serves_once_its_catalogue_catches_up() -> None:
     simulate(0, _catch_up)
 
 
@@ -104,7 +104,7 @@ async def _keep_longer(world: World) -> None:
         assert restored.barrier_version == successor.state.barrier_version > 0
 
 
-def test_a_topic_that_is_to_keep_more_loses_nothing() -> None:
+def test_raised_retention_is_honoured_by_a_lagging_leader() -> None:
     simulate(0, _keep_longer)
 
 
@@ -132,7 +132,7 @@ async def _change_while_opening(world: World) -> None:
         assert (await broker.reader.locate("events", 1, "start").wait()).offset == 0
 
 
-def test_a_replica_begins_with_what_was_changed_while_others_were_opened() -> None:
+def test_replica_opens_with_settings_changed_during_startup() -> None:
     simulate(0, _change_while_opening)
 
 
@@ -159,7 +159,7 @@ async def _grow_unheard(world: World) -> None:
         assert [message.value for message in await dead.peek()] == [b"one"]
 
 
-def test_an_unused_queue_waits_for_dead_letters_of_partitions_that_its_leader_has_not_heard_of() -> None:
+def test_queue_expiry_waits_for_dead_letters_of_partitions_unknown_to_the_leader() -> None:
     simulate(0, _grow_unheard)
 
 
@@ -175,7 +175,7 @@ async def _unsubscribe(world: World) -> None:
             assert not successor.state.topic_subscriptions
 
 
-def test_a_subscription_that_was_deleted_does_not_come_back() -> None:
+def test_deleted_subscription_is_not_recreated() -> None:
     simulate(0, _unsubscribe)
 
 
@@ -207,5 +207,5 @@ async def _end_unheard(world: World) -> None:
         assert [message.value for message in await dead.peek()] == [b"one"]
 
 
-def test_an_exclusive_queue_waits_for_dead_letters_that_the_node_of_its_connection_has_not_heard_of() -> None:
+def test_exclusive_queue_deletion_waits_for_dead_letters_when_the_owner_node_lags() -> None:
     simulate(0, _end_unheard)

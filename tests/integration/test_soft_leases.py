@@ -14,7 +14,7 @@ from tests.integration.test_sdk_queues import take
 MESSAGES = 200
 
 
-async def test_a_queue_with_soft_leases_does_what_queues_do(plait_broker: PlaitBroker) -> None:
+async def test_soft_leases_support_normal_queue_operations(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         queue = await client.queue("clicks", leases="soft", max_deliveries=2, dead_letter="dead")

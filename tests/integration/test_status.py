@@ -26,7 +26,7 @@ def brokers(tmp_path: Path) -> Iterator[Brokers]:
     brokers.kill_all()
 
 
-async def test_whoever_is_alone_tells_of_itself(tmp_path: Path) -> None:
+async def test_single_node_reports_its_status(tmp_path: Path) -> None:
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "orders", {}).wait()
         await node.broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test").wait()
@@ -40,7 +40,7 @@ async def test_whoever_is_alone_tells_of_itself(tmp_path: Path) -> None:
         assert (own.backlog_records, own.lagging, own.not_ready) == (2, [], [])
 
 
-async def test_any_node_tells_of_all_and_of_those_that_it_does_not_hear(tmp_path: Path) -> None:
+async def test_any_node_reports_all_nodes_including_unreachable_ones(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         await patiently(lambda: leader.broker.admin.create("queue", "orders", {"partitions": 3}))
@@ -67,7 +67,7 @@ async def test_any_node_tells_of_all_and_of_those_that_it_does_not_hear(tmp_path
         assert {"orders/0", "orders/1", "orders/2", "catalogue"} <= {each.partition for each in lagging}
 
 
-async def test_an_answer_has_a_bound(tmp_path: Path) -> None:
+async def test_status_response_is_bounded(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
         await patiently(lambda: leader.broker.admin.create("queue", "o" * 200, {"partitions": 100}))
@@ -93,7 +93,7 @@ async def test_descriptions_name_the_replicas_and_those_that_are_caught_up(tmp_p
             assert (detail.start, detail.end) == (0, 1)
 
 
-async def test_the_command_line_shows_it(brokers: Brokers) -> None:
+async def test_cli_shows_cluster_status(brokers: Brokers) -> None:
     await brokers.start(*NODES)
     async with plait.connect(brokers.addresses) as client:
         await client.queue("orders", partitions=3)

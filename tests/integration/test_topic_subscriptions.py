@@ -92,7 +92,7 @@ async def test_a_consumer_claims_in_all_partitions(plait_broker: PlaitBroker) ->
             assert sorted(await take(rescuer, 3)) == numbers(3)
 
 
-async def test_a_topic_refuses_what_only_its_subscriptions_can_do(plait_broker: PlaitBroker) -> None:
+async def test_topic_rejects_subscription_only_operations(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         for settings in ({"max_deliveries": 5}, {"dead_letter": "dead"}):
             with pytest.raises(plait.SettingInvalid, match="shared subscriptions"):
@@ -103,7 +103,7 @@ async def test_a_topic_refuses_what_only_its_subscriptions_can_do(plait_broker: 
         await client.change("events", max_deliveries=None, dead_letter=None)
 
 
-async def test_consumers_have_messages_for_as_long_as_the_topic_says(plait_broker: PlaitBroker) -> None:
+async def test_consumers_use_the_topic_lease_duration(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", lease_ms=77_000)
         await topic.publish(b"one")
@@ -113,7 +113,7 @@ async def test_consumers_have_messages_for_as_long_as_the_topic_says(plait_broke
             assert held.deadline_ms == held.first_delivery_ms + 77_000
 
 
-async def test_a_place_behind_the_end_is_the_end(plait_broker: PlaitBroker) -> None:
+async def test_offset_past_the_end_is_clamped(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish_many(numbers(3))
@@ -126,7 +126,7 @@ async def test_a_place_behind_the_end_is_the_end(plait_broker: PlaitBroker) -> N
         assert (await of(topic, "billing"))["positions"] == [[0, 5]]
 
 
-async def test_a_subscription_that_is_not_there_is_not_sought(plait_broker: PlaitBroker) -> None:
+async def test_seek_on_a_missing_subscription_fails(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         for kind in (None, "stream", "shared"):
@@ -137,7 +137,7 @@ async def test_a_subscription_that_is_not_there_is_not_sought(plait_broker: Plai
         assert await topic.subscriptions() == []
 
 
-async def test_each_subscription_has_a_place_of_its_own_and_goes_on_there(plait_broker: PlaitBroker) -> None:
+async def test_subscriptions_resume_independently(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish_many(numbers(4))
@@ -169,7 +169,7 @@ async def test_a_subscription_starts_where_it_was_asked_to(plait_broker: PlaitBr
                 assert await take(consumer, 1) == [value]
 
 
-async def test_partitions_that_come_later_are_in_it_from_their_beginning(plait_broker: PlaitBroker) -> None:
+async def test_added_partitions_are_consumed_from_the_beginning(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish(b"old")
@@ -181,7 +181,7 @@ async def test_partitions_that_come_later_are_in_it_from_their_beginning(plait_b
             assert sorted(await take(consumer, 3)) == numbers(3)
 
 
-async def test_options_hold_for_as_long_as_it_is_there(plait_broker: PlaitBroker) -> None:
+async def test_options_last_for_the_lifetime_of_the_subscription(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.create_subscription("billing", max_deliveries=2)
@@ -194,7 +194,7 @@ async def test_options_hold_for_as_long_as_it_is_there(plait_broker: PlaitBroker
             await jobs.create_subscription("billing")
 
 
-async def test_each_subscription_gives_up_by_its_own_rules(plait_broker: PlaitBroker) -> None:
+async def test_each_subscription_has_its_own_dead_letter_policy(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         topic = await client.topic("events")
@@ -214,7 +214,7 @@ async def test_each_subscription_gives_up_by_its_own_rules(plait_broker: PlaitBr
             assert await take(consumer, 1) == [b"bad"]
 
 
-async def test_what_is_not_durable_goes_with_its_last_consumer(plait_broker: PlaitBroker) -> None:
+async def test_non_durable_subscription_is_deleted_after_its_last_consumer(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         async with topic.subscribe("passing", shared=True, durable=False) as first:
@@ -232,7 +232,7 @@ async def _is_gone(topic: plait.Topic, name: str) -> bool:
     return not await of(topic, name)
 
 
-async def test_what_is_not_durable_outlives_the_death_of_its_broker(tmp_path: Path) -> None:
+async def test_non_durable_subscription_survives_a_broker_crash(tmp_path: Path) -> None:
     broker = Broker(tmp_path)
     try:
         await broker.start()
@@ -249,7 +249,7 @@ async def test_what_is_not_durable_outlives_the_death_of_its_broker(tmp_path: Pa
         broker.kill()
 
 
-async def test_who_consumes_a_subscription_that_is_deleted_is_told(plait_broker: PlaitBroker) -> None:
+async def test_subscription_deletion_notifies_consumers(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         async with topic.subscribe("billing", shared=True) as consumer:
@@ -264,7 +264,7 @@ async def test_who_consumes_a_subscription_that_is_deleted_is_told(plait_broker:
             assert await take(consumer, 1) == [b"one"], "it is another one, and begins anew"
 
 
-async def test_a_shared_subscription_is_sought_back_while_it_is_consumed(plait_broker: PlaitBroker) -> None:
+async def test_seek_rewinds_an_active_shared_subscription(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         await topic.publish_many(numbers(4))
@@ -285,7 +285,7 @@ async def test_a_shared_subscription_is_sought_back_while_it_is_consumed(plait_b
             await message.ack()
 
 
-async def test_a_stream_subscription_is_sought_back_while_it_is_read(plait_broker: PlaitBroker) -> None:
+async def test_seek_rewinds_an_active_stream_subscription(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client, plait_broker.connect() as other:
         topic = await client.topic("events")
         await topic.publish_many(numbers(4))
@@ -303,7 +303,7 @@ async def test_a_stream_subscription_is_sought_back_while_it_is_read(plait_broke
         assert await topic.subscriptions() == []
 
 
-async def test_a_group_is_sought_back_while_it_reads(plait_broker: PlaitBroker) -> None:
+async def test_seek_rewinds_an_active_group(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("events", partitions=2)
         for partition in range(2):
@@ -340,7 +340,7 @@ EUROPEAN = [b"%d" % number for number in range(0, 400, 4)]
 
 
 @in_virtual_time
-async def test_readers_are_sent_what_matches_and_go_on_behind_the_rest(plait_broker: PlaitBroker) -> None:
+async def test_filtered_readers_advance_past_unmatched_records(plait_broker: PlaitBroker) -> None:
     async with orders(plait_broker) as topic:
         assert [message.value async for message in topic.read(filter=EUROPE, to_end=True)] == EUROPEAN
         odd = plait.Filter({"parity": "odd"})
@@ -356,7 +356,7 @@ async def test_readers_are_sent_what_matches_and_go_on_behind_the_rest(plait_bro
             assert await subscription.lag() == {0: 0}, "what did not match counts as processed"
 
 
-async def test_what_a_shared_subscription_does_not_want_is_done(plait_broker: PlaitBroker) -> None:
+async def test_shared_subscription_settles_unmatched_records(plait_broker: PlaitBroker) -> None:
     async with orders(plait_broker) as topic:
         async with topic.subscribe("billing", shared=True, filter=EUROPE, prefetch=10) as consumer:
             assert await take(consumer, 100) == EUROPEAN
@@ -382,7 +382,7 @@ async def test_compressed_batches_are_filtered_too(plait_broker: PlaitBroker) ->
             assert len(await take(consumer, 50)) == 50
 
 
-def test_the_blocking_form(plait_broker: PlaitBroker) -> None:
+def test_blocking_client_supports_shared_subscriptions(plait_broker: PlaitBroker) -> None:
     with plait_broker.connect_blocking() as client:
         topic = client.topic("events")
         topic.publish_many(numbers(3))
@@ -421,7 +421,7 @@ async def test_a_subscription_outlives_its_leader_and_is_served_through_any_node
         brokers.kill_all()
 
 
-async def test_dead_letters_go_on_behind_one_that_asks_a_queue_for_nonsense(plait_broker: PlaitBroker) -> None:
+async def test_invalid_delivery_options_do_not_block_later_dead_letters(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         dead = await client.queue("dead")
         topic = await client.topic("events")
@@ -439,7 +439,7 @@ async def test_dead_letters_go_on_behind_one_that_asks_a_queue_for_nonsense(plai
         assert (two.value, two.delivery.priority) == (b"two", 3)
 
 
-async def test_a_passing_subscription_that_goes_just_before_somebody_consumes_it_is_made_again(
+async def test_non_durable_subscription_deleted_just_before_attach_is_recreated(
     plait_broker: PlaitBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begin = Consumer.start
@@ -460,7 +460,7 @@ async def test_a_passing_subscription_that_goes_just_before_somebody_consumes_it
                 await anext(screen)
 
 
-async def test_a_reader_of_a_topic_that_is_made_anew_begins_anew(plait_broker: PlaitBroker) -> None:
+async def test_reader_of_a_recreated_topic_starts_from_the_beginning(plait_broker: PlaitBroker) -> None:
     """What it committed would else count in the new one, and its first messages would be skipped."""
     async with plait_broker.connect() as client:
         topic = await client.topic("events")

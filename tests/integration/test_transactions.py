@@ -33,7 +33,7 @@ async def waiting(queue: plait.Queue, at_least: int = 0) -> list[bytes]:
     return sorted(values)
 
 
-async def test_what_is_published_to_many_places_is_seen_with_the_commit_and_not_before(
+async def test_publishes_to_many_destinations_are_visible_only_after_commit(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -49,7 +49,7 @@ async def test_what_is_published_to_many_places_is_seen_with_the_commit_and_not_
         assert await take(queue, 2) == [b"urgent", b"mail"]
 
 
-async def test_nothing_is_there_of_what_was_given_up(plait_broker: PlaitBroker) -> None:
+async def test_aborted_publishes_are_invisible(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic, queue = await client.topic("invoices"), await client.queue("mails")
         with suppress(ZeroDivisionError):
@@ -65,7 +65,7 @@ async def test_nothing_is_there_of_what_was_given_up(plait_broker: PlaitBroker) 
         assert (await queue.backlog()).records == 1
 
 
-async def test_a_subscription_is_not_behind_for_what_was_given_up(plait_broker: PlaitBroker) -> None:
+async def test_aborted_records_do_not_count_as_lag(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         topic = await client.topic("invoices")
         await topic.publish(b"one")
@@ -98,7 +98,7 @@ async def test_readers_wait_for_a_transaction_no_longer_than_its_time_limit(plai
         assert (found["state"], found["partitions"]) == ("aborted", [])
 
 
-async def test_the_newest_of_a_name_fences_those_before_it(plait_broker: PlaitBroker) -> None:
+async def test_new_transaction_fences_older_ones_with_the_same_id(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client, plait_broker.connect() as other:
         topic = await client.topic("invoices")
         old = await client.transaction("worker-1").__aenter__()
@@ -110,7 +110,7 @@ async def test_the_newest_of_a_name_fences_those_before_it(plait_broker: PlaitBr
         assert await values_of(topic) == [b"heir"]
 
 
-async def test_consumed_messages_are_acknowledged_with_what_was_made_of_them(plait_broker: PlaitBroker) -> None:
+async def test_acks_and_publishes_commit_atomically(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         orders, invoices = await client.queue("orders", partitions=2), await client.queue("invoices")
         await orders.publish_many([b"%d" % number for number in range(10)])
@@ -133,7 +133,7 @@ async def test_consumed_messages_are_acknowledged_with_what_was_made_of_them(pla
         assert (await invoices.backlog()).records == 0
 
 
-async def test_messages_come_again_whose_transaction_was_cancelled(plait_broker: PlaitBroker) -> None:
+async def test_cancelled_transaction_requeues_its_messages(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         orders = await client.queue("orders")
         await orders.publish_many([b"one", b"two", b"three"])
@@ -153,7 +153,7 @@ async def test_messages_come_again_whose_transaction_was_cancelled(plait_broker:
             await second.ack()
 
 
-async def test_a_message_of_a_transaction_that_was_given_up_is_not_acknowledged_by_hand(
+async def test_message_of_an_aborted_transaction_cannot_be_acked_manually(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -175,7 +175,7 @@ async def test_a_message_of_a_transaction_that_was_given_up_is_not_acknowledged_
         assert (await orders.backlog()).records == 0
 
 
-async def test_a_publish_that_failed_meanwhile_gives_everything_up_at_the_end(plait_broker: PlaitBroker) -> None:
+async def test_failed_publish_aborts_the_transaction_at_commit(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         orders, prices = await client.queue("orders"), await client.topic("prices", cleanup="compact")
         await orders.publish(b"one")
@@ -194,7 +194,7 @@ async def test_a_publish_that_failed_meanwhile_gives_everything_up_at_the_end(pl
                 assert (await anext(consumer)).value == b"one"
 
 
-async def test_a_lost_lease_gives_everything_up(plait_broker: PlaitBroker) -> None:
+async def test_lost_lease_aborts_the_transaction(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         orders, invoices = await client.queue("orders"), await client.topic("invoices")
         await orders.publish_many([b"one", b"two"])
@@ -213,7 +213,7 @@ async def test_a_lost_lease_gives_everything_up(plait_broker: PlaitBroker) -> No
         assert await waiting(orders, 2) == [b"one", b"two"]
 
 
-async def test_positions_of_a_subscription_are_committed_with_what_was_made_of_it(
+async def test_offsets_and_publishes_commit_atomically(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -240,7 +240,7 @@ async def test_positions_of_a_subscription_are_committed_with_what_was_made_of_i
         assert all(each["lag_records"] == 0 for each in await orders.subscriptions())
 
 
-async def test_members_of_a_group_commit_their_positions_in_transactions(plait_broker: PlaitBroker) -> None:
+async def test_group_members_commit_offsets_in_transactions(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         orders, invoices = await client.topic("orders", partitions=2), await client.topic("invoices")
         await orders.publish_many([plait.Message(b"%d" % number, key=b"%d" % number) for number in range(10)])
@@ -257,7 +257,7 @@ async def test_members_of_a_group_commit_their_positions_in_transactions(plait_b
         assert all(each["lag_records"] == 0 for each in await orders.subscriptions())
 
 
-async def test_whoever_subscribes_waits_for_the_transaction_that_has_the_position(
+async def test_subscribe_waits_for_a_pending_transactional_offset(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -279,7 +279,7 @@ async def test_whoever_subscribes_waits_for_the_transaction_that_has_the_positio
         assert await next_order() == b"two"
 
 
-async def test_a_subscription_that_commits_by_itself_is_refused(plait_broker: PlaitBroker) -> None:
+async def test_auto_commit_subscription_is_rejected(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         orders = await client.topic("orders")
         async with orders.subscribe("billing") as subscription, client.transaction("billing-1") as transaction:
@@ -288,7 +288,7 @@ async def test_a_subscription_that_commits_by_itself_is_refused(plait_broker: Pl
 
 
 @in_virtual_time
-async def test_wishes_of_messages_hold_from_when_they_were_published(plait_broker: PlaitBroker) -> None:
+async def test_delivery_options_count_from_publish_time(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders")
         async with client.transaction("worker-1") as transaction:
@@ -303,7 +303,7 @@ async def test_wishes_of_messages_hold_from_when_they_were_published(plait_broke
         assert (await queue.backlog()).records == 0
 
 
-async def test_whoever_operates_the_broker_sees_transactions_and_can_give_them_up(
+async def test_operator_can_list_and_abort_transactions(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -383,7 +383,7 @@ async def test_consume_process_produce_is_exactly_once_while_leaders_are_killed(
         assert (await mails.backlog()).records == 0
 
 
-async def test_shared_subscriptions_get_what_is_committed_and_matches_and_acknowledge_with_the_commit(
+async def test_shared_subscription_reads_committed_matches_and_acks_on_commit(
     plait_broker: PlaitBroker,
 ) -> None:
     async with plait_broker.connect() as client:
@@ -409,7 +409,7 @@ async def test_shared_subscriptions_get_what_is_committed_and_matches_and_acknow
         assert (subscription["backlog_records"], subscription["leased"]) == (0, 0)
 
 
-async def test_what_a_transaction_has_of_a_queue_can_be_looked_at(plait_broker: PlaitBroker) -> None:
+async def test_messages_locked_by_a_transaction_can_be_browsed(plait_broker: PlaitBroker) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("mails")
         with anyio.fail_after(20):

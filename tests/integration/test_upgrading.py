@@ -30,7 +30,7 @@ async def refused(ask: Callable[[], Promise[Any]]) -> None:
             await trio.sleep(LOOK_S)
 
 
-async def test_what_only_partitions_use_waits_until_all_nodes_know_it(
+async def test_partition_feature_waits_until_all_nodes_support_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.node.FEATURES", OLD)
@@ -48,7 +48,7 @@ async def test_what_only_partitions_use_waits_until_all_nodes_know_it(
         assert await patiently(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
 
 
-async def test_what_is_used_once_keeps_older_nodes_out_whatever_is_started_anew(
+async def test_activated_feature_excludes_older_nodes_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
@@ -74,7 +74,7 @@ async def test_what_is_used_once_keeps_older_nodes_out_whatever_is_started_anew(
         assert {node.metadata.catalogue.features_used for node in cluster.nodes} == {FEATURES}
 
 
-async def test_a_node_that_meets_what_only_a_newer_version_knows_says_so(
+async def test_node_reports_a_command_from_a_newer_version(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_node(tmp_path):
@@ -86,9 +86,7 @@ async def test_a_node_that_meets_what_only_a_newer_version_knows_says_so(
             pass
 
 
-async def test_a_broker_that_is_alone_does_not_go_back_to_an_older_version(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_single_broker_refuses_a_downgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_node(tmp_path) as node:
         assert node.metadata.catalogue.features == FEATURES, "from the first moment on"
     monkeypatch.setattr("node.node.FEATURES", OLD)

@@ -133,7 +133,7 @@ def test_the_servers_packages_cannot_be_imported_by_others(installed: Installed)
     assert installed.run("python", "-c", ask.format(SERVER_PACKAGES)).strip() == "[]"
 
 
-def test_a_broker_runs_from_the_wheel_and_keeps_what_it_was_given(installed: Installed, tmp_path: Path) -> None:
+def test_broker_runs_from_the_wheel_and_persists_data(installed: Installed, tmp_path: Path) -> None:
     with broker(installed, tmp_path) as address:
         installed.run("plait", "queue", "create", "orders", PLAIT_SERVER=address)
         installed.run("plait", "publish", "orders", "--from", "-", given="one\ntwo\n", PLAIT_SERVER=address)
