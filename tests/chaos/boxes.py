@@ -1,4 +1,4 @@
-"""A node of the fleet: its process, its disk, its clock, its door to the others, and what may be done to it."""
+"""One chaos node: its process, disk, clock and peer proxy address."""
 
 from __future__ import annotations
 
@@ -18,23 +18,22 @@ from tests.chaos.clocks.sitecustomize import OFFSET
 from tests.chaos.disks import Disk
 
 CLOCKS = Path(__file__).parent / "clocks"
-"""On the path of a broker: its wall clock can be set wrong. (libfaketime makes brokers too slow to be of use.)"""
-LOOK_S = 0.02
-"""Time between two looks at a process."""
+"""Added to a broker's PYTHONPATH to skew its wall clock. libfaketime makes brokers too slow."""
+POLL_S = 0.02
 READY_S = 60.0
-"""A node that is not ready by then does not start."""
+"""Timeout for a node to start."""
 STOP_S = 30.0
-"""A node that was asked to end and has not done so by then never does."""
+"""Timeout for a graceful stop."""
 SAID_BYTES = 4_000
-"""Of a log that is shown."""
+"""Length of the log tail in error messages."""
 
 
 class BoxFailed(Exception):
-    """A node did not start, or did not end, as it should. The text has what it said."""
+    """A node failed to start or stop. The message includes its log."""
 
 
 def free_ports(count: int) -> list[int]:
-    """So many ports that nobody listens on, side by side in no way."""
+    """Return unused ports."""
     sockets = [socket.socket() for _ in range(count)]
     try:
         for each in sockets:
@@ -53,16 +52,16 @@ class Box:
         self.folder = folder
         self.disk = disk
         self.node_id = 0
-        """0: it has not been told yet."""
+        """0 until an id is assigned."""
         self.native, self.peer, self.http = (f"127.0.0.1:{port}" for port in free_ports(3))
-        self.door = ""
-        """Where the others reach it: see Wires."""
+        self.proxy = ""
+        """The advertised peer address. See Wires."""
         self.busy = False
-        """A fault has it in hand."""
+        """Reserved by a fault."""
         self.in_fleet = False
-        """It should be up, when no fault has it in hand."""
+        """Expected to be up unless a fault has reserved it."""
         self.may_end = False
-        """It may end by itself: its disk is full or broken."""
+        """Allowed to exit, because its disk is full or broken."""
         self.log = folder / "broker.log"
         self.clock = folder / "clock"
         self._ready_file = folder / "ready.json"
@@ -75,12 +74,12 @@ class Box:
 
     @property
     def is_up(self) -> bool:
-        """Its process runs, or is stopped for a while."""
+        """Whether the process is running or paused."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def ended(self) -> int | None:
-        """The code with which its process ended by itself."""
+        """The exit code, if the process exited by itself."""
         return None if self._process is None else self._process.poll()
 
     def launch(self, flags: Sequence[str]) -> None:
@@ -88,7 +87,7 @@ class Box:
         assert not self.is_up, f"{self.name} runs"
         self._ready_file.unlink(missing_ok=True)
         command = [sys.executable, "-m", "plait", "serve", "--native", self.native, "--peer", self.peer]
-        command += ["--advertise-peer", self.door, "--data", str(self.disk.folder / "data"), "--name", self.name]
+        command += ["--advertise-peer", self.proxy, "--data", str(self.disk.folder / "data"), "--name", self.name]
         command += ["--ready-file", str(self._ready_file), *flags]
         variables = environment({"CHAOS_CLOCK": str(self.clock)})
         variables["PYTHONPATH"] = os.pathsep.join((str(CLOCKS), variables["PYTHONPATH"]))
@@ -99,25 +98,25 @@ class Box:
         self.disk.hold(self._process.pid)
 
     async def ready(self) -> None:
-        """Wait until clients are welcome. Raises BoxFailed."""
+        """Wait until the node accepts clients. Raises BoxFailed."""
         with trio.move_on_after(READY_S):
             while not self._ready_file.exists():
                 if self._process is None or self._process.poll() is not None:
                     raise BoxFailed(f"{self.name} did not start: {self.said()}")
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
             self.node_id = int(json.loads(self._ready_file.read_bytes())["node_id"])
             return
         raise BoxFailed(f"{self.name} is not ready {READY_S:g} s after its start: {self.said()}")
 
     def kill(self) -> None:
-        """SIGKILL; it gets no chance to do anything."""
+        """Send SIGKILL."""
         if self._process is not None:
             self._process.send_signal(signal.SIGKILL)
             self._process.wait()
             self._process = None
 
     async def stop(self) -> None:
-        """SIGTERM, and wait for its end. Raises BoxFailed when it does not end, or not well."""
+        """Send SIGTERM and wait. Raises BoxFailed on a timeout or an unclean exit."""
         process = self._process
         assert process is not None, f"{self.name} does not run"
         process.send_signal(signal.SIGTERM)
@@ -125,7 +124,7 @@ class Box:
             await until(lambda: process.poll() is not None)
         code = process.poll()
         if self._process is not process:
-            return  # somebody has killed it meanwhile
+            return  # another fault killed it meanwhile
         if code is None:
             self.kill()
             raise BoxFailed(f"{self.name} did not end within {STOP_S:g} s of SIGTERM: {self.said()}")
@@ -144,7 +143,7 @@ class Box:
             self._process.send_signal(signal.SIGCONT)
 
     def step_clock(self, seconds: float) -> None:
-        """Its wall clock is wrong by so much."""
+        """Set the wall clock offset."""
         with self.clock.open("r+b" if self.clock.exists() else "wb") as file:
             file.write(OFFSET.pack(round(seconds * 1e9)))  # in place: the broker has mapped it
 
@@ -161,6 +160,6 @@ class Box:
 
 
 async def until(true: Callable[[], bool]) -> None:
-    """Look again and again."""
+    """Poll until the condition is true."""
     while not true():  # noqa: ASYNC110 - processes set no events
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)

@@ -1,9 +1,9 @@
-"""A disk for each node that can be full, slow, or read-only, and is still there when the node's process is not.
+"""Per-node disks that can be made full, slow or read-only, and that outlive the node's process.
 
-    loop    ext4 in a file in memory, as a loop device: all of it (needs root, Linux)
-    folder  a plain folder: nothing can be done to it
+    loop    ext4 on an in-memory loop device: supports all faults (needs root and Linux)
+    folder  a plain directory: supports no faults
 
-A disk that has become read-only stays so, as after an error of the device, until it is mounted anew.
+A read-only disk stays read-only until it is remounted, as after a device error.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from random import Random
 DISK_MEBIBYTES = 160
 """Size of a node's disk."""
 THROTTLES = Path("/sys/fs/cgroup/blkio")
-"""Where writes of some processes to some devices can be slowed down."""
+"""The cgroup used to throttle writes."""
 BALLAST = "ballast-of-chaos"
 """File that fills a disk."""
 FREE_BYTES_MAX = 24 << 20
@@ -26,7 +26,7 @@ FREE_BYTES_MAX = 24 << 20
 
 
 def run(*command: str) -> None:
-    """Raises OSError with what the command said."""
+    """Run a command. Raises OSError with its output."""
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=30)
     except subprocess.TimeoutExpired as error:
@@ -36,7 +36,7 @@ def run(*command: str) -> None:
 
 
 class Shelf:
-    """Where the disks are: memory, if this user may have it so; and whether there are real ones."""
+    """Creates the disks, in memory if permissions allow."""
 
     def __init__(self, folder: Path, nodes: int) -> None:
         self.folder = folder / "disks"
@@ -58,13 +58,13 @@ class Shelf:
             self.why_not_slow = self.why_not or f"{THROTTLES} has no throttle of writes"
 
     def new_disk(self, name: str) -> Disk:
-        """An empty one."""
+        """Create an empty disk."""
         disk = Disk(self.folder, name, real=not self.why_not, throttled=not self.why_not_slow)
         self.disks.append(disk)
         return disk
 
     def close(self) -> None:
-        """Take all of it away; nobody uses it any more."""
+        """Remove all disks. They must not be in use."""
         for disk in self.disks:
             disk.close()
         with suppress(OSError):
@@ -73,7 +73,7 @@ class Shelf:
 
 
 class Disk:
-    """Of one node."""
+    """One node's disk."""
 
     def __init__(self, shelf: Path, name: str, *, real: bool, throttled: bool) -> None:
         self.folder = shelf / name
@@ -106,21 +106,20 @@ class Disk:
         return self.free_bytes()
 
     def free(self) -> None:
-        """Take away what filled it."""
+        """Delete the filler file."""
         with suppress(OSError):
             (self.folder / BALLAST).unlink(missing_ok=True)
 
     def free_bytes(self) -> int:
-        """Room that is left."""
         found = os.statvfs(self.folder)
         return found.f_bavail * found.f_frsize
 
     def break_down(self) -> None:
-        """Nothing is written any more, whoever has a file open: the file system has met an error, and gave up."""
+        """Trigger a file system error, so that all writes fail, even to open files."""
         run("mount", "-o", "remount,abort", str(self.folder))
 
     def mend(self) -> None:
-        """Mount it anew, as a machine does that starts. The process is dead."""
+        """Remount the disk, as a reboot would. The process must be dead."""
         if self._real:
             self._unmount()
             self._mount()
@@ -132,7 +131,7 @@ class Disk:
                 (self._group / "cgroup.procs").write_text(str(pid))
 
     def slow_down(self, writes_per_s: int) -> None:
-        """So many writes a second; 0: as many as there are."""
+        """Limit writes per second. 0 removes the limit."""
         if self._group is None:
             return
         device = os.stat(self.folder).st_dev
@@ -140,7 +139,6 @@ class Disk:
         (self._group / "blkio.throttle.write_iops_device").write_text(rule)
 
     def close(self) -> None:
-        """Take it away."""
         if self._group is not None:
             with suppress(OSError):
                 self._group.rmdir()

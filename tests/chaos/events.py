@@ -1,4 +1,4 @@
-"""What happened in a run: a line per event in a file, the last ones for people, and what was found to be wrong."""
+"""The event log and the violations of a chaos run."""
 
 from __future__ import annotations
 
@@ -8,19 +8,17 @@ from pathlib import Path
 import trio
 
 LAST_EVENTS = 60
-"""Shown when something is wrong."""
+"""Number of recent events shown on failure."""
 
 
 class Events:
-    """Of one run."""
-
     def __init__(self, file: Path, quiet: bool = False) -> None:
         self.faults: Counter[str] = Counter()
         self.states: Counter[str] = Counter()
-        """What clients were told, and how often."""
+        """Counts of client errors."""
         self.broken: list[str] = []
         self.ended = trio.Event()
-        """Set with the first thing that is found to be wrong."""
+        """Set on the first violation."""
         self.last: deque[str] = deque(maxlen=LAST_EVENTS)
         self._file = file.open("w", buffering=1)
         self._quiet = quiet
@@ -32,7 +30,7 @@ class Events:
         return trio.current_time() - self._begun_s
 
     def note(self, what: str, *about: object) -> None:
-        """Something happened; only what is rare is kept for people."""
+        """Log an event. Only rare events are kept for the report."""
         line = f"{self.now_s:9.3f} {what:<10} {' '.join(map(str, about))}"
         self._file.write(line + "\n")
         if what not in ("stored", "flushed"):
@@ -45,15 +43,13 @@ class Events:
             print(f"{self.now_s:7.0f} s  {text}", flush=True)
 
     def reached(self, state: str) -> None:
-        """Something that is counted."""
         self.states[state] += 1
 
     def break_promise(self, what: str) -> None:
-        """Something that must be true is not."""
+        """Record a violation."""
         self.note("BROKEN", what)
         self.broken.append(what)
         self.ended.set()
 
     def close(self) -> None:
-        """No more."""
         self._file.close()

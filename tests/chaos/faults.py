@@ -1,6 +1,6 @@
-"""What is done to the fleet, one function a kind: strike, wait, heal; it returns when everything is as before.
+"""Fault injectors. Each function injects one kind of fault, waits, and returns after healing it.
 
-Each takes boxes that nobody else touches meanwhile. Raises BoxFailed when a node does not come back.
+A fault reserves the nodes that it affects. It raises BoxFailed if a node does not recover.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ DOWN_S_MAX = 4.0
 """Longest time that a node is down or stopped."""
 FAULT_S_MAX = 5.0
 """Longest time that a wire or a disk is bad."""
-LOOK_S = 0.2
-"""Time between two looks whether a node is removed."""
+POLL_S = 0.2
+"""Poll interval while a node is being removed."""
 EARLY_S_MAX = 0.8
 """A node that is killed while it starts is killed within this time."""
 CLOCK_STEP_S_MAX = 7_200
-"""Furthest that a clock is set wrong."""
+"""Maximum clock skew."""
 WRITES_PER_S = (3, 40)
 """Of a slow disk."""
 
 
 class NotNow(Exception):
-    """There is no node to strike."""
+    """No node is available for the fault."""
 
 
 @contextmanager
 def taken(fleet: Fleet, random: Random, count: int = 1) -> Iterator[list[Box]]:
-    """Some nodes of the fleet that nobody else has in hand. Raises NotNow."""
+    """Reserve nodes that no other fault is using. Raises NotNow."""
     free = [box for box in fleet.members if box.is_up and not box.busy]
     if len(free) < count:
         raise NotNow
@@ -71,7 +71,7 @@ async def kill(fleet: Fleet, random: Random) -> None:
 
 
 async def vanish(fleet: Fleet, random: Random) -> None:
-    """The machine is gone: nobody gets as much as a RST from it."""
+    """Simulate a lost machine: peers do not even get a RST."""
     with taken(fleet, random) as (box,):
         pairs = _around(fleet, [box])
         fleet.wires.set(pairs, held=True)
@@ -112,7 +112,7 @@ async def rolling_restart(fleet: Fleet, random: Random) -> None:
 
 
 async def kill_in_rolling_restart(fleet: Fleet, random: Random) -> None:
-    """And another one is killed meanwhile."""
+    """A rolling restart during which another node is killed."""
     with taken(fleet, random, len(fleet.members)) as boxes:
         unlucky = random.randrange(len(boxes))
         for at, box in enumerate(boxes):
@@ -129,13 +129,13 @@ async def kill_in_rolling_restart(fleet: Fleet, random: Random) -> None:
 
 
 def _around(fleet: Fleet, boxes: list[Box]) -> list[Names]:
-    """All ways from and to these."""
+    """Return all links to and from these nodes."""
     names = [box.name for box in boxes]
     return both([(name, other.name) for name in names for other in fleet.boxes if other.name not in names])
 
 
 def _some(fleet: Fleet, random: Random, box: Box) -> list[Names]:
-    """All ways of a node, or those between it and another one, in both directions."""
+    """Choose all links of one node, or those between two nodes, in both directions."""
     others = [other for other in fleet.members if other is not box]
     return _around(fleet, [box]) if random.random() < 0.5 else both([(box.name, random.choice(others).name)])
 
@@ -150,19 +150,19 @@ async def _with(fleet: Fleet, random: Random, pairs: list[Names], **condition: o
 
 
 async def cut(fleet: Fleet, random: Random) -> None:
-    """A node, or a pair of them, cannot speak to each other; connections are reset."""
+    """Partition a node or a pair of nodes, resetting their connections."""
     with taken(fleet, random) as (box,):
         await _with(fleet, random, _some(fleet, random, box), cut=True)
 
 
 async def drop(fleet: Fleet, random: Random) -> None:
-    """The same, and nobody is told."""
+    """Partition silently, without resets."""
     with taken(fleet, random) as (box,):
         await _with(fleet, random, _some(fleet, random, box), held=True)
 
 
 async def drop_one_way(fleet: Fleet, random: Random) -> None:
-    """The same in one direction."""
+    """Partition silently in one direction."""
     with taken(fleet, random) as (box,):
         outward = random.random() < 0.5
         pairs = _some(fleet, random, box)
@@ -170,7 +170,7 @@ async def drop_one_way(fleet: Fleet, random: Random) -> None:
 
 
 async def slow_wire(fleet: Fleet, random: Random) -> None:
-    """Bytes take their time."""
+    """Slow down the links."""
     with taken(fleet, random) as (box,):
         delay_s, bytes_per_s = random.uniform(0.005, 0.3), random.choice((0, 30_000, 300_000))
         await _with(fleet, random, _some(fleet, random, box), delay_s=delay_s, bytes_per_s=bytes_per_s)
@@ -204,7 +204,7 @@ async def full_disk(fleet: Fleet, random: Random) -> None:
 
 
 async def read_only_disk(fleet: Fleet, random: Random) -> None:
-    """The file system gives up; then somebody sees to the machine."""
+    """Make the file system read-only, then remount it and restart the node."""
     with taken(fleet, random) as (box,):
         box.may_end = True
         box.disk.break_down()
@@ -310,7 +310,7 @@ async def leave(fleet: Fleet, random: Random) -> None:
             await _pause(random, 1.0)
             fleet.launch(victim)
             while await fleet.ask(lambda client: _knows(client, box)):  # noqa: ASYNC110 - it is asked
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
             fleet.events.note("removed", box)
             await fleet.bring_back(other)
             fleet.kill(box)
@@ -331,7 +331,7 @@ class Kind:
     strike: Callable[[Fleet, Random], Awaitable[None]]
     weight: int
     alone: bool = False
-    """Nothing else goes wrong meanwhile."""
+    """Never overlaps with another fault."""
 
 
 KINDS = (
@@ -357,7 +357,7 @@ KINDS = (
 
 
 def possible(fleet: Fleet) -> tuple[list[Kind], dict[str, str]]:
-    """The kinds that can be done here; the others, and why not."""
+    """Return the faults that this machine supports, and the reasons for skipping the others."""
     why_not: dict[str, str] = {}
     if fleet.shelf.why_not:
         why_not |= dict.fromkeys(("full disk", "read-only disk"), fleet.shelf.why_not)

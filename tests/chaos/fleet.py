@@ -1,9 +1,6 @@
-"""All nodes of a run, as processes on one machine, with wires between them that can be cut.
+"""The broker processes of a chaos run: the initial nodes, plus a spare that joins and leaves.
 
-fleet ── box n1: plait serve, disk, clock ──┐
-      ── box n2                             ├── wires: every node knows the others by their doors
-      ── box n3                             │
-      ── box n4, spare: joins and is lost ──┘
+Nodes reach each other only through the proxies in wires.py.
 """
 
 from __future__ import annotations
@@ -25,15 +22,15 @@ from tests.chaos.wires import Wires
 
 T = TypeVar("T")
 ASK_S = 90.0
-"""What an operator asks for is done within this time."""
+"""Timeout for an admin operation."""
 GUARD_S = 0.2
-"""Time between two looks whether a node has ended by itself."""
+"""Poll interval for unexpected exits."""
 DEAD_AFTER_S = 5
-"""A node that is silent for so long is dead, and others take over what it has."""
+"""Silence after which a node is declared dead and its replicas move."""
 
 
 class Fleet:
-    """Nodes 1 to `nodes` found the cluster; one more joins and leaves."""
+    """Nodes 1 to `nodes` bootstrap the cluster; one more joins and leaves."""
 
     def __init__(self, folder: Path, nodes: int, random: Random, events: Events) -> None:
         self.events = events
@@ -62,15 +59,15 @@ class Fleet:
 
     @property
     def addresses(self) -> list[str]:
-        """Where clients find the founders."""
+        """Client addresses of the initial nodes."""
         return [box.native for box in self.founders]
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Found the cluster."""
+        """Bootstrap the cluster."""
         for box in self.boxes:
             host, port = box.peer.split(":")
-            box.door = f"127.0.0.1:{await self.wires.serve(nursery, box.name, (host, int(port)), self._who)}"
-        self._flags = ["--initial", ",".join(box.door for box in self.founders)]
+            box.proxy = f"127.0.0.1:{await self.wires.serve(nursery, box.name, (host, int(port)), self._who)}"
+        self._flags = ["--initial", ",".join(box.proxy for box in self.founders)]
         self._flags += ["--dead-after-s", str(DEAD_AFTER_S), "--log-level", "debug"]
         self._flags += ["--storage-wal-file-bytes", "1MiB", "--storage-min-free-bytes", "16MiB"]
         for box in self.founders:
@@ -80,7 +77,7 @@ class Fleet:
         nursery.start_soon(self._guard)
 
     def flags(self, box: Box) -> list[str]:
-        """What a node is told."""
+        """Return a node's command-line flags."""
         return [*self._flags, "--http", box.http]
 
     def launch(self, box: Box) -> None:
@@ -94,14 +91,14 @@ class Fleet:
         box.kill()
 
     async def bring_back(self, box: Box) -> None:
-        """It runs and is ready, however it was left. Raises BoxFailed."""
+        """Make sure that a node is running and ready. Raises BoxFailed."""
         if not box.is_up:
             self.launch(box)
         await box.ready()
         self.events.note("ready", box)
 
     async def ask(self, what: Callable[[Client], Awaitable[T]]) -> T:
-        """Ask a founder for something, until it is done. Raises BoxFailed when that takes too long."""
+        """Retry an admin operation on an initial node. Raises BoxFailed on timeout."""
         error: Exception | None = None
         with trio.move_on_after(ASK_S):
             while True:
@@ -115,15 +112,15 @@ class Fleet:
         raise BoxFailed(f"what an operator asks for is not done within {ASK_S:g} s: {error}")
 
     def close(self) -> None:
-        """Kill all, and take away what they had."""
+        """Kill all nodes and remove their disks."""
         for box in self.boxes:
             box.kill()
         self.shelf.close()
 
-    def _who(self, node_id: int, door: str) -> str:
-        """A node's name by its id or address. One with an id that nobody knows is the one that has just joined."""
+    def _who(self, node_id: int, proxy: str) -> str:
+        """Return a node's name by id or address. An unknown id belongs to the node that just joined."""
         for box in self.boxes:
-            if box.door == door or (node_id and box.node_id == node_id):
+            if box.proxy == proxy or (node_id and box.node_id == node_id):
                 return box.name
         return self.spare.name
 

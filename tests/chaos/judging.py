@@ -1,7 +1,7 @@
-"""How a round ends: everything is healed, and then all that was promised must come true within so many seconds.
+"""Checks the guarantees after each round, and compares replicas after the last.
 
-heal ──> publishers end ──> everything arrives ──> clients leave
-and at the very end: nodes end in good order ──> opened in this process ──> replicas are equal
+each round:  heal ──> publishers stop ──> all messages arrive ──> clients disconnect
+at the end:  stop the nodes ──> open them in this process ──> compare replicas
 """
 
 from __future__ import annotations
@@ -33,15 +33,14 @@ from tests.chaos.load import Round
 from tests.history.programs import GROUP, SUBSCRIPTION
 
 LIVE_S = 120.0
-"""Within so long after everything was healed, all must have come right."""
-LOOK_S = 0.1
-"""Time between two looks whether it has."""
+"""Timeout for recovery after all faults are healed."""
+POLL_S = 0.1
 SAME_S = 60.0
-"""Within so long after the nodes were opened, their replicas must be equal."""
+"""Timeout for the reopened replicas to converge."""
 
 
 class Judge:
-    """Of one round."""
+    """Checks one round."""
 
     def __init__(self, world: Round, addresses: Sequence[str], events: Events) -> None:
         self._world = world
@@ -51,7 +50,7 @@ class Judge:
         self._told = ""
 
     async def run(self) -> None:
-        """Wait, and hold what is there against what was promised."""
+        """Wait for the load to drain, then check the guarantees."""
         world = self._world
         world.healed.set()
         with trio.move_on_after(LIVE_S) as limit:
@@ -72,7 +71,7 @@ class Judge:
             except PlaitError as error:
                 self._told = f"{error.code}: {error.message}"
                 self._events.note("judge", self._stage, self._told)
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
         world.emptied.set()
         self._stage = "clients do not leave"
         for machine in world.machines:
@@ -85,7 +84,7 @@ class Judge:
         self._stage = "publishers do not end:"
         while world.publishing:
             self._told = ", ".join(world.publishing)
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
         self._stage = "not everything arrives:"
         while True:
             backlog = await queue.backlog()
@@ -93,7 +92,7 @@ class Judge:
             if not backlog.records and not backlog.leased and not left:
                 break
             self._told = f"{backlog}, {len(left)} left, of them {left[:3]}"
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
         self._stage = "wishes are not granted:"
         await world.wishes.see(client, self._tell)
         self._stage = "the topic cannot be read"
@@ -108,7 +107,7 @@ class Judge:
             given = world.topic.delivered.setdefault(subscription, {})
             while missing := [value for value in values if value not in given]:
                 self._told = f"({len(missing)} are missing from {subscription}, of them {missing[:3]})"
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
 
     def _tell(self, what: str) -> None:
         self._told = what
@@ -169,18 +168,18 @@ async def _compare(fleet: Fleet) -> None:
 async def _open(
     fleet: Fleet, box: Box, nodes: dict[str, Node], nursery: trio.Nursery, stack: AsyncExitStack
 ) -> None:
-    doors = [parse_address(each.door) for each in fleet.founders]
+    proxies = [parse_address(each.proxy) for each in fleet.founders]
     settings = NodeSettings(
         name=box.name,
         storage=StorageSettings(low_space_bytes=0, critical_space_bytes=0),
         peer_listen=parse_address(box.peer),
-        peer=parse_address(box.door),
+        peer=parse_address(box.proxy),
         native=parse_address(box.native),
     )
     if box in fleet.founders:
-        settings = replace(settings, node_id=box.node_id, initial=dict(enumerate(doors, start=1)))
+        settings = replace(settings, node_id=box.node_id, initial=dict(enumerate(proxies, start=1)))
     else:
-        settings = replace(settings, join=doors)
+        settings = replace(settings, join=proxies)
     environment = real_environment(str(box.disk.folder / "data"), nursery)
     node = nodes[box.name] = await Node.open(environment, settings)
     stack.push_async_callback(partial(_close, node))
@@ -193,7 +192,7 @@ async def _close(node: Node) -> None:
 
 
 def _unequal(nodes: dict[str, Node]) -> Iterator[str]:
-    """What is not as it should be yet."""
+    """Yield the remaining differences between replicas."""
     catalogues = {name: node.metadata.snapshot() for name, node in nodes.items()}
     if len(set(catalogues.values())) > 1:
         yield "the catalogue differs"
@@ -223,4 +222,4 @@ def _replica(node: Node, group: int) -> Partition | CommandReplica | None:
 
 async def _until(true: Callable[[], bool]) -> None:
     while not true():  # noqa: ASYNC110 - many things must be so at once, and none of them tells
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)

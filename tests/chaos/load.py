@@ -1,9 +1,9 @@
-"""The load of one round: SDK clients that publish, read, subscribe and consume, each first at another node.
+"""The load of one round: SDK clients that publish, read, subscribe and consume through different nodes.
 
-    c1 c2 c3      the programs of tests/history: the same that the simulator runs, judged by the same books
-    probes        publish to every partition all the time, so that outages can be measured
+    c1 c2 c3  the programs of tests/history, checked by the same ledgers as in the simulator
+    probes    publish to every partition continuously, to measure outages
 
-A round has a topic and a queue of its own, so that what it is judged by does not grow for ever.
+Each round has its own topic and queue, which bounds the size of the ledgers.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from tests.history.programs import Consumer, Program, Streamer, programs_of, sha
 CLIENTS = 3
 """With a mix of programs each."""
 WORKERS = 3
-"""Consumers of the queue in each of them, besides: they acknowledge one message after the other."""
+"""Extra queue consumers per client, which acknowledge one message at a time."""
 PROBES = 2
 """Clients whose publishes measure outages."""
 PROBE_PAUSE_S = 0.2
@@ -35,9 +35,9 @@ PROBE_PAUSE_S = 0.2
 DEADLINE_S = 8.0
 """How long a client tries."""
 CONNECT_S = 4.0
-"""How long it tries to connect before its programs try anew."""
+"""Connect timeout, after which the client's programs retry."""
 AGAIN_S = 0.2
-"""Pause before they do."""
+"""Delay before that retry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class Plan:
 
 
 class Plain(Streamer):
-    """A producer that is not idempotent: what has no answer is not sent again, and may overtake."""
+    """A non-idempotent producer: unconfirmed publishes are not retried and may be reordered."""
 
     name = "plain"
 
@@ -72,7 +72,7 @@ class Plain(Streamer):
 
     @property
     def stream(self) -> str:
-        """Each value is its own: nothing is promised of their order."""
+        """Use one stream per value, because their order is not guaranteed."""
         return f"{self.who}/{self._number}"
 
 
@@ -109,7 +109,7 @@ class Prober(Program):
 
 
 class Round:
-    """What clients do between two judgements: see tests.history.programs.World."""
+    """The client load between two checks. See tests.history.programs.World."""
 
     def __init__(
         self, number: int, seed: int, events: Events, succeeded: Callable[[tuple[str, int]], None]
@@ -128,7 +128,7 @@ class Round:
         self.emptied = trio.Event()
         self.publishing: dict[str, None] = {}
         self.succeeded = succeeded
-        """Told (topic, partition) for each publish of a probe."""
+        """Called with (topic, partition) after each probe publish."""
         self.machines: list[ClientMachine] = []
 
     @property
@@ -156,7 +156,7 @@ class ClientMachine:
         self.name = f"c{number}"
         self.lives = 0
         self.over = trio.Event()
-        """It has done all that it wanted, and left."""
+        """The client has finished and disconnected."""
         self.random = Random(f"{world.plan.seed} {world.number} {self.name}")
         self._addresses = list(addresses)
         self._probes = probes

@@ -1,9 +1,7 @@
-"""How long nobody could publish: for each fault, the longest time between two successes in the worst partition.
+"""Measures each fault's outage: the longest gap between successful publishes on any partition.
 
-    success ──────── success ─┬─ fault ──────────────────┬─ healed ──── success
-                              └── counts from here       │        └── and until everything was published to again
-
-Pure: told the times of successes and faults.
+The measurement starts with the fault and ends once every partition has accepted a publish after healing. The
+caller supplies all times.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from statistics import median
 
 @dataclass(slots=True)
 class Window:
-    """One fault's time."""
+    """The measurement for one fault."""
 
     kind: str
     last_s: dict[Hashable, float]
@@ -23,15 +21,13 @@ class Window:
     longest_s: float = 0.0
 
     def succeeded(self, partition: Hashable, now_s: float) -> None:
-        """Somebody published to a partition."""
+        """Record a successful publish."""
         self.longest_s = max(self.longest_s, now_s - self.last_s[partition])
         self.last_s[partition] = now_s
 
 
 @dataclass(slots=True)
 class Outages:
-    """Of one run."""
-
     by_kind: dict[str, list[float]] = field(default_factory=dict)
     """Seconds without service, for each fault of a kind."""
     last_s: dict[Hashable, float] = field(default_factory=dict)
@@ -40,11 +36,11 @@ class Outages:
     _windows: int = 0
 
     def begin(self, partitions: list[Hashable], now_s: float) -> None:
-        """These are published to from now on, and no others."""
+        """Set the partitions to track."""
         self.last_s = dict.fromkeys(partitions, now_s)
 
     def succeeded(self, partition: Hashable, now_s: float) -> None:
-        """Somebody published to a partition."""
+        """Record a successful publish."""
         if partition not in self.last_s:
             return
         self.last_s[partition] = now_s
@@ -53,13 +49,13 @@ class Outages:
                 window.succeeded(partition, now_s)
 
     def struck(self, kind: str, now_s: float) -> int:
-        """A fault begins. Returns the number by which to say that it is over."""
+        """Start measuring a fault and return its id."""
         self._windows += 1
         self._open[self._windows] = Window(kind, dict.fromkeys(self.last_s, now_s))
         return self._windows
 
     def over(self, number: int, now_s: float) -> float:
-        """Service is there again; the seconds that there was none."""
+        """Finish a measurement and return the outage in seconds."""
         window = self._open.pop(number)
         for partition in window.last_s:
             window.succeeded(partition, now_s)
@@ -67,7 +63,7 @@ class Outages:
         return window.longest_s
 
     def forget(self, number: int) -> None:
-        """Nothing happened after all."""
+        """Discard a measurement."""
         del self._open[number]
 
     def served_since(self, since_s: float) -> bool:

@@ -1,4 +1,4 @@
-"""What a run found, for people."""
+"""The human-readable report of a chaos run."""
 
 from __future__ import annotations
 
@@ -9,13 +9,11 @@ from tests.chaos.events import Events
 from tests.chaos.outages import Outages
 
 QUIET = "(none)"
-"""The row that says what the measure shows when nothing is wrong."""
+"""Label of the fault-free baseline row."""
 
 
 @dataclass(slots=True)
 class Report:
-    """Of one run."""
-
     seed: int
     nodes: int
     events: Events
@@ -33,16 +31,15 @@ class Report:
 
     @property
     def good(self) -> bool:
-        """Every promise was kept."""
+        """Whether no guarantee was violated."""
         return not self.events.broken
 
     @property
     def faults(self) -> int:
-        """How many struck."""
+        """The number of injected faults."""
         return sum(count for kind, count in self.events.faults.items() if kind != QUIET)
 
     def text(self) -> str:
-        """All of it."""
         return "\n".join([*self._figures(), "", self._table(), *self._rest()])
 
     def _figures(self) -> list[str]:

@@ -1,9 +1,9 @@
-"""SIGKILL at random moments during load, again and again: what was acknowledged must be there, once.
+"""Kills a broker repeatedly under load and checks that acknowledged messages are stored exactly once.
 
-    two idempotent producers ──> topic ──────────────> read again at the end: all there, once, in order
-    one idempotent producer  ──> queue ──> 3 workers ─> all processed; nothing comes again after its confirmed ack
+    two idempotent producers ──> topic ──> read at the end: complete, in order, no duplicates
+    one idempotent producer ──> queue ──> 3 workers: all processed, no redelivery after a confirmed ack
 
-`scripts/kill-soak` runs it; tests/chaos/test_kill.py has a short form.
+`scripts/kill-soak` runs it, and test_kill.py is a short version.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ TOPIC_ROUND_RECORDS = 250
 QUEUE_ROUND_RECORDS = 40
 """The same for the producer of the queue, whose messages are acknowledged one by one."""
 ROUNDS_PER_FLUSH = 8
-"""Rounds that are under way together when the answers are waited for."""
+"""Rounds in flight before the producer waits for responses."""
 WAL_FILE_SIZE = "1MiB"
 """Small, so that flushes to segments, compaction and their crashes happen all the time."""
 PACE_S = 0.003
@@ -103,11 +103,10 @@ class Report:
 
     @property
     def good(self) -> bool:
-        """Whether every promise was kept."""
+        """Whether no guarantee was violated."""
         return not (self.lost or self.doubled or self.out_of_order or self.after_ack)
 
     def text(self) -> str:
-        """For people."""
         rows = [
             ("kills", self.kills),
             ("of them while starting", self.early_kills),
@@ -152,7 +151,7 @@ class Soak:
         self._over = False
 
     async def run(self) -> Report:
-        """Everything, to the final check. Raises trio.TooSlowError if the queue does not drain."""
+        """Run the load and the final check. Raises trio.TooSlowError if the queue does not drain."""
         self._report.recoveries_s.append(await trio.to_thread.run_sync(self._broker.start))
         try:
             async with connect(self._broker.address, name="soak", deadline_s=inf) as client:
@@ -220,7 +219,7 @@ class Soak:
         try:
             await message.ack()
         except (LeaseLost, OutcomeUnknown):
-            return  # it comes again
+            return  # it will be redelivered
         self._processed.confirmed[number] = 1
 
     async def _drained(self, queue: Queue) -> None:
@@ -254,7 +253,7 @@ class Soak:
 
 
 def main() -> int:
-    """Run it from the command line. Returns 0 when every promise was kept."""
+    """Run from the command line. Return 0 if no guarantee was violated."""
     parser = argparse.ArgumentParser(
         description="Kill a broker at random moments and count what is lost: nothing."
     )

@@ -1,8 +1,8 @@
-"""One run of chaos: a fleet of real nodes, load, one fault after the other, and a judgement after every round.
+"""A chaos run: broker processes under load and faults, with the guarantees checked after every round.
 
-    round: clients start ──> faults ──> heal ──> judge ──> (topic and queue deleted) ──> next round
+    round:  start clients ──> faults ──> heal ──> check ──> delete topic and queue ──> next round
 
-`scripts/chaos` runs it; tests/chaos/test_chaos.py has a short form. docs/internals/chaos.md says what is done and judged.
+`scripts/chaos` runs it, and test_chaos.py is a short version. See docs/internals/chaos.md.
 """
 
 from __future__ import annotations
@@ -33,21 +33,20 @@ from tests.chaos.load import Round
 from tests.chaos.report import QUIET, Report
 
 ROUND_FAULTS = 25
-"""Between two judgements."""
+"""Faults between two checks."""
 SERVICE_S = 45.0
-"""Within so long after a fault is healed, every partition must be published to."""
-LOOK_S = 0.02
-"""Time between two looks whether it is."""
+"""Timeout for every partition to accept a publish after a fault is healed."""
+POLL_S = 0.02
 CALM_S_MAX = 0.5
 """Longest pause between two faults."""
 QUIET_S = 2.0
-"""How long is looked at what the measure shows without a fault, once a round."""
+"""Duration of the fault-free baseline measurement in each round."""
 TWO_PERCENT = 20
-"""Share of the faults that another one joins."""
+"""Fraction of faults that overlap with a second one."""
 TWO = "two at once"
-"""What they count as when outages are told."""
+"""Label for overlapping faults in the outage report."""
 FAULT_S = 25.0
-"""Time that a run allows for each fault before it gives up."""
+"""Time budget per fault."""
 
 
 class Chaos:
@@ -79,7 +78,7 @@ class Chaos:
         self._struck = 0
 
     async def run(self) -> Report:
-        """Everything. The report says what was broken."""
+        """Run all rounds and report any violations."""
         events = Events(self._folder / "events.txt", self._quiet)
         self.report = Report(self._seed, self._nodes, events)
         fleet = self._fleet = Fleet(self._folder, self._nodes, self._random, events)
@@ -95,7 +94,7 @@ class Chaos:
                         break
                 await replicas_are_equal(fleet)
                 nursery.cancel_scope.cancel()
-        except* Exception as group:  # whatever it is: what was found until then is told
+        except* Exception as group:  # still report the findings so far
             for error in _causes(group):
                 events.break_promise(str(error) if isinstance(error, BoxFailed) else _told(error))
         finally:
@@ -183,7 +182,7 @@ class Chaos:
         events.faults[kind.name] += 1
 
     async def _measure(self, name: str, strike: Callable[[], Awaitable[None]]) -> None:
-        """Do it, wait for service, and note how long there was none."""
+        """Inject a fault, wait for recovery and record the outage."""
         outages, events = self.report.outages, self.report.events
         before = self._struck
         window = outages.struck(name, trio.current_time())
@@ -202,7 +201,7 @@ class Chaos:
         outages = self.report.outages
         with trio.move_on_after(SERVICE_S) as limit:
             while not outages.served_since(since_s):  # noqa: ASYNC110 - clients tell nobody
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
         if limit.cancelled_caught:
             self.report.events.break_promise(
                 f"no service {SERVICE_S:g} s after {behind}: {outages.unserved(since_s)}"
@@ -230,7 +229,7 @@ def _told(error: BaseException) -> str:
 
 
 async def _run(chaos: Chaos) -> Report:
-    """Ended by SIGTERM and SIGINT in good order: nodes are killed, disks taken away."""
+    """Run, cleaning up nodes and disks on SIGTERM or SIGINT."""
     async with trio.open_nursery() as nursery:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
 
@@ -245,7 +244,7 @@ async def _run(chaos: Chaos) -> Report:
 
 
 def main() -> int:
-    """Run it from the command line. Returns 0 when every promise was kept."""
+    """Run from the command line. Return 0 if no guarantee was violated."""
     parser = argparse.ArgumentParser(
         description="Faults at random for a cluster of real nodes under load, and what became of what it promised."
     )

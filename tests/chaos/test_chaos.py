@@ -1,4 +1,4 @@
-"""A cluster of three real nodes keeps its promises through one fault of each common kind, under load."""
+"""A three-node cluster under load keeps its guarantees through one fault of each common kind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker that is killed with SIGKILL loses nothing that it acknowledged, and doubles nothing."""
+"""SIGKILL neither loses nor duplicates acknowledged messages."""
 
 from __future__ import annotations
 

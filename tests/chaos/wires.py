@@ -1,9 +1,8 @@
-"""The wires between nodes: what one node sends to another passes here, is held, slowed, cut or lost here.
+"""TCP proxies between nodes that can stall, delay or reset peer traffic.
 
-    n1 ── dials n2's advertised address ──> door of n2 ── who is it? (HELLO, JOIN) ──> n2's own peer port
-             bytes n1 -> n2 go the way (n1, n2), bytes n2 -> n1 the way (n2, n1), whoever dialled
+    n1 ── dials n2's advertised address ──> proxy ── identifies n1 (HELLO, JOIN) ──> n2's peer port
 
-A fault is a condition of a way: what is lost in one direction is lost on connections of both dialers.
+A fault applies to a directed link such as (n1, n2), regardless of which node opened the connection.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from replication.peers.protocol import HandshakeReader, Refusal, read_hello
 CHUNK_BYTES = 64 * 1024
 """Taken from a socket at once."""
 FIRST_WORD_S = 10.0
-"""A connection that has not said who it is by then is closed."""
+"""Timeout for a connection to identify its node."""
 RESET = struct.pack("ii", 1, 0)
 """SO_LINGER of a connection that ends with RST."""
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError, OSError)
-"""What a connection that is over raises."""
+"""Exceptions raised by a closed connection."""
 
 Names = tuple[str, str]
 """(from, to)."""
@@ -39,17 +38,17 @@ class CutHere(Exception):
 
 @dataclass(slots=True)
 class Way:
-    """What becomes of the bytes from one node to another. As made, they pass."""
+    """A directed link between two nodes. By default it passes all traffic."""
 
     delay_s: float = 0.0
     bytes_per_s: float = 0.0
     """0: as fast as it goes."""
     held: bool = False
-    """Nothing arrives and nobody is told, until this is over: as with TCP over a network that loses everything."""
+    """Silently hold all bytes, like TCP over a network that drops every packet."""
     cut: bool = False
     """Connections are reset, and so are new ones."""
     stall_percent: int = 0
-    """Share of the chunks behind which nothing comes for `stall_s`: a lost packet."""
+    """Fraction of chunks followed by a stall of `stall_s`, which simulates packet loss."""
     stall_s: float = 0.0
     reset_percent: float = 0.0
     """Share of the chunks with which the connection ends."""
@@ -70,7 +69,7 @@ class Way:
 
 
 class Wires:
-    """All ways between the nodes of a fleet."""
+    """All links between the nodes of a fleet."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -82,7 +81,7 @@ class Wires:
         return self._ways.setdefault((source, target), Way())
 
     def set(self, pairs: list[Names], **condition: object) -> None:
-        """These ways are like this from now on; connections over a way that is cut end."""
+        """Apply a condition to these links. Cutting a link resets its connections."""
         for pair in pairs:
             before = self.way(*pair)
             self._ways[pair] = Way(**condition)  # type: ignore[arg-type]
@@ -94,15 +93,15 @@ class Wires:
                         scope.cancel()
 
     def heal(self, pairs: list[Names]) -> None:
-        """They pass everything again."""
+        """Restore the links."""
         self.set(pairs)
 
     async def serve(
         self, nursery: trio.Nursery, target: str, own: tuple[str, int], who: Callable[[int, str], str]
     ) -> int:
-        """Open the door of a node whose own peer address is `own`. Returns the port.
+        """Start a proxy for the peer address `own` and return its port.
 
-        `who`: the name of a node by its id (0: it has none) or its advertised address.
+        `who` maps a node id (0 if unassigned) or an advertised address to a node name.
         """
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         port: int = listener.socket.getsockname()[1]
@@ -144,7 +143,7 @@ class Wires:
                 await target.send_all(data)
             await self._passed(names, 0)
         except (CutHere, *GONE):
-            with suppress(CutHere):  # a connection that died behind a wire that holds everything: nobody is told
+            with suppress(CutHere):  # a held link hides the disconnect from the other side
                 await self._passed(names, 0)
         scope.cancel()
 
@@ -157,7 +156,7 @@ class Wires:
 
 
 async def _first_word(stream: trio.SocketStream, who: Callable[[int, str], str]) -> tuple[str, bytes]:
-    """Who dials, and the bytes that said so; b"": it said nothing. Raises Refusal."""
+    """Return the dialing node and the handshake bytes read (b"" if none)."""
     hearing = HandshakeReader()
     said = bytearray()
     source = ""

@@ -1,4 +1,4 @@
-"""What the comparisons share."""
+"""Fixtures for the differential tests."""
 
 from __future__ import annotations
 

@@ -1,10 +1,7 @@
-"""The same random history for two servers, and what is visible after each of its steps.
+"""Applies one random history to Plait and to RabbitMQ or Redis, and compares their state after each step.
 
-    steps ──> History ──the same act──> a queue of RabbitMQ or Redis ──look──┐
-                      └───────────────> a queue of Plait ────────────look──> the same? ──> next step
-
-Consumers are pushed what they have room for, so an act has one outcome however fast a server is: at most one
-consumer that holds several messages, or several that hold one each. Which of several gets a message is left open.
+To make outcomes independent of server speed, a queue has either one consumer with any prefetch, or several with a
+prefetch of one. Which of several consumers gets a message is not compared.
 """
 
 from __future__ import annotations
@@ -19,11 +16,10 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 
 AGREE_S = 10.0
-"""Longest that two servers may differ after a step, as one is slower than the other."""
+"""Timeout for the two servers to agree after a step."""
 AGREE_AGAIN_S = 1.0
 """The same for the shorter histories that Hypothesis tries once one has failed."""
-LOOK_S = 0.001
-"""Time between two looks at them."""
+POLL_S = 0.001
 CONSUMERS_MAX = 4
 """Consumers of a queue at a time, and messages that one alone may hold."""
 STEPS = 25
@@ -33,7 +29,7 @@ HISTORIES = int(os.environ.get("PLAIT_HISTORIES", "0"))
 
 
 class Holder(NamedTuple):
-    """A consumer, by what is visible of it: two that look alike are one as good as the other."""
+    """A consumer's visible state. Consumers with equal state are interchangeable."""
 
     priority: int
     held: tuple[tuple[str, int], ...]
@@ -51,7 +47,7 @@ class Seen(NamedTuple):
     holders: tuple[Holder, ...]
     """All consumers, sorted."""
     waiting: int
-    """Messages that could be delivered if somebody had room for them."""
+    """Messages ready for delivery."""
     dead: int
     """Messages in the dead-letter queue."""
 
@@ -61,16 +57,16 @@ class Rules(NamedTuple):
 
     priorities: bool = False
     max_length: int = 0
-    """The oldest of more become dead letters; 0: no limit."""
+    """Length above which the oldest messages are dead-lettered; 0: no limit."""
     max_deliveries: int = 0
-    """What came back so often becomes a dead letter; 0: no limit."""
+    """Deliveries after which a message is dead-lettered; 0: no limit."""
     one_at_a_time: bool = False
-    """Of its consumers one is served, until it has gone."""
+    """Single active consumer."""
     consumer_priorities: bool = False
 
 
 def is_quiet(rules: Rules, waiting: int, rooms: Sequence[int]) -> bool:
-    """Whether nobody is to be given anything, when so many messages wait and consumers have room for so many."""
+    """Whether no delivery is due, given the waiting messages and the consumers' credit."""
     return not waiting or not (all(rooms) and rooms if rules.one_at_a_time else any(rooms))
 
 
@@ -90,12 +86,12 @@ class Side(Protocol):
         """One more consumer, which is given messages as long as it holds fewer than `prefetch`."""
 
     def leave(self, holder: Holder) -> None:
-        """That consumer is gone without a word."""
+        """Disconnect a consumer abruptly."""
 
     def settle(self, value: str, how: str, up_to: bool) -> None:
-        """Whoever holds this message says `ack`, `nack` (to have it again) or `reject` (to have it never more).
+        """Have the consumer of this message `ack`, `nack` or `reject` it.
 
-        `up_to`: of that message and all that this consumer was given before.
+        With `up_to`, also settle all earlier deliveries to that consumer.
         """
 
     def purge(self) -> None:
@@ -105,10 +101,10 @@ class Side(Protocol):
         """Another consumer takes this message over."""
 
     def look(self) -> Seen | None:
-        """What is visible now; None while something is on its way to a consumer."""
+        """Return the visible state, or None while a delivery is in flight."""
 
     def dead_letters(self) -> list[tuple[str, str]]:
-        """Takes all of them: (value, reason), the reason in Plait's words."""
+        """Drain the dead letters as (value, reason), using Plait's reason names."""
 
 
 def histories(*acts: str) -> st.SearchStrategy[list[tuple[str, int]]]:
@@ -176,7 +172,7 @@ class History:
         self._seen = self._agree()
 
     def _agree(self, whole: bool = False) -> Seen:
-        """What both show when nothing is on its way any more."""
+        """Return the state of both queues once nothing is in flight."""
         deadline_s = time.monotonic() + self.agree_s
         most = min(side.deliveries_max for side in self._sides)
         while True:
@@ -187,7 +183,7 @@ class History:
             if time.monotonic() > deadline_s:
                 History.agree_s = AGREE_AGAIN_S
                 raise AssertionError(self._difference("is visible", seen))
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
     def _comparable(self, seen: Seen, most: int, whole: bool) -> Seen:
         order = tuple if all(side.in_order for side in self._sides) else sorted
@@ -221,7 +217,7 @@ class History:
 
     def _publish_expired(self, _: int) -> None:
         if len(self._held) < sum(self._consumers):
-            return  # RabbitMQ delivers it to who waits for it
+            return  # RabbitMQ would deliver it to a waiting consumer
         value = self._new()
         self._do(f"publish {value}, expired", lambda side: side.publish(value, expired=True))
 
@@ -235,9 +231,7 @@ class History:
 
     def _next_prefetch(self, number: int) -> int:
         """Of one more consumer; 0: one more would leave open what comes next."""
-        if (
-            self._rules.max_deliveries
-        ):  # several that came back come from quorum queues in the order in which they did
+        if self._rules.max_deliveries:  # quorum queues redeliver in requeue order
             return 0 if self._consumers else 1
         if len(self._consumers) == CONSUMERS_MAX:
             return 0
@@ -271,7 +265,7 @@ class History:
             return
         value, deliveries = held[number % len(held)]
         if how == "nack" and deliveries == self._rules.max_deliveries:
-            self._leave(0)  # RabbitMQ 3.10 gives who says nack then one message more than its prefetch
+            self._leave(0)  # after such a nack, RabbitMQ 3.10 exceeds the prefetch by one
         else:
             words = f"{how} {'all up to ' if up_to else ''}{value}"
             self._do(words, lambda side: side.settle(value, how, up_to))

@@ -1,4 +1,4 @@
-"""A queue of Plait, as the histories see it."""
+"""Adapts a Plait queue to the differential histories."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import plait.blocking
 from tests.differential.histories import Holder, Rules, Seen, is_quiet
 
 LATER_S = 60
-"""A delay from which on a message does not come in the time of a test."""
+"""Messages delayed this long never arrive during a test."""
 
 
 class _Consumer:
@@ -137,7 +137,7 @@ class PlaitQueue:
         self._dead.delete()
 
     def _check_pending(self) -> None:
-        """The broker's own list of who has what says the same as what came."""
+        """Compare the broker's pending list with the received deliveries."""
         listed: dict[str, list[tuple[int, int]]] = {}
         for each in self._queue.pending():
             messages = [(offset, each.deliveries) for offset in range(each.first, each.last + 1)]

@@ -1,4 +1,4 @@
-"""A queue of RabbitMQ, as the histories see it."""
+"""Adapts a RabbitMQ queue to the differential histories."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ REASONS = {
     "maxlen": "overflow",
     "delivery_limit": "max-deliveries",
 }
-"""Why a message is a dead letter: RabbitMQ's word, and Plait's."""
+"""Maps RabbitMQ's dead-letter reasons to Plait's."""
 
 
 class _Consumer:
@@ -35,7 +35,7 @@ class _Consumer:
         self.held[body.decode()] = method.delivery_tag, deliveries
 
     def catch_up(self) -> None:
-        """All that was said on this channel is done, and what it was sent before is here."""
+        """Wait until the channel's earlier commands and deliveries are complete."""
         self.channel.basic_qos(prefetch_count=self.prefetch)
 
 

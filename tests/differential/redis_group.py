@@ -1,7 +1,7 @@
-"""A consumer group of a Redis stream, as the histories see it.
+"""Adapts a Redis Streams consumer group to the differential histories.
 
-Redis has no word for giving a message back. What its users do is what this does: a message whose consumer is gone,
-or wants it no more, stays pending until another claims it. Who has room takes the oldest of those, then new ones.
+Redis has no requeue. As is usual with Redis, a returned message stays pending until another consumer claims it. A
+consumer with credit claims the oldest of these before it reads new messages.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from tests.differential.histories import Holder, Seen
 
 GROUP = "group"
 NOBODY = "nobody"
-"""Has what was given back."""
+"""The placeholder consumer that owns returned messages."""
 
 
 class RedisGroup:

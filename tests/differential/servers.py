@@ -1,6 +1,6 @@
-"""A real RabbitMQ and a real Redis for the tests: on loopback, with data of their own, gone with the tests.
+"""Runs temporary RabbitMQ and Redis servers on loopback.
 
-Nothing is installed here: `scripts/servers` does that. Without a server its tests are skipped, and say so.
+`scripts/servers` installs them. Tests are skipped if their server is missing.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ import redis
 
 READY_S = 120.0
 """Longest that a server may take to be ready: RabbitMQ takes 5 s, on a busy machine 20."""
-READY_LOOK_S = 0.05
-"""Time between two looks whether it is."""
+READY_POLL_S = 0.05
 LOG_TAIL_BYTES = 4_000
 """How much of a server's log is shown when it does not start."""
 
@@ -63,7 +62,7 @@ def rabbitmq_server(folder: Path) -> Iterator[pika.BlockingConnection]:
 
 
 def _rabbitmq_environment(folder: Path, port: int, names_port: int, nodes_port: int) -> dict[str, str]:
-    """Everything that RabbitMQ would else take from the machine."""
+    """Override all settings that RabbitMQ would otherwise take from the machine."""
     settings = folder / "rabbitmq.conf"
     settings.write_text(
         f"listeners.tcp.local = 127.0.0.1:{port}\ndisk_free_limit.absolute = 1MB\nlog.console = true\n"
@@ -122,11 +121,11 @@ def _until_ready(
             if child.poll() is not None or time.monotonic() > deadline_s:
                 tail = log.read_bytes()[-LOG_TAIL_BYTES:].decode(errors="replace")
                 pytest.fail(f"{log.stem} did not start (code {child.poll()}):\n{tail}")
-            time.sleep(READY_LOOK_S)
+            time.sleep(READY_POLL_S)
 
 
 def _free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody has now."""
+    """Return unused loopback ports."""
     sockets = [socket.socket() for _ in range(count)]
     for each in sockets:
         each.bind(("127.0.0.1", 0))

@@ -1,4 +1,4 @@
-"""Queues of RabbitMQ and of Plait under the same histories. Where they differ on purpose: docs/guides/rabbitmq-and-redis.md."""
+"""Compares Plait queues with RabbitMQ. Intended differences are in docs/guides/rabbitmq-and-redis.md."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.differential.rabbitmq_queue import RabbitQueue
 from tests.differential.servers import rabbitmq_server
 
 USUAL = ("publish", "publish", "publish", "attach", "ack", "ack", "nack", "reject", "leave")
-"""Acts of a history; what is there twice is done more often."""
+"""Operations in a history. Repeated entries are chosen more often."""
 
 pytestmark = pytest.mark.verify
 _numbers = count()

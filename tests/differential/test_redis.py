@@ -1,4 +1,4 @@
-"""Consumer groups of Redis Streams and queues of Plait under the same histories: see docs/guides/rabbitmq-and-redis.md."""
+"""Compares Plait queues with Redis Streams consumer groups. See docs/guides/rabbitmq-and-redis.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three brokers as three processes: started, stopped, killed, and started again on the same addresses and data."""
+"""Three broker processes that can be stopped, killed and restarted with the same addresses and data."""
 
 from __future__ import annotations
 
@@ -20,14 +20,12 @@ from tests.integration.clusters import free_port
 ROOT = Path(__file__).resolve().parents[2]
 NODES = (1, 2, 3)
 READY_LIMIT_S = 40.0
-"""Nodes that are not ready by then do not start."""
+"""Timeout for a node to start or exit."""
 PAGE_S = 20.0
-"""Longest that a page may take."""
+"""Timeout for an HTTP request."""
 
 
 class Brokers:
-    """The processes, which can be killed and started again on the same addresses and data."""
-
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.native = {node: f"127.0.0.1:{free_port()}" for node in NODES}
@@ -36,20 +34,20 @@ class Brokers:
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
         self.python_arguments = ["-m", "plait"]
         self.secrets: dict[int, str] = {}
-        """The cluster's secret, as each node is told it."""
+        """The cluster secret passed to each node."""
 
     @property
     def addresses(self) -> str:
         return ",".join(self.native.values())
 
     def begin(self, *nodes: int) -> None:
-        """Start nodes; they are ready in a while."""
+        """Start nodes without waiting for them."""
         for node in nodes:
             self._ready(node).unlink(missing_ok=True)
             self._processes[node] = self.spawn(node)
 
     async def start(self, *nodes: int) -> None:
-        """Start nodes, and wait until clients are welcome."""
+        """Start nodes and wait until they accept clients."""
         self.begin(*nodes)
         with anyio.fail_after(READY_LIMIT_S):
             for node in nodes:
@@ -59,22 +57,22 @@ class Brokers:
                 assert json.loads(self._ready(node).read_text())["node_id"] == node
 
     async def stop(self, node: int) -> str:
-        """End a node in an orderly way; what it has logged."""
+        """Stop a node gracefully and return its log."""
         process = self._processes.pop(node)
         process.send_signal(signal.SIGTERM)
         assert await ended(process) == 0, self.log(node)
         return self.log(node)
 
     async def ended(self, node: int) -> int:
-        """The exit code of a node that ends by itself."""
+        """Wait for a node to exit and return its exit code."""
         return await ended(self._processes.pop(node))
 
     def log(self, node: int) -> str:
-        """What a node has said, in all its lives."""
+        """Return a node's log, across all restarts."""
         return (self._folder / f"log-{node}").read_text()
 
     async def page(self, node: int, path: str) -> tuple[int, Any]:
-        """(status, document) of one of a node's pages; (0, None): nobody is there."""
+        """GET a path from a node. See `page`."""
         return await anyio.to_thread.run_sync(page, f"http://{self.http[node]}{path}")
 
     def kill(self, node: int) -> None:
@@ -87,7 +85,7 @@ class Brokers:
             self.kill(node)
 
     async def leader(self) -> int:
-        """The node that serves."""
+        """Return the leader of the first partition of "orders"."""
         async with plait.connect(self.addresses) as client:
             detail = (await client.describe("orders")).details["partitions_detail"][0]
         return int(detail["leader"])
@@ -117,7 +115,7 @@ class Brokers:
 
 
 def page(address: str) -> tuple[int, Any]:
-    """(status, document), or (0, None) where nobody answers."""
+    """GET a URL and return (status, body), or (0, None) if the connection fails."""
     try:
         with urllib.request.urlopen(address, timeout=PAGE_S) as answer:
             status, body = answer.status, answer.read()
@@ -129,7 +127,7 @@ def page(address: str) -> tuple[int, Any]:
 
 
 async def ended(process: subprocess.Popen[bytes]) -> int:
-    """The exit code of a node that ends by itself."""
+    """Wait for a process to exit and return its exit code."""
     with anyio.fail_after(READY_LIMIT_S):
         while process.poll() is None:  # noqa: ASYNC110 - a process sets no event
             await anyio.sleep(0.01)

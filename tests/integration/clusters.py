@@ -1,4 +1,4 @@
-"""Three real nodes in the test's own loop, over loopback, each with its own disk; they die and come back."""
+"""A three-node cluster in the test's event loop, with loopback sockets and real disks."""
 
 from __future__ import annotations
 
@@ -28,15 +28,14 @@ from tests.integration.clock import LoopClock
 T = TypeVar("T")
 NODES = (1, 2, 3)
 WAIT_S = 60.0
-"""Time for what must come about; no test depends on how long it really takes."""
-LOOK_S = 0.01
-"""Time between two looks."""
+"""Generous timeout for any awaited condition."""
+POLL_S = 0.01
 _TAKEN = count()
-"""How many ports were given out: two calls never look from the same one on."""
+"""Counts calls, so that each port search starts at a different port."""
 
 
 class Member:
-    """One node, from its start to its death."""
+    """One incarnation of a node."""
 
     def __init__(self, cluster: Cluster, node_id: int) -> None:
         self.node_id = node_id
@@ -48,7 +47,7 @@ class Member:
         self.opened = trio.Event()
 
     async def run(self) -> None:
-        """Live until `kill`."""
+        """Run until `kill`."""
         folder = self._cluster.folder / f"node-{self.node_id}"
         try:
             with self._scope:
@@ -73,11 +72,11 @@ class Member:
             self._ended.set()
 
     async def kill(self) -> None:
-        """End in the middle of what it does, and leave its lock as a dead process does."""
+        """Simulate a crash: cancel all work and release the directory lock."""
         self._scope.cancel()
         await self._ended.wait()
         if self._environment is not None:
-            with suppress(KeyError):  # it was closed, and has given it back
+            with suppress(KeyError):  # a closed node has already released the lock
                 self._environment.disk.unlock(LOCK)
 
 
@@ -90,7 +89,7 @@ class Cluster:
         self.folder = folder
         self.clock = LoopClock.install()
         self.adjust: Callable[[int, Environment], Environment] = lambda node_id, environment: environment
-        """What a node's world is to be like, where that is not the machine's."""
+        """Hook that replaces parts of a node's environment."""
         self._spread_leaders = spread_leaders
         self._storage = storage
         self._nursery = nursery
@@ -113,7 +112,7 @@ class Cluster:
         )
 
     def begin(self, *node_ids: int) -> None:
-        """Start nodes; they are open in a while."""
+        """Start nodes without waiting for them."""
         for node_id in node_ids:
             member = self.members[node_id] = Member(self, node_id)
             self._nursery.start_soon(member.run)
@@ -126,7 +125,6 @@ class Cluster:
                 await self.members[node_id].opened.wait()
 
     async def kill(self, node_id: int) -> None:
-        """A node dies."""
         await self.members.pop(node_id).kill()
 
     def node(self, node_id: int) -> Node:
@@ -139,7 +137,7 @@ class Cluster:
         return [member.node for member in self.members.values() if member.node is not None]
 
     async def leader(self, name: str = "", partition: int = 0) -> Node:
-        """The node that serves a partition; without a name, the one that serves the catalogue."""
+        """Return the leader of a partition, or of the catalogue if no name is given."""
         found: list[Node] = []
 
         def look() -> bool:
@@ -150,7 +148,7 @@ class Cluster:
         return found[0]
 
     async def gathered(self, *names: str) -> Node:
-        """The node that serves all partitions of these, however long that takes to be so."""
+        """Wait until one node leads all partitions of these topics, and return it."""
         found: list[Node] = []
 
         def look() -> bool:
@@ -161,7 +159,7 @@ class Cluster:
         return found[0]
 
     async def gather(self, *names: str) -> Node:
-        """Have one node serve all partitions of these: the one that serves the first of them."""
+        """Move leadership of all partitions of these topics to the leader of the first."""
         target = await self.leader(names[0])
         for name in names:
             for number in range(len(target.metadata.catalogue.topic(name).groups)):
@@ -171,7 +169,7 @@ class Cluster:
         return await self.gathered(*names)
 
     async def move(self, name: str, to: int = 0) -> Node:
-        """Leadership of a topic's first partition goes to another node, which serves it then."""
+        """Transfer leadership of a topic's first partition to another node."""
         leader = await self.leader(name)
         own = leader.node_id
         target = to or next(node_id for node_id in self.members if node_id != own)
@@ -207,7 +205,7 @@ class Cluster:
         return self.node(node_id).groups.log_of(group.group, group.replica)
 
     async def agreed(self, name: str, partition: int = 0) -> None:
-        """Until all nodes that live have applied the same, and it has made the same state of all of them."""
+        """Wait until all live replicas have the same applied index and state."""
 
         def look() -> bool:
             replicas = [_partitions(node, name) for node in self.nodes]
@@ -246,7 +244,7 @@ async def running_cluster(
     spread_leaders: bool = False,
     adjust: Callable[[int, Environment], Environment] | None = None,
 ) -> AsyncIterator[Cluster]:
-    """A cluster of three, open."""
+    """Start a three-node cluster."""
     async with trio.open_nursery() as nursery:
         cluster = Cluster(folder, nursery, storage or StorageSettings(), spread_leaders)
         cluster.adjust = adjust or cluster.adjust
@@ -257,15 +255,15 @@ async def running_cluster(
         nursery.cancel_scope.cancel()
 
 
-async def until(look: Callable[[], bool]) -> None:
-    """Until it is so."""
+async def until(condition: Callable[[], bool]) -> None:
+    """Wait until the condition is true."""
     with trio.fail_after(WAIT_S):
-        while not look():  # noqa: ASYNC110 - nothing would set an event
-            await trio.sleep(LOOK_S)
+        while not condition():  # noqa: ASYNC110 - nothing would set an event
+            await trio.sleep(POLL_S)
 
 
-async def patiently(ask: Callable[[], Promise[T]]) -> T:
-    """As a client does: again, as long as the answer is that it may work later and nothing was done."""
+async def retrying(ask: Callable[[], Promise[T]]) -> T:
+    """Retry a request while it fails with a retriable error whose outcome is known."""
     with trio.fail_after(WAIT_S):
         while True:
             try:
@@ -273,11 +271,11 @@ async def patiently(ask: Callable[[], Promise[T]]) -> T:
             except PlaitError as error:
                 if not error.retriable or error.unknown:
                     raise
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
 
 
 def free_port() -> int:
-    """A port that nobody listens on, and that the kernel gives to no outgoing connection in the meantime."""
+    """Find an unused port below the ephemeral range."""
     ports = range(10_000, 32_000)
     begin = os.getpid() * 97 + next(_TAKEN) * 13
     for step in range(len(ports)):

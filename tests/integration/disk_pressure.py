@@ -1,4 +1,4 @@
-"""Machines of which a test can make the disk full or slow and the memory scarce, and plentiful again."""
+"""Node environments in which a test controls disk space, sync latency and memory pressure."""
 
 from __future__ import annotations
 
@@ -14,31 +14,31 @@ PLENTY = 1 << 40
 LOW = 200 * MEBIBYTE
 """Free bytes of a disk that is nearly full."""
 CRITICAL = 50 * MEBIBYTE
-"""Of one that is fuller still."""
-LOOKS_OFTEN = StorageSettings(janitor_interval_ms=20)
-"""Storage that notices at once."""
+"""Free bytes of a critically full disk."""
+FAST_SPACE_CHECKS = StorageSettings(janitor_interval_ms=20)
+"""Storage settings that detect low space immediately."""
 
 
 class Machine:
-    """What one node lives on."""
+    """The resources of one node."""
 
     def __init__(self) -> None:
         self.free_bytes = PLENTY
-        """Room on the disk, as the node sees it, if there is not even less."""
+        """Upper bound on the free space that the node sees."""
         self.memory = Memory(0, 0)
         self.disk_goes = Event()
-        """Cleared: nothing that is written becomes durable until it is set."""
+        """Syncs block while this is cleared."""
         self.disk_goes.set()
 
     def has(self, environment: Environment) -> Environment:
-        """The world of a node that lives here."""
+        """Return an environment that uses these resources."""
         disk = environment.disk
         assert isinstance(disk, RealDisk)
         return replace(environment, disk=_Disk(disk.root, self), memory=lambda: self.memory)
 
 
 class Machines:
-    """Of a cluster, by node."""
+    """The resources of a cluster, by node."""
 
     def __init__(self) -> None:
         self._machines: dict[int, Machine] = {}
@@ -51,7 +51,7 @@ class Machines:
         return self[node_id].has(environment)
 
     def mend(self) -> None:
-        """All disks go on: threads that wait for them would keep the test from its end."""
+        """Unblock all syncs, so that waiting threads do not hang the test."""
         for machine in self._machines.values():
             machine.disk_goes.set()
 

@@ -1,4 +1,4 @@
-"""Real nodes in the test's own loop that come, join, move what they have, and go."""
+"""An in-process cluster whose nodes can join and leave."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from tests.integration.clock import LoopClock
 from tests.integration.clusters import WAIT_S, free_port, until
 
 DEAD_AFTER_MS = 800
-"""A node that is silent for so long is dead, in these tests."""
+"""Silence after which a node is declared dead."""
 
 
 class Machine:
-    """A place for a node: its folder, its addresses, and its process."""
+    """A node's directory, addresses and task."""
 
     def __init__(self, fleet: Fleet, number: int) -> None:
         self.number = number
@@ -38,11 +38,11 @@ class Machine:
         self._environment: Environment | None = None
 
     def begin(self) -> None:
-        """It is off, and will run."""
+        """Reset the state before a start."""
         self._scope, self._ended, self.opened = trio.CancelScope(), trio.Event(), trio.Event()
 
     async def run(self, settings: NodeSettings) -> None:
-        """Live until `kill`."""
+        """Run until `kill`."""
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -59,7 +59,7 @@ class Machine:
             self._ended.set()
 
     async def kill(self) -> None:
-        """End in the middle of what it does, and leave its lock as a dead process does."""
+        """Simulate a crash: cancel all work and release the directory lock."""
         self._scope.cancel()
         await self._ended.wait()
         if self._environment is not None:
@@ -78,14 +78,14 @@ class Fleet:
         self._nursery = nursery
 
     async def start(self, number: int, *, join: int = 0, initial: tuple[int, ...] = (), rack: str = "") -> Node:
-        """Start a node on a machine; `join`: a machine whose node it is to join."""
+        """Start a node and wait until it is open. `join` is the number of the machine to join through."""
         machine = self.begin(number, join=join, initial=initial, rack=rack)
         with trio.fail_after(WAIT_S):
             await machine.opened.wait()
         return self.node(number)
 
     def begin(self, number: int, *, join: int = 0, initial: tuple[int, ...] = (), rack: str = "") -> Machine:
-        """The same; it is open in a while."""
+        """Like `start`, without waiting."""
         machine = self.machine(number)
         machine.begin()
         self._nursery.start_soon(machine.run, self.settings(number, join=join, initial=initial, rack=rack))
@@ -94,7 +94,6 @@ class Fleet:
     def settings(
         self, number: int, *, join: int = 0, initial: tuple[int, ...] = (), rack: str = ""
     ) -> NodeSettings:
-        """What a machine's node is told."""
         machine = self.machine(number)
         settings = NodeSettings(
             peer_listen=machine.peer,
@@ -128,10 +127,10 @@ class Fleet:
     def nodes(self) -> list[Node]:
         return [machine.node for machine in self.machines.values() if machine.node and machine.opened.is_set()]
 
-    # what is so
+    # Cluster state
 
     def leader(self, group: int) -> Node | None:
-        """Who leads a group, and serves."""
+        """Return a Raft group's leader, if it is ready."""
         for node in self.nodes:
             found = node.metadata.replica.group if group == METADATA_GROUP else node.replicas.group(group)
             if found is not None and found.ready:
@@ -139,7 +138,7 @@ class Fleet:
         return None
 
     def members(self, group: int) -> tuple[list[int], list[int]]:
-        """The nodes of a group's voters and learners, as its leader knows them for certain; else none."""
+        """Return a group's committed voters and learners, or empty lists during a change or an election."""
         leader = self.leader(group)
         if leader is None:
             return [], []
@@ -151,7 +150,7 @@ class Fleet:
         return sorted(members.voters.values()), sorted(members.learners.values())
 
     async def has_members(self, group: int, voters: list[int], learners: list[int]) -> None:
-        """Until the group has exactly these, and the catalogue knows."""
+        """Wait until the group has exactly these members and every running node's catalogue agrees."""
         await until(lambda: self.members(group) == (voters, learners))
         await until(lambda: all(self.settled(node, group) for node in self.nodes))
 
@@ -163,7 +162,7 @@ class Fleet:
 
 @asynccontextmanager
 async def running_fleet(folder: Path) -> AsyncIterator[Fleet]:
-    """No machine yet; at the end all of them are killed."""
+    """Yield an empty fleet, and kill its nodes on exit."""
     async with trio.open_nursery() as nursery:
         fleet = Fleet(folder, nursery)
         yield fleet

@@ -1,4 +1,4 @@
-"""A real node in the test's own loop: its disk in a temporary folder, its clock the machine's."""
+"""A single node in the test's event loop, with a real disk and clock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from replication.storage.store import LOCK
 
 @asynccontextmanager
 async def running_node(folder: Path, settings: NodeSettings | None = None) -> AsyncIterator[Node]:
-    """A node that is closed in an orderly way at the end."""
+    """Run a node and close it gracefully on exit."""
     async with trio.open_nursery() as nursery:
         node = await Node.open(real_environment(str(folder), nursery), settings)
         yield node
@@ -30,7 +30,7 @@ async def running_node(folder: Path, settings: NodeSettings | None = None) -> As
 
 @asynccontextmanager
 async def crashing_node(folder: Path, settings: NodeSettings | None = None) -> AsyncIterator[Node]:
-    """A node that ends in the middle of what it does, and leaves its lock as a dead process does."""
+    """Run a node and simulate a crash on exit."""
     async with trio.open_nursery() as nursery:
         environment = real_environment(str(folder), nursery)
         yield await Node.open(environment, settings)
@@ -52,7 +52,7 @@ def idempotent(producer: tuple[int, int], sequence: int, *values: bytes) -> byte
 
 
 class Inbox:
-    """A consumer that collects what it is given."""
+    """A consumer that collects its deliveries."""
 
     def __init__(self) -> None:
         self.items: list[tuple[int, int, int, int, bytes]] = []  # partition, lease id, offset, deliveries, value
@@ -73,7 +73,7 @@ class Inbox:
         self._arrived.set()
 
     async def wait_for(self, count: int) -> None:
-        """Until that many records have come (or the consumer was told to go)."""
+        """Wait until `count` records have arrived or the consumer is closed."""
         with trio.fail_after(60):
             while len(self.items) < count and self.error is None:
                 self._arrived = trio.Event()

@@ -1,4 +1,4 @@
-"""Readers and lag figures include partitions that were added by a resize."""
+"""Readers and lag metrics include partitions that were added by a resize."""
 
 from __future__ import annotations
 

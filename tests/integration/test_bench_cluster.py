@@ -29,7 +29,7 @@ SIZES = {
     "held": 1000,
 }
 SMALL = ["--json", *(word for name, size in SIZES.items() for word in (f"--{name}", str(size)))]
-LOOK_S = 0.05
+POLL_S = 0.05
 FIGURES = {
     "batched": ["publish, 2 producers, 100 bytes", "publish, 2 producers, 1,000 bytes"],
     "through": [
@@ -82,7 +82,7 @@ def test_sigterm_stops_benchmark_brokers(tmp_path: Path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         while _processes_of(tmp_path) < 3:
             assert process.poll() is None, process.communicate()
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         process.terminate()
         process.communicate()
     assert process.returncode == exit_codes.INTERRUPTED

@@ -1,4 +1,4 @@
-"""Looking into queues without touching them: the SDK and real brokers."""
+"""Peeking, searching and tracing messages through the SDK."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ async def test_trace_shows_message_history(plait_broker: PlaitBroker) -> None:
                         break
         assert await take(dead, 1) == [b"bad"]
         found = await queue.trace(receipt.partition, receipt.offset)
-        while found.state == "dead-letter":  # it is there, and this queue is told so next
+        while found.state == "dead-letter":  # the target has it; the source queue is notified next
             found = await queue.trace(receipt.partition, receipt.offset)
         assert found.state == "moved"
         assert found.published_ms in (receipt.timestamp_ms, None)
@@ -171,7 +171,7 @@ async def test_a_trace_says_where_a_shared_subscription_sent_its_dead_letters(pl
         assert await take(dead, 1) == [b"bad"]
         strict = topic.shared_subscription("strict")
         found = await strict.trace(0, 0)
-        while found.state == "dead-letter":  # it is there, and the subscription is told so next
+        while found.state == "dead-letter":  # the target has it; the subscription is notified next
             found = await strict.trace(0, 0)
         assert (found.events[-1].what, found.events[-1].queue) == ("moved", "dead")
 

@@ -1,4 +1,4 @@
-"""The command line against a broker that it started itself: what people see, and what scripts can rely on."""
+"""CLI output and exit codes, against a broker started by the CLI."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.integration.forked_cli import run_cli
 
 ROOT = Path(__file__).resolve().parents[2]
 COMMAND_S = 60
-"""Seconds after which a command is taken to hang."""
+"""Timeout for one command."""
 
 
 def environment(**variables: str) -> dict[str, str]:
@@ -36,10 +36,10 @@ class CommandLine:
     def __init__(self, server: str) -> None:
         self.server = server
         self.aside = ""
-        """What the last command has said on standard error."""
+        """Standard error of the last command."""
 
     def run(self, *arguments: str, given: bytes = b"", code: int = 0, folder: Path | None = None) -> str:
-        """What the command prints; it must end with the code."""
+        """Run a command, check its exit code and return its output."""
         env = environment(PLAIT_SERVER=self.server)
         done = run_cli(arguments, stdin=given, env=env, cwd=folder, timeout_s=COMMAND_S)
         assert done.returncode == code, (done.returncode, done.stdout, done.stderr)
@@ -47,7 +47,7 @@ class CommandLine:
         return (done.stdout if code == 0 else done.stderr).decode()
 
     def json(self, *arguments: str) -> object:
-        """What the command says as JSON."""
+        """Run a command and parse its JSON output."""
         return json.loads(self.run(*arguments, "--json"))
 
 
@@ -63,7 +63,7 @@ def plait(broker: BrokerProcess) -> CommandLine:
 
 
 def shown_first(page: str, heading: str) -> list[list[str]]:
-    """The commands that a page shows first under a heading, but for those that do not end by themselves."""
+    """Return the first commands under a heading of a doc page, except those that run forever."""
     block = (ROOT / page).read_text().partition(heading)[2].split("```")[1]
     commands = [shlex.split(line, comments=True) for line in block.splitlines() if line.startswith("plait ")]
     endless = {"serve", "--follow", "--group"}
@@ -130,7 +130,7 @@ def test_settings_are_changed_and_a_queue_is_paused(plait: CommandLine) -> None:
     assert plait.run("consume", "changed", "--priority", "3", "--exclusive") == "one\n"
 
 
-def test_inspecting_a_queue_removes_nothing(plait: CommandLine) -> None:
+def test_consume_with_no_ack_removes_nothing(plait: CommandLine) -> None:
     plait.run("queue", "create", "peek")
     plait.run("publish", "peek", "--from", "-", given=b"a\nb\n")
     assert plait.run("consume", "peek", "--no-ack") == "a\nb\n"
@@ -224,7 +224,7 @@ def test_consume_exits_when_no_message_is_available(plait: CommandLine) -> None:
     assert "queue resting is paused" in plait.aside
 
 
-def test_selective_consume_does_not_lose_queue_messages(plait: CommandLine) -> None:
+def test_consume_rejects_flags_of_the_other_kind(plait: CommandLine) -> None:
     plait.run("queue", "create", "picked")
     plait.run("publish", "picked", "one")
     for flags in (["--header", "kind=book"], ["--pattern", "a.*"], ["--from", "end"], ["--subscription", "s"]):
@@ -484,7 +484,7 @@ def test_ready_file_lists_addresses_and_is_removed_on_exit(tmp_path: Path) -> No
     assert found["native"] == broker.address
     assert found["data"] == str(tmp_path / "data")
     broker.stop()
-    assert f"native  {broker.address}" in broker.log_tail()  # people are told after the file is there
+    assert f"native  {broker.address}" in broker.log_tail()  # the banner is printed after the file is written
     assert not (tmp_path / "ready.json").exists()
 
 

@@ -1,4 +1,4 @@
-"""Three nodes as one cluster, through the facade that gateways use: leaders come and go, promises stay."""
+"""Replication and failover in a three-node cluster, through the broker facade."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from node.broker.consumer import Attachment
 from node.node import Node
 from plait.wire.errors import NotLeader, PlaitError, Unavailable
 from replication.storage.store import StorageSettings
-from tests.integration.clusters import LOOK_S, NODES, WAIT_S, Cluster, patiently, running_cluster, until
+from tests.integration.clusters import NODES, POLL_S, WAIT_S, Cluster, retrying, running_cluster, until
 from tests.integration.nodes import Inbox, batch_of, consume, idempotent
 from tests.integration.test_node import read_all
 
@@ -20,20 +20,20 @@ from tests.integration.test_node import read_all
 async def test_create_through_any_node_reaches_all_nodes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for node_id in NODES:
-            made = await patiently(lambda n=node_id: cluster.node(n).broker.admin.create("queue", f"q{n}", {}))  # type: ignore[misc]
+            made = await retrying(lambda n=node_id: cluster.node(n).broker.admin.create("queue", f"q{n}", {}))  # type: ignore[misc]
             assert made.name == f"q{node_id}"
         for node in cluster.nodes:
-            names = await patiently(lambda node=node: node.broker.admin.names("queue"))  # type: ignore[misc]
+            names = await retrying(lambda node=node: node.broker.admin.names("queue"))  # type: ignore[misc]
             assert [each.name for each in names] == ["q1", "q2", "q3"]
         assert len({node.broker.cluster_id for node in cluster.nodes}) == 1
-        first = await patiently(lambda: cluster.node(1).broker.publisher.new_producer())
-        assert await patiently(lambda: cluster.node(2).broker.publisher.new_producer()) != first
+        first = await retrying(lambda: cluster.node(1).broker.publisher.new_producer())
+        assert await retrying(lambda: cluster.node(2).broker.publisher.new_producer()) != first
 
 
 async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
-        producer = await patiently(lambda: cluster.node(1).broker.publisher.new_producer())
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        producer = await retrying(lambda: cluster.node(1).broker.publisher.new_producer())
         stored = 0
         for _ in range(3):
             leader = await cluster.leader("events")
@@ -43,7 +43,7 @@ async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path)
                 stored += 1
             await cluster.kill(_id(leader))
             follower = await cluster.leader("events")
-            again = await patiently(lambda b=follower.broker, d=batch: b.publisher.publish("events", 0, d, "c"))  # type: ignore[misc]
+            again = await retrying(lambda b=follower.broker, d=batch: b.publisher.publish("events", 0, d, "c"))  # type: ignore[misc]
             assert (again.base_offset, again.duplicate) == (stored - 1, True)
             assert await read_all(follower.broker, "events") == [b"%d" % number for number in range(stored)]
             assert (await follower.broker.reader.locate("events", 0, "end").wait()).offset == stored
@@ -53,7 +53,7 @@ async def test_a_new_leader_serves_what_the_old_one_acknowledged(tmp_path: Path)
 
 async def test_leases_of_a_dead_node_last_until_it_restarts(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
         leader = await cluster.leader("jobs")
         await leader.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         inbox, _ = await consume(leader.broker, "jobs")
@@ -71,7 +71,7 @@ async def test_leases_of_a_dead_node_last_until_it_restarts(tmp_path: Path) -> N
 
 async def test_deadlines_survive_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 4_000}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 4_000}))
         leader = await cluster.leader("jobs")
         await leader.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         inbox, _ = await consume(leader.broker, "jobs")
@@ -84,7 +84,7 @@ async def test_deadlines_survive_failover(tmp_path: Path) -> None:
 
 async def test_restarted_node_applies_missed_creates_and_deletes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "old", {"partitions": 2}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "old", {"partitions": 2}))
         await until(lambda: all(node.metadata.catalogue.topic("old") is not None for node in cluster.nodes))
         groups = cluster.node(1).metadata.catalogue.topic("old").groups  # type: ignore[union-attr]
         away = next(node for node in cluster.nodes if not node.metadata.replica.ready)
@@ -92,8 +92,8 @@ async def test_restarted_node_applies_missed_creates_and_deletes(tmp_path: Path)
         await until(lambda: all(away.groups.replicas_of(group) for group in groups))
         await cluster.kill(away_id)
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("topic", "new", {}))
-        await patiently(lambda: leader.broker.admin.delete("old"))
+        await retrying(lambda: leader.broker.admin.create("topic", "new", {}))
+        await retrying(lambda: leader.broker.admin.delete("old"))
         await cluster.start(away_id)
         back = cluster.node(away_id)
         await until(lambda: back.metadata.catalogue.topic("new") is not None)
@@ -104,7 +104,7 @@ async def test_restarted_node_applies_missed_creates_and_deletes(tmp_path: Path)
 async def test_lagging_node_receives_a_snapshot(tmp_path: Path) -> None:
     small = StorageSettings(wal_file_bytes=1 << 20, janitor_interval_ms=100)
     async with running_cluster(tmp_path, small) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         leader = await cluster.leader("jobs")
         away_id = next(_id(node) for node in cluster.nodes if node is not leader)
         await until(
@@ -128,7 +128,7 @@ async def test_lagging_node_receives_a_snapshot(tmp_path: Path) -> None:
         assert back.state.backlog_records() == 4
         await attachment.detach().wait()
         keeper = await cluster.leader("jobs")
-        if _id(keeper) != away_id:  # what it was sent is whole: it can lead, and deliver
+        if _id(keeper) != away_id:  # the snapshot is complete: the node can lead and deliver
             await cluster.move("jobs", away_id)
         again, _ = await _receive(cluster, "jobs", 4)
         assert [value.split(b" ")[0] for value in again.values[:4]] == [b"0", b"10", b"20", b"30"]
@@ -136,12 +136,12 @@ async def test_lagging_node_receives_a_snapshot(tmp_path: Path) -> None:
 
 async def test_cluster_recovers_from_full_outage(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 3}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 3}))
         leader = await cluster.leader("events")
         for number in range(30):
             publish = partial(leader.broker.publisher.publish, "events", number % 3, batch_of(b"%d" % number), "c")
-            await patiently(publish)
-        await patiently(lambda: leader.broker.offsets.commit("billing", "events", [(0, 4)]))
+            await retrying(publish)
+        await retrying(lambda: leader.broker.offsets.commit("billing", "events", [(0, 4)]))
         cluster_id = leader.broker.cluster_id
         for node_id in NODES:
             await cluster.kill(node_id)
@@ -150,9 +150,9 @@ async def test_cluster_recovers_from_full_outage(tmp_path: Path) -> None:
         assert leader.broker.cluster_id == cluster_id
         assert leader.broker.incarnation == 2
         for partition in range(3):
-            end = await patiently(partial(leader.broker.reader.locate, "events", partition, "end"))
+            end = await retrying(partial(leader.broker.reader.locate, "events", partition, "end"))
             assert end.offset == 10
-        assert await patiently(lambda: leader.broker.offsets.committed("billing", "events")) == [(0, 4)]
+        assert await retrying(lambda: leader.broker.offsets.committed("billing", "events")) == [(0, 4)]
         assert (
             await leader.broker.publisher.publish("events", 0, batch_of(b"more"), "c").wait()
         ).base_offset == 10
@@ -160,7 +160,7 @@ async def test_cluster_recovers_from_full_outage(tmp_path: Path) -> None:
 
 async def test_minority_rejects_requests(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         leader = await cluster.leader("events")
         await leader.broker.publisher.publish("events", 0, batch_of(b"a"), "c").wait()
         for node in cluster.nodes:
@@ -184,14 +184,14 @@ def _id(node: Node) -> int:
 
 
 async def _receive(cluster: Cluster, name: str, count: int = 1) -> tuple[Inbox, Attachment]:
-    """A consumer wherever it is served by now, when it has that much; attached again while leaders move."""
+    """Return a consumer once it has enough messages, reattaching after leader changes."""
     with trio.fail_after(WAIT_S):
         while True:
             leader = await cluster.leader(name)
             try:
                 inbox, attachment = await consume(leader.broker, name)
             except (NotLeader, Unavailable):
-                await trio.sleep(LOOK_S)
+                await trio.sleep(POLL_S)
                 continue
             await until(lambda inbox=inbox: len(inbox.items) >= count or inbox.error is not None)  # type: ignore[misc]
             if inbox.error is None:

@@ -1,4 +1,4 @@
-"""Three brokers, three processes: the one that leads is killed, and what was promised holds."""
+"""Durability of a three-process cluster when nodes are killed or lose their disks."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ async def test_stale_disk_copy_is_rejected_on_every_attempt(brokers: Brokers, tm
         brokers.kill(1)
     data.rename(tmp_path / "later")
     copy.rename(data)
-    for node in (2, 3):  # what they know of node 1 outlives them
+    for node in (2, 3):  # their record of node 1 survives a restart
         brokers.kill(node)
     await brokers.start(2, 3)
     for _ in range(5):

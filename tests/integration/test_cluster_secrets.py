@@ -1,4 +1,4 @@
-"""Three brokers, three processes, one secret: who does not know it is not let in, and is told what to do."""
+"""Peer authentication with a cluster secret, using three broker processes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def brokers(tmp_path: Path) -> Iterator[Brokers]:
 
 
 async def said(brokers: Brokers, node: int, sentence: str) -> None:
-    """Until a node has said so."""
+    """Wait until a node logs the text."""
     with anyio.fail_after(READY_LIMIT_S):
         while sentence not in brokers.log(node):  # noqa: ASYNC110 - a log sets no event
             await anyio.sleep(0.01)

@@ -1,4 +1,4 @@
-"""Settings of the whole cluster, changed while it serves; and what else the catalogue keeps, on all nodes."""
+"""Live changes to cluster settings and other catalogue definitions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from cluster.model.definition_commands import Bind, CreateVirtualHost, DeclareEx
 from node.node import Node
 from plait.wire.errors import Overloaded, SettingInvalid, Unavailable
 from tests.integration.brokers import NODES, Brokers
-from tests.integration.clusters import patiently, running_cluster, until
+from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_cli import CommandLine
 
@@ -69,15 +69,15 @@ async def test_settings_changed_through_any_node_reach_all_nodes(tmp_path: Path)
         await cluster.leader()
         for number, node in enumerate(cluster.nodes, start=3):
             change = {"moves": number, "move_bytes_per_s": None}
-            await patiently(lambda node=node, change=change: node.broker.cluster.change_settings(change, []))  # type: ignore[misc]  # bound
+            await retrying(lambda node=node, change=change: node.broker.cluster.change_settings(change, []))  # type: ignore[misc]  # bound
             for other in cluster.nodes:
                 assert await value(other, "moves") == number
         gone = next(node for node in cluster.nodes if not node.metadata.replica.ready)
         await cluster.kill(gone.node_id)
-        await patiently(lambda: cluster.nodes[0].broker.cluster.change_settings({"moves": 9}, []))
+        await retrying(lambda: cluster.nodes[0].broker.cluster.change_settings({"moves": 9}, []))
         await cluster.start(gone.node_id)
         back = cluster.node(gone.node_id)
-        assert await patiently(lambda: back.broker.cluster.settings())
+        assert await retrying(lambda: back.broker.cluster.settings())
         assert back.metadata.catalogue.settings.moves == 9
 
 
@@ -85,7 +85,7 @@ async def test_definitions_are_replicated_and_survive_restart(tmp_path: Path) ->
     secret = hash_password("open sesame", b"salt", 1_000)
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("queue", "shop.orders", {}))
+        await retrying(lambda: leader.broker.admin.create("queue", "shop.orders", {}))
         follower = next(node for node in cluster.nodes if node is not leader)
         for command in (
             CreateVirtualHost("shop", "shop", 1),

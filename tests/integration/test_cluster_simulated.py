@@ -1,4 +1,4 @@
-"""A whole cluster and the SDK in one simulated loop: what sockets cannot be told to do, the same every time."""
+"""Deterministic network partition tests with a simulated cluster and the SDK."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ ADDRESSES = ",".join(f"{host}:{NATIVE_PORT}" for host in HOSTS.values())
 
 
 class ClientStream:
-    """A simulated stream in anyio's words."""
+    """Adapts a simulated stream to anyio's interface."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
@@ -58,7 +58,7 @@ class ClientStream:
 
 
 class World:
-    """Three nodes, and whoever wants to be their client."""
+    """Three simulated nodes and their clients."""
 
     def __init__(self, random: Random, nursery: trio.Nursery) -> None:
         self.random = random
@@ -98,7 +98,7 @@ class World:
         return plait.connect(ADDRESSES, outside=outside)
 
     def leader(self, name: str) -> int:
-        """The node that serves the first partition; of several that believe so, the one of the latest term."""
+        """Return the leader of the first partition with the highest term."""
         found: dict[int, int] = {}
         for node_id, node in self.nodes.items():
             topic = node.metadata.catalogue.topic(name)
@@ -108,7 +108,7 @@ class World:
         return found[max(found)]
 
     def cut_off(self, node_id: int) -> None:
-        """The other nodes and this one do not hear each other; clients hear all."""
+        """Isolate a node from its peers. Clients still reach every node."""
         for other in HOSTS:
             if other != node_id:
                 self.internet.cut(HOSTS[node_id], HOSTS[other])
@@ -116,7 +116,7 @@ class World:
 
 
 def simulate(seed: int, scenario: Callable[[World], Awaitable[None]]) -> str:
-    """Run it; the fingerprint of the run."""
+    """Run a scenario and return its fingerprint."""
     trace = Trace()
 
     async def world(random: Random) -> None:

@@ -1,4 +1,4 @@
-"""Compacted topics through the SDK, and the disk of a queue in which few messages are left."""
+"""Topic compaction, and disk reclamation for mostly acknowledged queues."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ SMALL = NodeSettings(
 
 
 def disk_bytes(folder: Path) -> int:
-    """What the log's files take; some of them may go while they are looked at."""
+    """Return the size of the log files, tolerating concurrent deletion."""
     found = 0
     for file in (folder / "segments").iterdir():
         with suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""The rules by which a queue serves its consumers, changed while it serves. The SDK and real brokers."""
+"""Live queue settings, consumer policies and auto-delete, through the SDK."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.integration.virtual_time import in_virtual_time
 
 
 async def until_consumed_by(queue: plait.Queue, consumers: int) -> None:
-    """Until the queue has so many consumers."""
+    """Wait until the queue has the given number of consumers."""
     with anyio.fail_after(20):
         while (await queue.describe()).details["partitions_detail"][0]["consumers"] != consumers:  # noqa: ASYNC110
             await anyio.sleep(0.01)
@@ -149,7 +149,7 @@ async def test_exclusive_consumer_blocks_other_consumers(plait_broker: PlaitBrok
 
 
 async def gone(client: plait.Client, name: str) -> None:
-    """Until there is no such queue."""
+    """Wait until the queue is deleted."""
     with anyio.fail_after(20):
         while name in [each.name for each in await client.list("queue")]:  # noqa: ASYNC110 - nothing sets an event
             await anyio.sleep(0.02)

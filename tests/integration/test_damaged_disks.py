@@ -1,4 +1,4 @@
-"""A node's disk rots while it is down: the others bring back what is gone, and it can lead again."""
+"""Repair of corrupt or missing files from other replicas."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from plait.wire.errors import StorageDamaged
 from replication.storage import snapshots
 from replication.storage.log import GroupLog
 from replication.storage.store import StorageSettings
-from tests.integration.clusters import NODES, Cluster, patiently, running_cluster, until
+from tests.integration.clusters import NODES, Cluster, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, consume
 from tests.integration.test_node import read_all
 
@@ -25,8 +25,8 @@ def value_of(number: int) -> bytes:
 
 
 async def fill(cluster: Cluster, kind: str = "topic") -> int:
-    """Publish until every node has segments and a snapshot; a node that does not lead."""
-    await patiently(lambda: cluster.node(1).broker.admin.create(kind, "events", {}))
+    """Publish until every node has segments and a snapshot, then return a follower."""
+    await retrying(lambda: cluster.node(1).broker.admin.create(kind, "events", {}))
     leader = await cluster.leader("events")
     for number in range(RECORDS):
         await leader.broker.publisher.publish("events", 0, batch_of(value_of(number)), "c").wait()
@@ -41,7 +41,7 @@ def log_of(cluster: Cluster, node_id: int) -> GroupLog:
 
 
 def brought(cluster: Cluster, node_id: int) -> bool:
-    """Another node has sent it a snapshot: when damage is looked for, it may be mended already."""
+    """Check for a received snapshot, because the damage itself may already be repaired."""
     return cluster.node(node_id).groups.snapshots.counters.received > 0
 
 
@@ -71,7 +71,7 @@ async def test_corrupt_snapshot_is_repaired_from_replicas(tmp_path: Path) -> Non
         rotten_id = await fill(cluster)
         log = log_of(cluster, rotten_id)
         await cluster.kill(rotten_id)
-        row = log.snapshot_row  # the last one: another may have been made until then
+        row = log.snapshot_row  # use the latest: another may have been written since
         assert row is not None
         path = cluster.folder / f"node-{rotten_id}" / snapshots.file_name(row.number)
         rot(path, row.state_position)
@@ -128,11 +128,11 @@ async def test_damage_on_every_replica_is_reported(tmp_path: Path) -> None:
         for node_id in NODES:
             await corrupt_first_record(cluster, node_id)
         with pytest.raises(StorageDamaged):
-            await patiently(lambda: cluster.node(1).broker.reader.fetch("events", 0, 0, 1, 0))
+            await retrying(lambda: cluster.node(1).broker.reader.fetch("events", 0, 0, 1, 0))
 
 
 async def mended(cluster: Cluster, node_id: int) -> None:
-    """The node has everything again, can lead, and serves what it was given anew."""
+    """Check that the repaired node has all records and serves them as leader."""
     await until(lambda: log_of(cluster, node_id).damage is None)
     await cluster.agreed("events")
     leader = await cluster.leader("events")

@@ -1,4 +1,4 @@
-"""Dead letters that are on their way when their queue or subscription goes by itself: they arrive, all of them."""
+"""In-flight dead letters survive the automatic deletion of their queue or subscription."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ COUNT = 2_000
 
 
 async def reject_all(consumer: plait.Consumer | plait.SharedConsumer, partitions: int = 1) -> None:
-    """Take all messages, and give them up at once."""
+    """Consume all messages and reject them together."""
     last: dict[int, plait.Leased] = {}
     with anyio.fail_after(30):
         for _ in range(COUNT):
@@ -32,7 +32,7 @@ async def reject_all(consumer: plait.Consumer | plait.SharedConsumer, partitions
 
 
 async def until_there(queue: plait.Queue, count: int) -> None:
-    """Until a queue has so many messages; it must never have more."""
+    """Wait until a queue has the given number of messages. Fail if it has more."""
 
     async def are_there() -> bool:
         records = (await queue.backlog()).records
@@ -90,7 +90,7 @@ async def test_blocked_dead_letters_postpone_queue_deletion(
 ) -> None:
     async with plait_broker.connect() as client:
         queue = await client.queue("orders", dead_letter="failed", **goes)
-        for value in (b"one", b"two"):  # the second consumer comes when nobody has used the queue for long enough
+        for value in (b"one", b"two"):  # the second consumer attaches after the queue's idle timeout
             await queue.publish(value)
             async with queue.consume() as consumer:
                 await (await anext(consumer)).reject()

@@ -1,4 +1,4 @@
-"""Dead letters that cannot go where they should, and those that would go round for ever."""
+"""Dead-letter cycles and targets that cannot accept dead letters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from plait.pytest_plugin import PlaitBroker
 
 
 async def ended(queue: plait.Queue, offset: int) -> str:
-    """Wait until a message of a queue is gone; how."""
+    """Wait until a message leaves its queue, and return the outcome."""
     with anyio.fail_after(20):
         while True:
             with suppress(plait.NotFound):
@@ -103,7 +103,7 @@ async def test_a_compacted_topic_takes_dead_letters_without_a_key_and_keeps_them
 
 
 async def test_large_and_small_batches_are_dead_lettered_together(plait_broker: PlaitBroker) -> None:
-    """What a client publishes must not end the broker."""
+    """Published data must not crash the broker."""
     async with plait_broker.connect() as client:
         graves = await client.queue("graves")
         work = await client.queue("work", dead_letter="graves", overflow="dead-letter", max_backlog_records=100)

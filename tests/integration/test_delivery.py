@@ -1,4 +1,4 @@
-"""What messages ask of their queue: later, not too late, sooner, in order, once. The SDK and real brokers."""
+"""Delivery options through the SDK: delay, TTL, priority, message groups and deduplication."""
 
 from __future__ import annotations
 

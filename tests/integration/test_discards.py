@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 import plait
 from cluster.model.features import FEATURES
 from plait.pytest_plugin import BrokerProcess, PlaitBroker
-from tests.integration.clusters import NODES, patiently, running_cluster, until
+from tests.integration.clusters import NODES, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_cli import CommandLine
 from tests.integration.test_metrics import figures_of, metrics_of
@@ -137,10 +137,10 @@ async def test_counts_survive_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
         broker = cluster.node(1).broker
-        await patiently(lambda: broker.admin.create("queue", "jobs", {}))
-        await patiently(lambda: broker.publisher.publish("jobs", 0, batch_of(b"a", b"b"), "test"))
-        await patiently(lambda: broker.queues.purge("jobs"))
+        await retrying(lambda: broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: broker.publisher.publish("jobs", 0, batch_of(b"a", b"b"), "test"))
+        await retrying(lambda: broker.queues.purge("jobs"))
         leader = (await cluster.leader("jobs")).metadata.node_id
         await cluster.kill(leader)
         survivor = cluster.node(next(node_id for node_id in NODES if node_id != leader))
-        assert (await patiently(lambda: survivor.broker.admin.describe("jobs"))).discarded == {"purged": 2}
+        assert (await retrying(lambda: survivor.broker.admin.describe("jobs"))).discarded == {"purged": 2}

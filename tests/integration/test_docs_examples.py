@@ -1,4 +1,4 @@
-"""Every Python example of the documentation runs, as it stands there, against a real broker."""
+"""Runs every Python example in the documentation against a real broker."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("**/*.md"))]
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 EXAMPLE_LIMIT_S = 60.0
-"""An example that hangs is an example that does not work."""
+"""Timeout for one example."""
 
 
 def examples() -> list[Any]:
@@ -46,7 +46,7 @@ def test_example_runs(source: str, plait_broker: PlaitBroker, tmp_path: Path) ->
 
 
 def run_as_program(source: str, broker: PlaitBroker) -> None:
-    """Run a block in the broker's place; it may await at its top level, or define main()."""
+    """Run a block against the test broker. It may use top-level await or define main()."""
     source = source.replace('"127.0.0.1:4150"', f'"{broker.address}", namespace="{broker.namespace}"')
     code = compile(source, "<example>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     names: dict[str, Any] = {"__name__": "example"}
@@ -59,7 +59,7 @@ def run_as_program(source: str, broker: PlaitBroker) -> None:
 
 
 def run_async(main: Callable[[], Awaitable[Any]]) -> None:
-    """Within the limit, on trio."""
+    """Run on trio with a timeout."""
 
     async def limited() -> None:
         with anyio.fail_after(EXAMPLE_LIMIT_S):

@@ -1,4 +1,4 @@
-"""Nodes that join and leave: the catalogue, the replicas, and what is in them go along, without a stop."""
+"""Adding, replacing and removing nodes in a live cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from node.partition.publish import Publish, Published
 from plait.wire.batch import read_header
 from plait.wire.errors import BadRequest, PlaitError
 from replication.runtime.actor import Promise
-from tests.integration.clusters import patiently, until
+from tests.integration.clusters import retrying, until
 from tests.integration.fleets import Fleet, running_fleet
 from tests.integration.nodes import batch_of
 
@@ -32,7 +32,7 @@ def replica(node: Node, group: int) -> Partition | None:
 
 
 async def publish(fleet: Fleet, name: str, count: int) -> None:
-    """At whoever leads."""
+    """Publish directly to the partition leader."""
     batch = batch_of(b"x")
 
     def at(node: Node) -> Promise[Published]:
@@ -44,7 +44,7 @@ async def publish(fleet: Fleet, name: str, count: int) -> None:
 
     for _ in range(count):
         node = await leader_of(fleet, name)
-        await patiently(partial(at, node))
+        await retrying(partial(at, node))
 
 
 async def leader_of(fleet: Fleet, name: str) -> Node:
@@ -115,7 +115,7 @@ async def test_new_topics_are_spread_over_nodes_and_leaders_are_even(tmp_path: P
             fleet.begin(number, initial=(1, 2, 3, 4))
         await until(lambda: len(fleet.nodes) == 4)
         node = fleet.node(1)
-        await patiently(lambda: node.broker.admin.create("topic", "events", {"partitions": 8}))
+        await retrying(lambda: node.broker.admin.create("topic", "events", {"partitions": 8}))
         catalogue = node.metadata.catalogue
         topic = catalogue.topic("events")
         assert topic is not None
@@ -135,7 +135,7 @@ async def test_replicas_of_a_dead_node_move_to_its_replacement(tmp_path: Path) -
         for number in (1, 2, 3):
             fleet.begin(number, initial=(1, 2, 3))
         await until(lambda: len(fleet.nodes) == 3)
-        await patiently(lambda: fleet.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: fleet.node(1).broker.admin.create("topic", "events", {}))
         group = group_of(fleet.node(1), "events")
         await publish(fleet, "events", 4)
         await fleet.kill(2)
@@ -154,7 +154,7 @@ async def test_leaving_node_is_drained_and_removed(tmp_path: Path) -> None:
         for number in (1, 2, 3, 4):
             fleet.begin(number, initial=(1, 2, 3, 4))
         await until(lambda: len(fleet.nodes) == 4)
-        await patiently(lambda: fleet.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
+        await retrying(lambda: fleet.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
         await publish(fleet, "events", 3)
         await fleet.node(1).metadata.change_node(2, "leaving")
         await until(lambda: fleet.node(1).metadata.catalogue.node_was_removed(2))
@@ -192,7 +192,7 @@ async def test_partitions_are_added_and_replicas_changed(tmp_path: Path) -> None
             fleet.begin(number, initial=(1, 2, 3))
         await until(lambda: len(fleet.nodes) == 3)
         node = fleet.node(1)
-        await patiently(lambda: node.broker.admin.create("topic", "events", {"replicas": 1}))
+        await retrying(lambda: node.broker.admin.create("topic", "events", {"replicas": 1}))
         group = group_of(node, "events")
         with trio.fail_after(20):
             topic = await node.metadata.resize("events", 3, 3)

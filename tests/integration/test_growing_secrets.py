@@ -1,4 +1,4 @@
-"""Nodes that join a cluster with a secret: those that know it come in, the others do not."""
+"""Joining a cluster that requires a secret."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ async def test_a_node_joins_with_the_clusters_secret_and_not_with_another(tmp_pa
         second = await fleet.start(2, join=1)
         assert second.node_id == 2
         await fleet.kill(2)
-        await fleet.start(2, join=1)  # and it is the same node when it comes back
+        await fleet.start(2, join=1)  # it keeps its id after a restart
         await until(lambda: first.peers.is_up(2))
 
 

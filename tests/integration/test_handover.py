@@ -1,4 +1,4 @@
-"""A node that is about to end hands over what it leads, and is given nothing any more."""
+"""Leadership transfer during controlled shutdown."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from cluster.catalogue.machine import METADATA_GROUP
 from node.node import Node
 from plait.wire.errors import Unavailable
 from replication.machine.interface import Role
-from tests.integration.clusters import Cluster, patiently, running_cluster, until
+from tests.integration.clusters import Cluster, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 
 
@@ -36,7 +36,7 @@ def is_balanced(cluster: Cluster) -> bool:
 
 async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 12}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 12}))
         await until(lambda: is_balanced(cluster))
         leader = await cluster.leader()
         assert METADATA_GROUP in led(leader)
@@ -49,16 +49,16 @@ async def test_shutdown_transfers_all_leaderships(tmp_path: Path) -> None:
         assert not any(node.handover.may_lead(leader.node_id) for node in others)
         taken = others[0].groups.opened[groups[-1]], others[1].groups.opened[groups[-1]]
         given = next(group for group in taken if group.role is Role.LEADER)
-        with pytest.raises(Unavailable):  # it does not take over even what it is handed
+        with pytest.raises(Unavailable):  # a stopping node refuses even an explicit transfer
             await given.transfer(leader.groups.opened[groups[-1]].replica).wait()
         assert led(leader) == []
-        await patiently(lambda: others[0].broker.publisher.publish("events", 7, batch_of(b"x"), "test"))
+        await retrying(lambda: others[0].broker.publisher.publish("events", 7, batch_of(b"x"), "test"))
 
 
 async def test_restarted_node_regains_leadership(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("topic", "events", {"partitions": 12}))
+        await retrying(lambda: leader.broker.admin.create("topic", "events", {"partitions": 12}))
         await until(lambda: all(led(node) for node in cluster.nodes))
         node_id = leader.node_id
         await leader.hand_over()
@@ -78,7 +78,7 @@ async def test_single_node_shutdown_transfers_nothing(tmp_path: Path) -> None:
 async def test_leadership_is_kept_when_there_is_no_successor(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, spread_leaders=True) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("topic", "events", {}))
+        await retrying(lambda: leader.broker.admin.create("topic", "events", {}))
         for node in [node for node in cluster.nodes if node is not leader]:
             await cluster.kill(node.node_id)
         await until(lambda: not leader.peers.nodes_up())

@@ -1,4 +1,4 @@
-"""What one client asks for on purpose, and what the others must not notice."""
+"""One abusive client cannot exhaust resources that other clients need."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def coordinators(node: Node) -> list[Coordinator]:
 
 
 async def test_empty_offset_commits_leave_no_state(tmp_path: Path) -> None:
-    """Each would be kept by every replica until its transaction ends, and counts for nothing in any limit."""
+    """Every replica would keep each commit until the transaction ends, and no limit counts them."""
     async with running_node(tmp_path) as node:
         broker = node.broker
         await broker.admin.create("topic", "events", {}).wait()
@@ -70,7 +70,7 @@ def positions_waiting(node: Node) -> int:
 async def test_pending_requests_of_disconnected_clients_free_their_capacity(
     ask: Callable[[Broker], Promise[Any]], count: Callable[[Node], int], tmp_path: Path
 ) -> None:
-    """Else whoever connects again and again, each time with all that a connection may ask, shuts out everybody."""
+    """Otherwise a client could block all others by reconnecting and filling its request quota each time."""
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("topic", "events", {}).wait()
         waiting = [ask(node.broker) for _ in range(3)]
@@ -100,7 +100,7 @@ async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_
 
 
 async def test_many_fetches_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
-    """All are asked before the first is answered, and each is given a batch at least, however little it wants."""
+    """All fetches are sent before the first response, and each returns at least one batch."""
     limits, count = BatchLimits(max_record_bytes=150_000, max_batch_bytes=200_000), 200
     async with house(tmp_path, limits, fetch_in_flight_bytes=2_000_000) as broker:
         publisher, batch = await broker.client(), encode_batch([b"x" * 150_000], 1_000)

@@ -1,4 +1,4 @@
-"""The pages of real brokers: health and readiness from the first moment on, and where they are served."""
+"""The HTTP listener: its address, and the health and readiness endpoints."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def brokers(tmp_path: Path) -> Iterator[Brokers]:
 
 
 def http_of(broker: BrokerProcess) -> str:
-    """Where a broker says that its pages are."""
+    """Return the HTTP address that a broker reports."""
     return str(json.loads((broker.folder / "ready.json").read_text())["http"])
 
 
@@ -74,7 +74,7 @@ def test_http_can_be_disabled(tmp_path: Path) -> None:
     with BrokerProcess(tmp_path, ["--http", "off"]) as broker:
         assert http_of(broker) == ""
         ends = time.monotonic() + READY_LIMIT_S
-        while "http    none" not in broker.log_tail():  # it says so soon after ready.json is there
+        while "http    none" not in broker.log_tail():  # logged shortly after ready.json is written
             assert time.monotonic() < ends, broker.log_tail()
             time.sleep(0.01)
 

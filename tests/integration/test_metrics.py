@@ -1,4 +1,4 @@
-"""The figures of real nodes: they agree with what was done, and collecting them holds nobody up."""
+"""Metrics are accurate, and collecting them does not block the node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from node.node import Node
 from plait.wire.errors import Overloaded
 from replication.runtime.environment import Environment
 from replication.runtime.real import RealClock
-from tests.integration.clusters import patiently, running_cluster, until
+from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, consume, running_node
 from tests.tidy.metrics import PREFIX, all_metrics
 
@@ -24,7 +24,7 @@ Figures = dict[tuple[str, ...], float]
 
 
 class EagerClock(RealClock):
-    """A millisecond passes whenever somebody looks."""
+    """A clock that advances one millisecond on every read."""
 
     looks = 0
 
@@ -176,13 +176,13 @@ async def test_metrics_are_served_before_the_node_opens(tmp_path: Path) -> None:
 
 async def test_metrics_show_replica_outage_and_recovery(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {"partitions": 4}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "orders", {"partitions": 4}))
         other = 3
         staying = [cluster.node(1), cluster.node(2)]
         metrics = [metrics_of(node, EagerClock()) for node in staying]
 
         async def lagging_is(wanted: int) -> Figures:
-            """Those of both nodes that stay, added up."""
+            """Sum over the two remaining nodes."""
             with trio.fail_after(30):
                 while True:
                     one, two = [await figures_of(each.scrape) for each in metrics]

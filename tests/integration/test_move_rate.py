@@ -1,4 +1,4 @@
-"""What replicas that are being added are sent goes by the cluster's rate; what those in service lack does not."""
+"""The cluster's move rate throttles new replicas, but not existing replicas that are catching up."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import trio
 
 from cluster.catalogue.cluster_settings import MOVE_BYTES_PER_S_MIN
 from node.node import Node
-from tests.integration.clusters import patiently, until
+from tests.integration.clusters import retrying, until
 from tests.integration.fleets import Fleet, running_fleet
 from tests.integration.nodes import batch_of
 from tests.integration.test_growing import all_have, group_of
@@ -22,11 +22,11 @@ MANY = 1_000
 async def fill(node: Node, name: str, records: int = RECORDS) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(records):
-            nursery.start_soon(patiently, lambda: node.broker.publisher.publish(name, 0, batch_of(RECORD), "test"))
+            nursery.start_soon(retrying, lambda: node.broker.publisher.publish(name, 0, batch_of(RECORD), "test"))
 
 
 def paced_bytes(fleet: Fleet) -> int:
-    """What went to replicas that were being added, from any node."""
+    """Return the bytes that all nodes have sent to new replicas."""
     return sum(
         node.groups.throttle.sent_bytes + node.groups.snapshots.counters.paced_bytes_sent for node in fleet.nodes
     )
@@ -63,7 +63,7 @@ async def test_throttled_move_blocks_nothing_and_finishes_when_rate_is_raised(tm
         group = group_of(first, "events")
         await until(lambda: group in second.groups.opened and group in third.groups.opened)
         await until(lambda: first.groups.throttle.sent_bytes > 0)
-        await fill(first, "events", 5)  # nobody waits for the newcomers
+        await fill(first, "events", 5)  # commits do not wait for learners
         await until(lambda: fleet.members(group) == ([1], [2, 3]))
         assert second.groups.opened[group].applied_index < MANY, "twice 4 MB take two minutes at that rate"
         await first.broker.cluster.change_settings({"move_bytes_per_s": None}, []).wait()

@@ -1,6 +1,6 @@
-"""A real broker behind real sockets, and clients that do everything wrong.
+"""Invalid input on the native protocol, over real sockets.
 
-Each gets a stable code, the others notice nothing, and the broker is healthy afterwards.
+Each case gets a stable error code, affects no other client and leaves the broker healthy.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.unit.gateways.native.scripted import frame
 
 LIMITS = BatchLimits(max_record_bytes=1_000, max_batch_bytes=4_000)
 WAIT_S = 60
-"""How long a test waits for what must come."""
+"""Timeout for one test."""
 
 
 class SkippingClock(RealClock):
@@ -46,7 +46,7 @@ class SkippingClock(RealClock):
             await trio.sleep(0.01)
 
 
-class House:
+class ServedBroker:
     """A broker with its native gateway."""
 
     def __init__(self, gateway: NativeGateway, address: tuple[str, int]) -> None:
@@ -61,7 +61,7 @@ class House:
         return await (await self.connect()).hello()
 
     async def check_health(self) -> None:
-        """The whole way of a message still works, for a new client."""
+        """Check that a new client can publish, consume and acknowledge."""
         client = await self.client()
         name = f"health-{self.counters.connections_accepted}"
         await expect(client, messages.Create(2, "queue", name, {}))
@@ -77,7 +77,7 @@ class House:
 
 
 async def expect(client: RawClient, request: messages.Request, *, payload: bytes = b"") -> Ok:
-    """The OK that must come next."""
+    """Send a request and return its OK response."""
     answer = await client.ask(request, payload)
     assert isinstance(answer, Ok), answer
     assert answer.correlation == request.correlation
@@ -85,7 +85,7 @@ async def expect(client: RawClient, request: messages.Request, *, payload: bytes
 
 
 async def code_of(client: RawClient, request: messages.Request, *, payload: bytes = b"") -> str:
-    """The code of the ERROR that must come next, for this request."""
+    """Send a request and return the code of its ERROR response."""
     await client.send(request, payload=payload)
     failed = await client.fails()
     assert failed is not None
@@ -94,7 +94,9 @@ async def code_of(client: RawClient, request: messages.Request, *, payload: byte
 
 
 @asynccontextmanager
-async def house(folder: Path, limits: BatchLimits = LIMITS, **gateway_limits: Any) -> AsyncIterator[House]:
+async def served_broker(
+    folder: Path, limits: BatchLimits = LIMITS, **gateway_limits: Any
+) -> AsyncIterator[ServedBroker]:
     with trio.fail_after(WAIT_S):
         async with trio.open_nursery() as nursery:
             environment = real_environment(str(folder), nursery)
@@ -102,7 +104,7 @@ async def house(folder: Path, limits: BatchLimits = LIMITS, **gateway_limits: An
             gateway = NativeGateway(environment, node.broker, "127.0.0.1", 0, GatewayLimits(**gateway_limits))
             address = await gateway.start()
             nursery.start_soon(gateway.run)
-            served = House(gateway, address)
+            served = ServedBroker(gateway, address)
             yield served
             await served.check_health()
             await gateway.stop()
@@ -110,7 +112,7 @@ async def house(folder: Path, limits: BatchLimits = LIMITS, **gateway_limits: An
             nursery.cancel_scope.cancel()
 
 
-# what is not the protocol
+# protocol violations
 
 
 async def test_malformed_streams_end_their_own_connection_only(tmp_path: Path) -> None:
@@ -126,7 +128,7 @@ async def test_malformed_streams_end_their_own_connection_only(tmp_path: Path) -
         b"".join(encode_frame([5, 0])),
         b"".join(encode_frame(["x"])),
     ]
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         bystander = await broker.client()
         for sent in bad:
             for client in (await broker.connect(), await broker.client()):
@@ -137,7 +139,7 @@ async def test_malformed_streams_end_their_own_connection_only(tmp_path: Path) -
 
 
 async def test_unsupported_protocol_versions_are_rejected(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         for low, high in ((2, 9), (0, 0), (255, 255)):
             client = await broker.connect()
             await client.send(messages.Hello(1, low, high))
@@ -146,7 +148,7 @@ async def test_unsupported_protocol_versions_are_rejected(tmp_path: Path) -> Non
 
 
 async def test_namespaces_are_isolated_and_validated(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         for namespace in ("a.b", "x" * 41, "plait", "ä", "a b"):
             client = await broker.connect()
             await client.send(messages.Hello(1, namespace=namespace))
@@ -164,7 +166,7 @@ async def test_namespaces_are_isolated_and_validated(tmp_path: Path) -> None:
 
 
 async def test_subscription_is_browsed_in_its_own_namespace(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         one = await (await broker.connect()).hello("one")
         await expect(one, messages.Create(2, "topic", "events", {}))
         await expect(one, Subscribe(3, "events", "billing", {}))
@@ -179,12 +181,12 @@ async def test_subscription_is_browsed_in_its_own_namespace(tmp_path: Path) -> N
 
 
 async def test_random_bytes_from_many_clients_at_once(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         random = Random(7)
 
         async def rave(sent: bytes) -> None:
             client = await broker.client()
-            with suppress(trio.BrokenResourceError):  # closed while it was still raving
+            with suppress(trio.BrokenResourceError):  # the broker closed the connection during the send
                 assert isinstance(client.stream, trio.SocketStream)
                 await client.stream.send_all(sent)
                 await client.stream.send_eof()
@@ -208,7 +210,7 @@ async def test_random_bytes_from_many_clients_at_once(tmp_path: Path) -> None:
     ("value_bytes", "code"), [(999, None), (1_000, None), (1_001, "record_too_large"), (3_500, "record_too_large")]
 )
 async def test_a_record_at_and_above_its_limit(tmp_path: Path, value_bytes: int, code: str | None) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         client = await broker.client()
         for number, kind in enumerate(("queue", "topic"), 2):
             await expect(client, messages.Create(number, kind, kind, {}))
@@ -221,7 +223,7 @@ async def test_a_record_at_and_above_its_limit(tmp_path: Path, value_bytes: int,
 
 
 async def test_a_batch_at_and_above_its_limit(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, "topic", "t", {}))
         values = [bytes(900)] * 4
@@ -234,7 +236,7 @@ async def test_a_batch_at_and_above_its_limit(tmp_path: Path) -> None:
 
 
 async def test_a_frame_above_its_limit_is_refused_before_it_is_read(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         client = await broker.client()
 
         async def flood() -> None:
@@ -249,7 +251,7 @@ async def test_a_frame_above_its_limit_is_refused_before_it_is_read(tmp_path: Pa
 
 
 async def test_connections_above_their_limit(tmp_path: Path) -> None:
-    async with house(tmp_path, connections_max=3) as broker:
+    async with served_broker(tmp_path, connections_max=3) as broker:
         clients = [await broker.client() for _ in range(3)]
         turned_away = await broker.connect()
         assert await turned_away.fails() == (0, "limit_reached")
@@ -262,7 +264,7 @@ async def test_connections_above_their_limit(tmp_path: Path) -> None:
 
 
 async def test_consumers_and_waiting_fetches_above_their_limits(tmp_path: Path) -> None:
-    async with house(tmp_path, consumers_max=2, fetches_waiting_max=2) as broker:
+    async with served_broker(tmp_path, consumers_max=2, fetches_waiting_max=2) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, "queue", "jobs", {}))
         await expect(client, messages.Create(3, "topic", "events", {}))
@@ -324,7 +326,7 @@ BAD_BATCHES: dict[str, tuple[Callable[[], bytes], set[str]]] = {
 
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 async def test_damaged_batches_are_refused_and_nothing_of_them_is_stored(tmp_path: Path, kind: str) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, kind, "jobs", {}))
         for what, (make, codes) in BAD_BATCHES.items():
@@ -334,11 +336,11 @@ async def test_damaged_batches_are_refused_and_nothing_of_them_is_stored(tmp_pat
         assert description["partitions_detail"][0]["end"] == 0
 
 
-# names, kinds, settings, places
+# names, kinds, settings, positions
 
 
 async def test_invalid_names_kinds_and_positions_are_rejected(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, "queue", "jobs", {}))
         await expect(client, messages.Create(2, "topic", "events", {"partitions": 2}))
@@ -388,7 +390,7 @@ async def test_invalid_names_kinds_and_positions_are_rejected(tmp_path: Path) ->
 
 
 async def test_sequence_gaps_and_stale_epochs_are_rejected(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         client = await broker.client()
         await expect(client, messages.Create(2, "topic", "events", {}))
         producer_id, epoch = (await expect(client, messages.NewProducer(3))).fields
@@ -409,7 +411,7 @@ async def test_sequence_gaps_and_stale_epochs_are_rejected(tmp_path: Path) -> No
 
 
 async def test_consumer_cannot_settle_leases_it_does_not_hold(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         one, two = await broker.client(), await broker.client()
         await expect(one, messages.Create(2, "queue", "jobs", {}))
         await expect(one, messages.Publish(3, "jobs", 0), payload=GOOD)
@@ -426,12 +428,12 @@ async def test_consumer_cannot_settle_leases_it_does_not_hold(tmp_path: Path) ->
         assert (await expect(one, messages.Settle(7, 1, 0, "ack", 0, [(lease_id, 0, 1)]))).fields == [2, []]
 
 
-# clients that are slow, or gone
+# slow and disconnected clients
 
 
 async def test_silent_connections_time_out_while_others_are_served(tmp_path: Path) -> None:
     silent, timeout_s = 2_000, 2 * WAIT_S
-    async with house(tmp_path, handshake_timeout_s=timeout_s) as broker:
+    async with served_broker(tmp_path, handshake_timeout_s=timeout_s) as broker:
         clock = broker.gateway.clock = SkippingClock()
         clients = [await broker.connect() for _ in range(silent)]
         await broker.check_health()
@@ -445,7 +447,7 @@ async def test_silent_connections_time_out_while_others_are_served(tmp_path: Pat
 
 
 async def test_partial_frame_times_out(tmp_path: Path) -> None:
-    async with house(tmp_path, frame_stall_s=0.2) as broker:
+    async with served_broker(tmp_path, frame_stall_s=0.2) as broker:
         client = await broker.client()
         await client.stream.send_all(frame(messages.Publish(2, "jobs", 0), GOOD)[:-1])
         assert await client.fails() == (0, "timed_out")
@@ -455,7 +457,7 @@ async def test_partial_frame_times_out(tmp_path: Path) -> None:
 async def test_stalled_consumer_is_disconnected_and_its_records_requeued(tmp_path: Path) -> None:
     records, size_bytes = 60, 400_000
     limits = BatchLimits(max_record_bytes=1 << 20, max_batch_bytes=1 << 20)
-    async with house(
+    async with served_broker(
         tmp_path, limits, send_stall_s=0.5, outbox_bytes_high=1 << 20, outbox_bytes_low=1 << 18
     ) as broker:
         producer = await broker.client()
@@ -481,7 +483,7 @@ async def test_stalled_consumer_is_disconnected_and_its_records_requeued(tmp_pat
 
 
 async def test_abrupt_disconnects_leak_nothing(tmp_path: Path) -> None:
-    async with house(tmp_path) as broker:
+    async with served_broker(tmp_path) as broker:
         good = await broker.client()
         await expect(good, messages.Create(2, "queue", "jobs", {}))
         await expect(good, messages.Publish(3, "jobs", 0), payload=GOOD)
@@ -492,7 +494,7 @@ async def test_abrupt_disconnects_leak_nothing(tmp_path: Path) -> None:
             assert isinstance(await client.hear(), Deliver)
             await client.send(messages.Fetch(5, "jobs", 0, 0, 1, 60_000), messages.Describe(6, "jobs"))
             client.stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            await client.stream.aclose()  # a reset, not a farewell
+            await client.stream.aclose()  # close with RST instead of FIN
         await expect(good, messages.Consume(7, 1, "jobs", "", 10, 0))
         delivered = await good.hear()
         assert isinstance(delivered, Deliver)

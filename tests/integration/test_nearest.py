@@ -1,4 +1,4 @@
-"""Reads from the nearest replica, and publishes straight to the leader: three nodes and real connections."""
+"""Follower reads and direct publishing to the leader, in a three-node cluster."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from node.node import Node
 from plait.client import fetcher
 from plait.client.environment import Outside, Stream, connect_tcp
 from plait.wire.batch import BatchBuilder
-from tests.integration.clusters import Cluster, patiently, running_cluster, until
+from tests.integration.clusters import Cluster, retrying, running_cluster, until
 from tests.integration.nodes import batch_of
 from tests.integration.test_routing import follower
 
 
 class Wires:
-    """The connections of one client, by address; some lead nowhere."""
+    """One client's connections, by address. Addresses can be made unreachable."""
 
     def __init__(self) -> None:
         self.made: list[str] = []
@@ -36,7 +36,7 @@ class Wires:
 
 
 def address_of(node: Node) -> str:
-    """Where clients reach it, as all nodes know."""
+    """The node's advertised client address."""
     found = node.metadata.catalogue.node(node.node_id)
     assert found is not None
     return found.native
@@ -49,8 +49,8 @@ async def client_of(node: Node, wires: Wires) -> AsyncIterator[plait.Client]:
 
 
 async def with_topic(cluster: Cluster) -> tuple[Node, Node]:
-    """A topic that all nodes have: its leader, and another node."""
-    await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+    """Create a fully replicated topic and return its leader and a follower."""
+    await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
     other = await follower(cluster, "events")
     await until(lambda: all(cluster.has(node.node_id, "events") for node in cluster.nodes))
     return await cluster.leader("events"), other
@@ -168,7 +168,7 @@ async def test_publishes_are_forwarded_when_the_leader_is_unreachable(tmp_path: 
 async def test_disconnect_cancels_forwarded_fetches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetcher, "FETCH_WAIT_MS", FETCH_WAIT_MS_MAX)
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         via, leader = await follower(cluster, "events"), await cluster.leader("events")
         waiting = leader.peers.link(via.node_id)
         async with client_of(via, Wires()) as client:

@@ -1,4 +1,4 @@
-"""One node, through the facade that gateways use: publish, keep, deliver."""
+"""Publishing, storage and delivery on a single node, through the broker facade."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ async def requeue_and_expire(random: Random) -> None:
         await attachment.settle(0, "return", 0, [(inbox.items[0][1], 0, 0)]).wait()
         await inbox.wait_for(3)
         assert inbox.items[2][2:] == (0, 2, b"a")
-        await inbox.wait_for(5)  # nobody settles: the leases expire and the records are leased again
+        await inbox.wait_for(5)  # the unsettled leases expire and the records are leased again
         assert {item[2] for item in inbox.items[3:]} <= {0, 1}
         late = await attachment.settle(0, "ack", 0, [(inbox.items[0][1], 0, 0)]).wait()
         assert (late.records, list(late.lost)) == (0, [(0, 0)])

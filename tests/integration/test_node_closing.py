@@ -1,4 +1,4 @@
-"""A node that ends in good order: what others have sent it is not refused for it, it goes elsewhere."""
+"""Publishes forwarded to a node that is shutting down are retried at the next leader."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from node.partition.publish import Publish
 from node.routing.rpc_client import is_transient
 from plait.wire.batch import read_header
 from plait.wire.errors import Unavailable
-from tests.integration.clusters import patiently, running_cluster
+from tests.integration.clusters import retrying, running_cluster
 from tests.integration.nodes import batch_of
 from tests.integration.test_node import read_all
 from tests.integration.test_routing import follower
@@ -19,7 +19,7 @@ from tests.integration.test_routing import follower
 
 async def test_forwarded_publishes_are_stored_once_across_shutdown(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         via = await follower(cluster, "events")
         leader = await cluster.leader("events")
         values = [b"%d" % number for number in range(400)]
@@ -41,9 +41,9 @@ async def test_forwarded_publishes_are_stored_once_across_shutdown(tmp_path: Pat
 
 
 async def test_shutdown_redirects_unstarted_publishes_to_the_next_leader(tmp_path: Path) -> None:
-    """Another code would be the last word for whoever has sent it, though an earlier try may be stored."""
+    """The sender would treat any other code as final, although an earlier attempt may be stored."""
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         leader = await cluster.leader("events")
         batch = batch_of(b"x")
         message = Publish(batch, read_header(batch), "client elsewhere")

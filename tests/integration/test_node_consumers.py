@@ -1,4 +1,4 @@
-"""Consumers that misbehave, leave, or come at a bad moment; what they do stays their own affair."""
+"""Consumer failures, detaches and races do not affect the queue or other consumers."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ async def test_multi_partition_consumer_is_notified_of_closure_once(tmp_path: Pa
         await broker.consumers.attach("jobs", "", ConsumerOptions(9, 0, "c"), lambda *_: None, ends.append).wait()
         partition_of(node, "jobs", 1).group.fence("for the test")
         assert len(ends) == 1
-        with trio.fail_after(60):  # it has left the partitions that go on, too
+        with trio.fail_after(60):  # it is also detached from the healthy partitions
             while partition_of(node, "jobs", 0).dispatcher or partition_of(node, "jobs", 2).dispatcher:
                 await trio.lowlevel.checkpoint()
         await broker.admin.delete("jobs").wait()

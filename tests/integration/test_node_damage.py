@@ -1,4 +1,4 @@
-"""What cannot be served is refused, and everything else goes on."""
+"""A failed partition rejects requests while the rest of the node keeps serving."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def test_unappliable_entry_fails_only_its_partition(tmp_path: Path) -> Non
         assert partitions is not None
         group = partitions[0].group
         group.propose([Proposal(KIND_COMMANDS + 100, 1, 0, b"from a newer version")], group.term)
-        with pytest.raises(PlaitError):  # it is refused, or unknown if it was under way
+        with pytest.raises(PlaitError):  # rejected, or outcome unknown if it was in flight
             await broker.publisher.publish("bad", 0, batch_of(b"b"), "c").wait()
         await broker.publisher.publish("good", 0, batch_of(b"b"), "c").wait()
     async with running_node(tmp_path) as node:

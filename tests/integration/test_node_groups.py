@@ -1,4 +1,4 @@
-"""Consumer groups of a real node and of a cluster of three, through the facade that gateways use."""
+"""Consumer groups on one node and in a cluster, through the broker facade."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from plait.wire.errors import (
     StorageDamaged,
     WrongKind,
 )
-from tests.integration.clusters import Cluster, patiently, running_cluster, until
+from tests.integration.clusters import Cluster, retrying, running_cluster, until
 from tests.integration.nodes import crashing_node, running_node
 
 SESSION_MS = 60_000
@@ -34,7 +34,7 @@ async def join(broker: Broker, member: str, session_ms: int = SESSION_MS) -> Gro
 
 
 async def hear(broker: Broker, member: str, acknowledged: int = 0, known: int = 0) -> GroupAssignment:
-    """What a member is told; with `known`, once it is something else."""
+    """Return a member's assignment. With `known`, wait until it changes."""
     with trio.fail_after(20):
         while True:
             told = await broker.groups.heartbeat("billing", member, acknowledged, known, WAIT_MS).wait()
@@ -183,7 +183,7 @@ async def coordinating(cluster: Cluster) -> Node:
 
 async def test_group_survives_coordinator_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 4}))
         leader = await coordinating(cluster)
         one, two = (node.broker for node in cluster.nodes if node is not leader)
         ann, ben = await join(one, "ann"), await join(two, "ben")  # whichever node they are connected to
@@ -195,10 +195,10 @@ async def test_group_survives_coordinator_failover(tmp_path: Path) -> None:
         waiting = one.groups.heartbeat("billing", "ann", kept.generation, kept.generation, WAIT_MS)
         await cluster.kill(leader.node_id)
         for broker, member, told in ((one, "ann", kept), (two, "ben", given)):
-            again = await patiently(lambda b=broker, m=member: b.groups.heartbeat("billing", m, 0, 0, 0))  # type: ignore[misc]
+            again = await retrying(lambda b=broker, m=member: b.groups.heartbeat("billing", m, 0, 0, 0))  # type: ignore[misc]
             assert again == told
-        assert await patiently(lambda: one.offsets.committed("billing", "events")) == [(first, 5)]
-        await patiently(lambda: two.groups.leave("billing", "ben"))
+        assert await retrying(lambda: one.offsets.committed("billing", "events")) == [(first, 5)]
+        await retrying(lambda: two.groups.leave("billing", "ben"))
         if not waiting.done or waiting.error is None:  # it waits at the new leader, or was answered by it
             told = await waiting.wait()
         told = await hear(one, "ann", known=kept.generation)
@@ -207,7 +207,7 @@ async def test_group_survives_coordinator_failover(tmp_path: Path) -> None:
 
 async def test_new_coordinator_expires_silent_members(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         leader = await coordinating(cluster)
         other = next(node for node in cluster.nodes if node is not leader)
         group = leader.replicas.group(coordinator_of(leader.metadata.catalogue, "billing"))
@@ -222,13 +222,13 @@ async def test_new_coordinator_expires_silent_members(tmp_path: Path) -> None:
 
 async def test_requests_bypass_a_failed_coordinator_replica(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         leader = await coordinating(cluster)
         ann = await join(leader.broker, "ann")
         group = leader.replicas.group(coordinator_of(leader.metadata.catalogue, "billing"))
         assert group is not None
         group.fence("as the test wants it")
-        told = await patiently(lambda: leader.broker.groups.heartbeat("billing", "ann", ann.generation, 0, 0))
+        told = await retrying(lambda: leader.broker.groups.heartbeat("billing", "ann", ann.generation, 0, 0))
         assert told.partitions == ann.partitions
 
 
@@ -245,10 +245,10 @@ async def test_failed_sole_coordinator_returns_an_error(tmp_path: Path) -> None:
 
 async def test_added_partitions_are_assigned(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         broker = cluster.node(2).broker
         ann = await join(broker, "ann")
         assert ann.partitions == {"events": [0, 1]}
-        await patiently(lambda: cluster.node(3).broker.admin.resize("events", 4, 0))
+        await retrying(lambda: cluster.node(3).broker.admin.resize("events", 4, 0))
         told = await hear(broker, "ann", acknowledged=ann.generation, known=ann.generation)
         assert told.partitions == {"events": [0, 1, 2, 3]}

@@ -1,4 +1,4 @@
-"""Random histories of a queue, with crashes: nothing acknowledged is lost, nothing settled comes again."""
+"""Random queue histories with crashes: no confirmed publish is lost and no acked record is redelivered."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STEPS = 80
 
 
 class History:
-    """What was done to a queue, and what must therefore be true of it."""
+    """A model of the queue's expected state."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -97,7 +97,7 @@ class History:
                 await attachment.detach().wait()
 
     def look(self) -> None:
-        """Nothing that is done is delivered again, and each delivery of a record has a number of its own."""
+        """Check that no acked record is redelivered and that no delivery count repeats."""
         for inbox, _ in self.members:
             for partition, _, offset, deliveries, value in inbox.items:
                 where = (partition, offset)
@@ -143,7 +143,7 @@ async def test_queue_guarantees_hold_through_crashes(tmp_path: Path, seed: int) 
 
 
 def is_busy(partition: Partition) -> bool:
-    """Something is under way, or a queue that somebody consumes has records."""
+    """Return whether a request is in flight or a queue with consumers has records."""
     admission = partition.admission
     backlog = partition.state.backlog_records() if partition.dispatcher else 0
     return bool(backlog or admission.waiting or admission.permits_held or partition.state.outbox)

@@ -1,4 +1,4 @@
-"""Publishes that wait, repeat themselves or meet a full queue."""
+"""Blocked, retried and overflowing publishes on a single node."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def test_large_batches_are_decompressed_in_threads_and_stay_in_order(
 
 
 async def test_term_change_during_validation_requires_a_retry(tmp_path: Path) -> None:
-    """What the same client sent before it may have been lost with the former term."""
+    """The client's earlier publishes may have been lost with the previous term."""
     async with running_node(tmp_path) as node:
         await node.broker.admin.create("queue", "jobs", {}).wait()
         (partition,) = (each for each in node.replicas.all_partitions() if each.topic.name == "jobs")

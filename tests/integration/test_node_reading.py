@@ -1,4 +1,4 @@
-"""Topics: what is trimmed, what is looked for by time, what is fetched while it goes."""
+"""Topic retention, search by time and waiting fetches on a single node."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_node import read_all
 
 CRC_AT, ATTRIBUTES_AT, MAX_TIMESTAMP_AT, RECORDS_AT = 17, 21, 35, 61
-"""Places in a RecordBatch (Kafka protocol guide, "Record Batch")."""
+"""Field offsets in a RecordBatch (Kafka protocol guide, "Record Batch")."""
 
 
 def resealed(batch: bytearray) -> bytes:
-    """The batch with the checksum that its bytes have now."""
+    """Return the batch with its checksum recomputed."""
     struct.pack_into(">I", batch, CRC_AT, crc32c(bytes(batch[ATTRIBUTES_AT:])))
     return bytes(batch)
 

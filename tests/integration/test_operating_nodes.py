@@ -1,4 +1,4 @@
-"""Nodes that are drained, taken back and removed, and topics that grow, by the command line of a real cluster."""
+"""Draining, restoring and removing nodes, and resizing topics, through the CLI."""
 
 from __future__ import annotations
 

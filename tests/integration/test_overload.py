@@ -1,4 +1,4 @@
-"""What producers see under overload, whichever node they are connected to: docs/guides/backpressure.md has it as a table."""
+"""Backpressure as producers see it through any node. See docs/guides/backpressure.md."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import plait
 from gateways.native.limits import PUBLISH_IN_FLIGHT_BYTES
 from node.node import Node
 from replication.runtime.environment import Memory
-from tests.integration.clusters import Cluster, patiently, running_cluster, until
+from tests.integration.clusters import Cluster, retrying, running_cluster, until
 from tests.integration.disk_pressure import Machines
 from tests.integration.nodes import batch_of
 from tests.integration.test_nearest import address_of
@@ -34,8 +34,8 @@ async def producer_of(
     try:
         async with running_cluster(folder, adjust=machines.adjust) as cluster:
             for name in ("dead", "other"):
-                await patiently(lambda name=name: cluster.node(1).broker.admin.create("queue", name, {}))
-            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", dict(settings)))
+                await retrying(lambda name=name: cluster.node(1).broker.admin.create("queue", name, {}))
+            await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", dict(settings)))
             leader = await cluster.gather("jobs", "other", "dead")
             via = leader if at_leader else next(node for node in cluster.nodes if node is not leader)
             async with plait.connect(address_of(via), deadline_s=20) as client:
@@ -68,7 +68,7 @@ async def take(queue: plait.Queue, count: int) -> list[bytes]:
 
 
 async def refused(queue: plait.Queue, value: bytes, deadline_s: float = SHORT_S) -> plait.PlaitError:
-    """What a publish with that deadline is told in the end."""
+    """Return the final error of a publish with this deadline."""
     with pytest.raises(plait.PlaitError) as error:
         async with queue.producer(deadline_s=deadline_s) as producer:
             await producer.send(value)
@@ -76,7 +76,7 @@ async def refused(queue: plait.Queue, value: bytes, deadline_s: float = SHORT_S)
 
 
 async def goes_on(client: plait.Client) -> None:
-    """Another queue of the same leader takes and gives."""
+    """Check that another queue on the same leader still works."""
     other = await client.queue("other", create=False)
     await publish_all(other, b"x", b"y")
     assert await take(other, 2) == [b"x", b"y"]
@@ -178,7 +178,7 @@ async def test_rate_limit_throttles_only_its_own_producers(tmp_path: Path, at_le
 async def test_blocked_publisher_can_drain_the_queue_on_the_same_connection(
     tmp_path: Path, at_leader: bool
 ) -> None:
-    """More waits than a connection may have unanswered: its acknowledgements must not stand behind it."""
+    """Acks must not queue behind blocked publishes, even beyond the connection's in-flight limit."""
     settings = {"overflow": "block", "max_backlog_records": 1, "partitions": 8}
     async with producer_of(tmp_path, at_leader, **settings) as (_, leader, client):
         jobs = await client.queue("jobs", create=False)
@@ -274,7 +274,7 @@ async def test_node_under_memory_pressure_forwards_no_publishes(tmp_path: Path) 
 
 
 async def elsewhere_goes_on(cluster: Cluster, short: Node) -> None:
-    """What another node leads takes publishes, but for such that come through the node that is short."""
+    """Partitions led elsewhere accept publishes, except those sent through the node under pressure."""
     other = await cluster.move("other")
     assert other is not short
     for node in (each for each in cluster.nodes if each is not short):

@@ -1,4 +1,4 @@
-"""Full disks in a cluster of three: on one node, on a majority, and space again."""
+"""Full disks on one node or a majority of a cluster, and recovery when space is freed."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from node.node import Node
 from plait.wire.errors import StorageFull
 from replication.storage.settings import StorageSettings
 from tests.chaos.disks import run
-from tests.integration.clusters import NODES, Cluster, patiently, running_cluster, until
-from tests.integration.disk_pressure import CRITICAL, LOOKS_OFTEN, LOW, PLENTY, Machines
+from tests.integration.clusters import NODES, Cluster, retrying, running_cluster, until
+from tests.integration.disk_pressure import CRITICAL, FAST_SPACE_CHECKS, LOW, PLENTY, Machines
 from tests.integration.nodes import batch_of, consume
 from tests.integration.test_routing_consumers import arrived
 
@@ -24,9 +24,9 @@ from tests.integration.test_routing_consumers import arrived
 async def cluster_of(folder: Path, machines: Machines) -> AsyncIterator[Cluster]:
     """Three nodes; the queue "jobs" has two partitions, both led by one node, and "other" is led by another."""
     try:
-        async with running_cluster(folder, LOOKS_OFTEN, adjust=machines.adjust) as cluster:
-            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 2}))
-            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
+        async with running_cluster(folder, FAST_SPACE_CHECKS, adjust=machines.adjust) as cluster:
+            await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 2}))
+            await retrying(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
             leader = await cluster.gather("jobs")
             await cluster.move("other", to=next(n.node_id for n in cluster.nodes if n is not leader))
             yield cluster
@@ -79,8 +79,10 @@ async def test_follower_with_full_disk_does_not_block_publishes(tmp_path: Path, 
 
 async def test_leadership_returns_when_disk_space_is_freed(tmp_path: Path) -> None:
     machines = Machines()
-    async with running_cluster(tmp_path, LOOKS_OFTEN, adjust=machines.adjust, spread_leaders=True) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+    async with running_cluster(
+        tmp_path, FAST_SPACE_CHECKS, adjust=machines.adjust, spread_leaders=True
+    ) as cluster:
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         catalogue = cluster.node(1).metadata.catalogue
         wanted = catalogue.assignment(catalogue.topic("jobs").groups[0]).preferred
         await until(lambda: cluster.replica(wanted, "jobs").failure is None)
@@ -95,7 +97,7 @@ async def test_leadership_returns_when_disk_space_is_freed(tmp_path: Path) -> No
 async def test_unreplicated_partition_rejects_publishes_on_a_full_disk(tmp_path: Path) -> None:
     machines = Machines()
     async with cluster_of(tmp_path, machines) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "single", {"replicas": 1}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "single", {"replicas": 1}))
         await until(lambda: any(_leads_single(node) for node in cluster.nodes))
         full = next(node for node in cluster.nodes if _leads_single(node))
         machines[full.node_id].free_bytes = LOW
@@ -141,7 +143,7 @@ async def test_full_disks_on_a_majority_reject_only_publishes_until_space_is_fre
             await attachment.detach().wait()
         machines[1].free_bytes = PLENTY
         for via in cluster.nodes:
-            await patiently(lambda via=via: via.broker.publisher.publish("jobs", 0, batch_of(b"again"), "c"))
+            await retrying(lambda via=via: via.broker.publisher.publish("jobs", 0, batch_of(b"again"), "c"))
         left, _ = await consume(cluster.node(2).broker, "jobs")
         await arrived(left, 3)
         assert left.values == [b"again"] * 3
@@ -181,7 +183,7 @@ def disks(tmp_path: Path) -> Iterator[Path]:
 
 
 def fill(folder: Path, left_bytes: int) -> Path:
-    """A file that leaves so much room."""
+    """Fill the disk until only the given space is free."""
     found = os.statvfs(folder)
     filler = folder / "filler"
     with filler.open("wb") as file:
@@ -191,7 +193,7 @@ def fill(folder: Path, left_bytes: int) -> Path:
 
 async def test_cluster_recovers_from_real_full_disks(disks: Path) -> None:
     async with running_cluster(disks, SMALL) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         full = await cluster.leader("jobs")
         via = away_from(cluster, full).broker
         values = [b"%d " % number + bytes(20_000) for number in range(200)]
@@ -211,7 +213,7 @@ async def test_cluster_recovers_from_real_full_disks(disks: Path) -> None:
         held = [(lease_id, offset, offset) for _, lease_id, offset, _, _ in inbox.items]
         await attachment.settle(0, "ack", 0, held).wait()
         filler.unlink()
-        await patiently(lambda: via.publisher.publish("jobs", 0, batch_of(b"again"), "c"))
+        await retrying(lambda: via.publisher.publish("jobs", 0, batch_of(b"again"), "c"))
         second.unlink()
         await cluster.agreed("jobs")
         await arrived(inbox, len(values) + 1)

@@ -1,4 +1,4 @@
-"""Peer links over real sockets on loopback: they carry, break, refuse and come back as in the simulator."""
+"""Peer links over loopback sockets: transfer, disconnect, reconnect and rejection."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from replication.runtime.real import real_environment
 from tests.sim.peer_world import Member
 
 LIMIT_S = 30.0
-"""Time in which anything must have happened that a test waits for."""
+"""Timeout for any awaited condition."""
 
 
 @asynccontextmanager
 async def running(
     folder: Path, node: int, life: int = 1, port: int = 0, settings: PeerSettings | None = None
 ) -> AsyncIterator[tuple[Peers, int]]:
-    """A node's links and the port where it listens, until the block ends: then it is as good as killed."""
+    """Run a node's peer links and listener, and drop them abruptly on exit."""
 
     def failed(actor: Actor, error: Exception) -> None:
         raise error

@@ -11,7 +11,7 @@ import pytest
 import plait
 from cluster.model.features import ACCOUNTING_FEATURE
 from plait.pytest_plugin import PlaitBroker
-from tests.integration.clusters import patiently, running_cluster, until
+from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.test_nearest import address_of
 from tests.integration.test_routing import follower
 
@@ -47,7 +47,7 @@ async def test_shared_subscription_is_throttled(plait_broker: PlaitBroker) -> No
 
 async def test_consumer_on_a_follower_is_throttled(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         node = await follower(cluster, "jobs")
         await until(lambda: node.metadata.catalogue.features >= ACCOUNTING_FEATURE)
         async with plait.connect(address_of(node)) as client:

@@ -1,4 +1,4 @@
-"""What clients and operators do with the messages of a queue: all up to one, purge. The SDK and real brokers."""
+"""Cumulative settlement, purge and claim, through the SDK."""
 
 from __future__ import annotations
 
@@ -192,7 +192,8 @@ async def test_claim_survives_failover(tmp_path: Path) -> None:
                 assert await rescuer.claim(idle_s=0, limit=2) == [(0, 0), (0, 1)]
                 taken = await some_of(rescuer, 2)
                 brokers.kill(leader)
-                with pytest.raises((plait.LeaseLost, plait.OutcomeUnknown)):  # it may have asked who just died
+                # the request may have gone to the killed node
+                with pytest.raises((plait.LeaseLost, plait.OutcomeUnknown)):
                     await held[0].ack()
                 await taken[0].ack()
                 await held[2].ack()
@@ -210,7 +211,7 @@ async def test_claim_survives_failover(tmp_path: Path) -> None:
 
 
 async def claimed(consumer: plait.Consumer) -> Sequence[tuple[int, int]]:
-    """What it gets of what others hold, once it is attached at the new leader."""
+    """Claim messages once the consumer is attached to the new leader."""
     with anyio.fail_after(30):
         while True:
             try:

@@ -1,4 +1,4 @@
-"""Dead letters on their way back: once, within their namespace, also through a crash; and how they tell of it."""
+"""Redrive moves each dead letter exactly once, within its namespace, even across crashes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.integration.test_sdk_queues import take
 
 
 async def kill(queue: plait.Queue, count: int) -> None:
-    """Have so many messages given up."""
+    """Dead-letter the given number of messages."""
     async with queue.consume() as consumer:
         for _ in range(count):
             (await anext(consumer)).reject_soon()
@@ -33,7 +33,7 @@ async def arrived(queue: plait.Queue, count: int) -> None:
 
 
 async def under_way(queue: plait.Queue) -> plait.Redriven:
-    """Wait until a redrive has messages in hand that find no place."""
+    """Wait until a redrive is blocked by a full target."""
     with anyio.fail_after(20):
         while not (found := await queue.redriven()).problem:  # noqa: ASYNC110 - nothing would set an event
             await anyio.sleep(0.02)
@@ -49,7 +49,7 @@ async def over(queue: plait.Queue) -> plait.Redriven:
 
 
 async def two_with_dead_letters(client: plait.Client) -> tuple[plait.Queue, plait.Queue, plait.Queue]:
-    """Two queues, and that of their dead letters: 0 2 of one and 1 3 of the other, and one that never died."""
+    """Fill a dead-letter queue: 0 and 2 from one queue, 1 and 3 from another, and one direct publish."""
     dead = await client.queue("dead")
     one, other = [await client.queue(name, dead_letter="dead") for name in ("one", "other")]
     for number in range(4):
@@ -241,7 +241,7 @@ async def test_blocking_target_does_not_delay_other_targets(plait_broker: PlaitB
             await arrived(dead, number + 1)
         await slow.publish(b"in the way")
         await dead.redrive(wait=False)
-        await arrived(other, 1)  # sooner than a publish to the slow one gives up
+        await arrived(other, 1)  # shorter than the timeout of a publish to the blocked queue
         assert (await under_way(dead)).waiting == {"slow": 1}
         assert await take(slow, 2) == [b"in the way", b"0"]
 

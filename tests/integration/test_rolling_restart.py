@@ -1,4 +1,4 @@
-"""Three processes restarted one after the other under load, and all at once: nobody notices, nothing is lost."""
+"""Rolling and simultaneous restarts of three broker processes lose no messages."""
 
 from __future__ import annotations
 
@@ -62,13 +62,11 @@ class Load:
             async for message in consumer:
                 assert message.value is not None
                 self.seen.add(bytes(message.value))
-                with suppress(
-                    OutcomeUnknown, LeaseLost
-                ):  # then it comes once more, which is what a queue promises
+                with suppress(OutcomeUnknown, LeaseLost):  # the message is then redelivered
                     await message.ack()
 
     async def moves(self) -> None:
-        """Until something more of each kind was done."""
+        """Wait until the producer, publisher and consumer have all made progress."""
         sent, queued, seen = self.sent, self.queued, len(self.seen)
         with anyio.fail_after(READY_LIMIT_S):
             while self.sent < sent + 200 or self.queued < queued + 20 or len(self.seen) < seen + 10:  # noqa: ASYNC110
@@ -77,7 +75,7 @@ class Load:
 
 @asynccontextmanager
 async def load_on(client: plait.Client) -> AsyncIterator[Load]:
-    """Ends when all that was published is stored; an error of any publish fails the test."""
+    """Run the load and drain it on exit. Any publish error fails the test."""
     topic = await client.topic("events", partitions=PARTITIONS)
     queue = await client.queue("orders")
     load = Load()
@@ -116,7 +114,7 @@ async def until_spread(brokers: Brokers) -> None:
 
 
 def left(log: str) -> list[int]:
-    """Of how many groups each of the node's lives had the leadership left when it had handed over the others."""
+    """Return the number of leaderships that remained after each shutdown in the log."""
     return [int(found) for found in re.findall(r"leadership handed over .*left=(\d+)", log)]
 
 

@@ -1,4 +1,4 @@
-"""Any node takes any client: three nodes, asked through one that does not lead, while leaders come and go."""
+"""Requests sent to a follower are forwarded to the leader, also across leader changes."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ import trio
 
 from node.node import Node
 from plait.wire.errors import NotFound
-from tests.integration.clusters import Cluster, patiently, running_cluster
+from tests.integration.clusters import Cluster, retrying, running_cluster
 from tests.integration.nodes import batch_of, idempotent
 from tests.integration.test_node import read_all
 
 BIG = bytes(150_000)
-"""More than one piece of a link: a small one that is sent behind it may overtake it there."""
+"""Larger than one link chunk, so a small message sent later could overtake it."""
 
 
 async def test_follower_forwards_every_operation(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {"partitions": 2}))
         broker = (await follower(cluster, "events")).broker
         for number in range(10):
             stored = await broker.publisher.publish("events", 0, batch_of(b"%d" % number), "c").wait()
@@ -39,7 +39,7 @@ async def test_follower_forwards_every_operation(tmp_path: Path) -> None:
 
 async def test_forwarded_fetch_long_polls(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         broker = (await follower(cluster, "events")).broker
         waiting = broker.reader.fetch("events", 0, 0, 1_000, 20_000)
         await broker.publisher.publish("events", 0, batch_of(b"x"), "c").wait()
@@ -48,7 +48,7 @@ async def test_forwarded_fetch_long_polls(tmp_path: Path) -> None:
 
 async def test_publishes_of_a_client_keep_their_order_whatever_their_sizes(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         broker = (await follower(cluster, "events")).broker
         producer = await broker.publisher.new_producer().wait()
         batches = [
@@ -61,7 +61,7 @@ async def test_publishes_of_a_client_keep_their_order_whatever_their_sizes(tmp_p
 
 async def test_forwarded_publish_is_stored_once_across_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("topic", "events", {}))
         values: list[bytes] = []
         leader = await cluster.leader("events")
         via = next(node for node in cluster.nodes if node is not leader)
@@ -84,7 +84,7 @@ async def test_forwarded_publish_is_stored_once_across_failover(tmp_path: Path) 
 
 
 async def publish_within(limiter: trio.CapacityLimiter, via: Node, value: bytes) -> None:
-    """One record, which no producer vouches for."""
+    """One record without a producer id."""
     async with limiter:
         await via.broker.publisher.publish("events", 0, batch_of(value), "c").wait()
 
@@ -96,7 +96,7 @@ async def follower(cluster: Cluster, name: str) -> Node:
 
 
 async def other_leader(cluster: Cluster, name: str, not_this: Node) -> Node:
-    """The node that leads, when it is not this one: leadership is handed on if need be."""
+    """Return the leader, first transferring leadership away from this node if needed."""
     while (leader := await cluster.leader(name)) is not_this:
         to = next(node for node in cluster.nodes if node is not not_this)
         group = cluster.replica(leader.node_id, name).group

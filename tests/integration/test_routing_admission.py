@@ -1,4 +1,4 @@
-"""Limits apply at the leader, and count for the real producer, whichever node it is connected to."""
+"""The leader applies admission limits to the original producer of a forwarded publish."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from node.state.forward_dedup import FORWARD_WINDOW
 from plait.wire.errors import Closed, Overloaded
 from replication.peers.settings import PeerSettings
 from replication.runtime.actor import Promise
-from tests.integration.clusters import patiently, running_cluster, until
+from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, consume
 from tests.integration.test_routing import follower
 from tests.integration.test_routing_consumers import arrived
@@ -25,7 +25,7 @@ FULL = {"max_backlog_records": 1}
 
 async def test_a_full_queue_refuses_through_any_node(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", FULL))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", FULL))
         via = (await follower(cluster, "jobs")).broker
         await via.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         with pytest.raises(Overloaded) as refused:
@@ -35,10 +35,8 @@ async def test_a_full_queue_refuses_through_any_node(tmp_path: Path) -> None:
 
 async def test_blocked_forwarded_publish_does_not_delay_others(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(
-            lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
-        )
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
         via = (await follower(cluster, "jobs")).broker
         await via.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
         waiting = via.publisher.publish("jobs", 0, batch_of(b"b"), "c")
@@ -53,9 +51,7 @@ async def test_blocked_forwarded_publish_does_not_delay_others(tmp_path: Path) -
 
 async def test_blocked_publishes_are_dropped_when_their_client_or_node_disconnects(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(
-            lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
-        )
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"}))
         node = await follower(cluster, "jobs")
         via, leader = node.broker, await cluster.leader("jobs")
         admission = cluster.replica(leader.node_id, "jobs").admission
@@ -75,12 +71,12 @@ async def test_blocked_publishes_are_dropped_when_their_client_or_node_disconnec
 
 
 async def test_full_partitions_do_not_exhaust_the_peer_link(tmp_path: Path) -> None:
-    """As many waiting publishes as the link between two nodes takes questions, and more."""
+    """Block more publishes than the peer link allows RPCs in flight."""
     partitions, clients = 17, 8
     async with running_cluster(tmp_path) as cluster:
         full = {**FULL, "overflow": "block", "partitions": partitions}
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "full", full))
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "full", full))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "other", {}))
         leader = await cluster.gather("other", "full")
         via = next(node for node in cluster.nodes if node is not leader).broker
         for number in range(partitions):
@@ -102,9 +98,7 @@ async def test_full_partitions_do_not_exhaust_the_peer_link(tmp_path: Path) -> N
 
 async def test_publish_times_out_when_the_publish_queue_is_full(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(
-            lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"})
-        )
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {**FULL, "overflow": "block"}))
         via = (await follower(cluster, "jobs")).broker
         await via.publisher.publish("jobs", 0, batch_of(b"first"), "c").wait()
         waiting = [
@@ -119,7 +113,7 @@ async def test_publish_times_out_when_the_publish_queue_is_full(tmp_path: Path) 
 
 
 def reason_of(publish: Promise[Published]) -> str:
-    """Why it was refused; "" while it was not."""
+    """Return the rejection reason, or "" if there is none yet."""
     if publish.error is None:
         return ""
     assert isinstance(publish.error, Overloaded)
@@ -129,7 +123,7 @@ def reason_of(publish: Promise[Published]) -> str:
 async def test_queue_deletion_frees_publish_routing_state(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         for turn in range(3):
-            await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
+            await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
             for node in cluster.nodes:
                 for number in range(3):
                     await node.broker.publisher.publish("jobs", number, batch_of(b"%d" % turn), "c").wait()

@@ -1,4 +1,4 @@
-"""A consumer on any node is given messages from wherever they are led, and goes on through changes of leaders."""
+"""Remote consumers receive messages from any leader and survive leader changes."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from node.broker.consumer import Attachment
 from node.node import Node
 from plait.wire.errors import NotFound
 from replication.runtime.actor import Promise
-from tests.integration.clusters import LOOK_S, NODES, WAIT_S, patiently, running_cluster, until
+from tests.integration.clusters import NODES, POLL_S, WAIT_S, retrying, running_cluster, until
 from tests.integration.nodes import Inbox, batch_of, consume
 from tests.integration.test_routing import follower, other_leader
 
 
 async def test_remote_consumer_receives_and_settles_messages(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"partitions": 3}))
         via = (await follower(cluster, "jobs")).broker
         inbox, attachment = await consume(via, "jobs")
         for number in range(30):
@@ -40,7 +40,7 @@ async def test_remote_consumer_receives_and_settles_messages(tmp_path: Path) -> 
 
 async def test_remote_consumer_honours_prefetch_and_pause(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = (await follower(cluster, "jobs")).broker
         inbox, attachment = await consume(via, "jobs", prefetch=2)
         await via.publisher.publish("jobs", 0, batch_of(b"a", b"b", b"c", b"d"), "c").wait()
@@ -57,7 +57,7 @@ async def test_remote_consumer_honours_prefetch_and_pause(tmp_path: Path) -> Non
 
 async def test_remote_consumer_keeps_leases_across_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = await follower(cluster, "jobs")
         inbox, attachment = await consume(via.broker, "jobs", prefetch=50)
         await via.broker.publisher.publish(
@@ -82,7 +82,7 @@ async def test_remote_consumer_keeps_leases_across_failover(tmp_path: Path) -> N
 
 async def test_consuming_continues_through_leader_changes_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         consumers = [await consume(node.broker, "jobs", prefetch=7) for node in cluster.nodes]
         count = 400
         async with trio.open_nursery() as nursery:
@@ -105,7 +105,7 @@ async def test_consuming_continues_through_leader_changes_under_load(tmp_path: P
 
 async def test_a_consumer_is_told_when_its_queue_is_deleted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {}))
         via = await follower(cluster, "jobs")
         inbox, _ = await consume(via.broker, "jobs")
         await via.broker.admin.delete("jobs").wait()
@@ -114,14 +114,14 @@ async def test_a_consumer_is_told_when_its_queue_is_deleted(tmp_path: Path) -> N
 
 
 def declared_dead(node: Node, dead: int) -> Promise[Any]:
-    """It has been silent for too long."""
+    """Declare the node dead."""
     found = node.metadata.catalogue.node(dead)
     assert found is not None
     return node.metadata.submit_nowait(SetLiveness(dead, found.incarnation, True, 0))
 
 
 def told_to_leave(node: Node, dead: int) -> Promise[Any]:
-    """It is removed as soon as others have what it had."""
+    """Remove the node once its replicas have moved."""
     return node.metadata.submit_nowait(ChangeNode(dead, "leaving", 0))
 
 
@@ -130,7 +130,7 @@ async def test_leases_are_released_when_a_node_is_declared_dead_or_removed(
     tmp_path: Path, given_up: Callable[[Node, int], Promise[Any]]
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "jobs", {"lease_ms": 3_600_000}))
         via = await follower(cluster, "jobs")
         inbox, _ = await consume(via.broker, "jobs")
         await via.broker.publisher.publish("jobs", 0, batch_of(b"a"), "c").wait()
@@ -141,25 +141,25 @@ async def test_leases_are_released_when_a_node_is_declared_dead_or_removed(
         partition = cluster.replica(leader.node_id, "jobs")
         await until(lambda: not partition.dispatcher.ids())
         assert partition.state.shared[""].window.leased_count == 1, "its node may come back"
-        await patiently(lambda: given_up(cluster.node(leader.node_id), dead))
+        await retrying(lambda: given_up(cluster.node(leader.node_id), dead))
         again, _ = await consume(leader.broker, "jobs")
         await arrived(again, 1)
         assert again.items[0][3:] == (2, b"a")
 
 
 async def acknowledge(inbox: Inbox, attachment: Attachment) -> None:
-    """Everything, as it comes."""
+    """Acknowledge every message on arrival."""
     done = 0
     while True:
         items = inbox.items[done:]
         done += len(items)
         ranges = [(lease_id, offset, offset) for _, lease_id, offset, _, _ in items]
         if ranges:
-            await patiently(lambda ranges=ranges: attachment.settle(0, "ack", 0, ranges))  # type: ignore[misc]
-        await trio.sleep(LOOK_S)
+            await retrying(lambda ranges=ranges: attachment.settle(0, "ack", 0, ranges))  # type: ignore[misc]
+        await trio.sleep(POLL_S)
 
 
 async def arrived(inbox: Inbox, count: int) -> None:
-    """That many have come."""
+    """Wait until `count` messages have arrived."""
     await until(lambda: len(inbox.items) >= count or inbox.error is not None)
     assert inbox.error is None

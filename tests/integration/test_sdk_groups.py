@@ -1,4 +1,4 @@
-"""The SDK and a real broker: consumers of one subscription share its partitions."""
+"""Consumer groups through the SDK: assignment, rebalancing and sessions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Place = tuple[int, int]
 
 
 class Reader:
-    """One consumer in a task of its own, that notes what it is given."""
+    """A group member that runs in its own task and records its messages."""
 
     def __init__(self) -> None:
         self.given: list[Place] = []
@@ -59,7 +59,7 @@ async def until(look: Callable[[], bool]) -> None:
 
 
 def shared_out(*readers: Reader) -> bool:
-    """Whether all partitions are given, and evenly."""
+    """Whether all partitions are assigned evenly."""
     counts = [len(each.assigned) for each in readers]
     return sum(counts) == PARTITIONS and max(counts) - min(counts) <= 1
 
@@ -84,7 +84,7 @@ async def publishing(topic: plait.Topic) -> AsyncIterator[list[int]]:
 
 
 async def settle(topic: plait.Topic) -> set[Place]:
-    """All places of the topic, now that nobody publishes."""
+    """Return every (partition, offset) of the topic after publishing has stopped."""
     ends = (await topic.describe()).details["partitions_detail"]
     return {(each["partition"], offset) for each in ends for offset in range(each["end"])}
 
@@ -121,7 +121,7 @@ async def test_scaling_out_and_in_causes_no_gaps_or_duplicates(plait_broker: Pla
 
 
 async def close(reader: Reader) -> None:
-    """End one that waits."""
+    """Stop an idle member."""
     assert reader.subscription is not None
     await reader.subscription.aclose()
     with anyio.fail_after(WAIT_S):
@@ -149,7 +149,7 @@ async def test_partitions_of_a_dead_member_move_after_session_timeout(plait_brok
         assert dying.subscription is not None
         membership = dying.subscription._membership
         assert membership is not None
-        membership._closed = True  # it says no last word
+        membership._closed = True  # it does not leave the group
         scope.cancel()
         await until(lambda: shared_out(living))
         whole = await settle(topic)
@@ -250,7 +250,7 @@ async def test_slow_consumer_loses_its_partition_after_handover_timeout(plait_br
         async with first:
             assert (await anext(first)).value == b"a"
             assert first._membership is not None
-            first._membership.partitions = frozenset()  # as if it had been meant for somebody else
+            first._membership.partitions = frozenset()  # as if it had been assigned to another member
             first._membership._changed.set()
             with anyio.fail_after(WAIT_S):
                 await revoked.wait()

@@ -1,4 +1,4 @@
-"""The pytest fixtures: a namespace for every test, nothing left behind, no broker left over."""
+"""The pytest fixtures give each test a namespace, and clean up its resources and the broker."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from plait.pytest_plugin import PlaitBroker
 
 ROOT = Path(__file__).resolve().parents[2]
 GONE_LIMIT_MS = 10_000
-"""A broker that is there by then has survived its tests."""
+"""Timeout for the broker to exit after its tests."""
 
 CRASH = """
 import os, signal
@@ -104,7 +104,7 @@ def environment() -> dict[str, str]:
 
 
 def wait_until_gone(pid: int) -> None:
-    """Wait for the end of a process that is nobody's child any more."""
+    """Wait for an orphaned process to exit."""
     try:
         watch = os.pidfd_open(pid)
     except ProcessLookupError:

@@ -1,4 +1,4 @@
-"""The SDK and a real broker: queues."""
+"""Queues through the SDK, against a real broker."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ async def test_unextended_lease_expires(plait_broker: PlaitBroker) -> None:
         await queue.publish(b"one")
         async with queue.consume(lease_s=0.05, auto_extend=False) as slow:
             late = await anext(slow)
-            again = await anext(slow)  # the broker takes it back, and hands it out anew
+            again = await anext(slow)  # the broker requeues and redelivers it
             assert (again.value, again.deliveries) == (b"one", 2)
             with pytest.raises(plait.LeaseLost):
                 await late.ack()

@@ -1,4 +1,4 @@
-"""The SDK through the death of its broker: what was promised holds, and work goes on."""
+"""SDK clients keep working, and keep their guarantees, across broker restarts."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.integration.clusters import free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 READY_LIMIT_S = 20.0
-"""A broker that is not ready by then does not start."""
+"""Timeout for the broker to start."""
 
 
 class Broker:

@@ -1,4 +1,4 @@
-"""The SDK and a real broker: topics, subscriptions, replay."""
+"""Topics, subscriptions and replay through the SDK, against a real broker."""
 
 from __future__ import annotations
 

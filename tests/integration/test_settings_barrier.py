@@ -1,4 +1,4 @@
-"""Settings that were confirmed hold under a new leader whose node has not heard of them."""
+"""Confirmed settings still apply under a new leader whose catalogue is lagging."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.integration.nodes import batch_of
 from tests.integration.test_cluster_simulated import HOSTS, World, simulate
 
 WHILE_S = 5
-"""Simulated time in which a leader does whatever it is going to."""
+"""Enough simulated time for a leader to finish its pending work."""
 
 
 def replica(world: World, node_id: int, name: str) -> Partition:
@@ -36,7 +36,7 @@ def replica(world: World, node_id: int, name: str) -> Partition:
 async def led_from_behind(
     world: World, name: str, change: Callable[[Broker], Promise[Any]]
 ) -> AsyncIterator[Partition]:
-    """Something is changed; then a node leads whose catalogue applies nothing from before that until the end."""
+    """Freeze one node's catalogue, apply a change, then make that node the leader."""
     await world.nodes[1].broker.admin.describe(name).wait()  # waits for the first leader
     leader = world.leader(name)
     behind = next(each for each in HOSTS if each != leader and not world.nodes[each].metadata.replica.ready)
@@ -79,7 +79,7 @@ async def _catch_up(world: World) -> None:
         ) as successor:
             term = successor.group.term
             assert isinstance(successor.failure, NotLeader)
-        await client.topic("another")  # the catalogue goes on
+        await client.topic("another")  # the catalogue resumes
         await until(lambda: successor.failure is None)
         assert (successor.group.term, successor.topic.settings.lease_ms) == (term, 5_000)
 
@@ -98,7 +98,7 @@ async def _keep_longer(world: World) -> None:
             await trio.sleep(WHILE_S)
             assert successor.state.start_offset == 0
             assert not successor.group.ready, "it does not keep the partition waiting"
-        await client.topic("another")  # the catalogue goes on
+        await client.topic("another")  # the catalogue resumes
         assert [message.value async for message in topic.read(to_end=True)] == [b"one"]
         restored = run_steps(PartitionState.restored(successor.state.snapshot()))
         assert restored.barrier_version == successor.state.barrier_version > 0

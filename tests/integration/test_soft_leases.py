@@ -1,4 +1,4 @@
-"""Queues with soft leases: the SDK and real brokers, one of which is killed."""
+"""Queues with soft leases through the SDK, including leader failure."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def test_nothing_is_lost_when_the_leader_of_soft_leases_is_killed(tmp_path
                                 await message.ack()
                                 acked.append(message.value)
                             except plait.LeaseLost:
-                                pass  # it comes again, or has
+                                pass  # it was or will be redelivered
                             except plait.PlaitError:
                                 doubtful[message.value] = None
                         elif published.is_set() and not (await queue.backlog()).records:

@@ -1,4 +1,4 @@
-"""How the cluster is, asked of any node: by the facade, the SDK, and the command line against processes."""
+"""Cluster status from any node, through the broker facade, the SDK and the CLI."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import plait
 from node.monitoring.status import LISTED_PARTITIONS
 from plait.wire.frames import HEAD_BYTES_MAX, encode_plain
 from tests.integration.brokers import NODES, READY_LIMIT_S, Brokers
-from tests.integration.clusters import patiently, running_cluster, until
+from tests.integration.clusters import retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 from tests.integration.test_cli import CommandLine
 
@@ -43,12 +43,12 @@ async def test_single_node_reports_its_status(tmp_path: Path) -> None:
 async def test_any_node_reports_all_nodes_including_unreachable_ones(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("queue", "orders", {"partitions": 3}))
+        await retrying(lambda: leader.broker.admin.create("queue", "orders", {"partitions": 3}))
         await until(
             lambda: sum(node.groups.leadership_log.leads for node in cluster.nodes) == len(leader.groups.opened)
         )
         for asked in cluster.nodes:
-            found = await patiently(asked.broker.cluster.status)
+            found = await retrying(asked.broker.cluster.status)
             assert found.asked_node == asked.node_id
             assert [(node.node, node.heard) for node in found.nodes] == [(1, True), (2, True), (3, True)]
             assert sum(node.leads for node in found.nodes) == len(leader.groups.opened)
@@ -58,7 +58,7 @@ async def test_any_node_reports_all_nodes_including_unreachable_ones(tmp_path: P
         lagging = []
         with anyio.fail_after(READY_LIMIT_S):
             while len(lagging) < len(leader.groups.opened):
-                found = await patiently(cluster.nodes[0].broker.cluster.status)
+                found = await retrying(cluster.nodes[0].broker.cluster.status)
                 lagging = [each for node in found.nodes for each in node.lagging or ()]
         shown = {node.node: node for node in found.nodes}
         assert not shown[gone.node_id].heard
@@ -70,11 +70,11 @@ async def test_any_node_reports_all_nodes_including_unreachable_ones(tmp_path: P
 async def test_status_response_is_bounded(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("queue", "o" * 200, {"partitions": 100}))
+        await retrying(lambda: leader.broker.admin.create("queue", "o" * 200, {"partitions": 100}))
         gone = next(node for node in cluster.nodes if not node.metadata.replica.ready)
         await cluster.kill(gone.node_id)
         await until(lambda: all(not node.peers.is_up(gone.node_id) for node in cluster.nodes))
-        found = await patiently(cluster.nodes[0].broker.cluster.status)
+        found = await retrying(cluster.nodes[0].broker.cluster.status)
         assert sum(len(node.lagging or ()) for node in found.nodes) <= LISTED_PARTITIONS
         assert len(encode_plain(to_builtins(found))) < HEAD_BYTES_MAX // 3
 
@@ -82,10 +82,10 @@ async def test_status_response_is_bounded(tmp_path: Path) -> None:
 async def test_descriptions_name_the_replicas_and_those_that_are_caught_up(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        await patiently(lambda: leader.broker.admin.create("topic", "events", {}))
-        await patiently(lambda: leader.broker.publisher.publish("events", 0, batch_of(b"x"), "test"))
+        await retrying(lambda: leader.broker.admin.create("topic", "events", {}))
+        await retrying(lambda: leader.broker.publisher.publish("events", 0, batch_of(b"x"), "test"))
         for node in cluster.nodes:
-            found = await patiently(lambda node=node: node.broker.admin.describe("events"))  # type: ignore[misc]  # bound
+            found = await retrying(lambda node=node: node.broker.admin.describe("events"))  # type: ignore[misc]  # bound
             (detail,) = found.partitions_detail
             assert detail.replicas == list(NODES)
             assert set(detail.caught_up) <= set(NODES)

@@ -1,4 +1,4 @@
-"""Shared subscriptions of topics, seek and filters: the SDK and real brokers."""
+"""Shared subscriptions, seek and filters through the SDK."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def numbers(count: int) -> list[bytes]:
 
 
 async def of(topic: plait.Topic, name: str) -> dict[str, object]:
-    """What the broker says of one subscription; {}: there is none."""
+    """Return a subscription's description, or {} if it does not exist."""
     return next((each for each in await topic.subscriptions() if each["subscription"] == name), {})
 
 
@@ -426,7 +426,7 @@ async def test_invalid_delivery_options_do_not_block_later_dead_letters(plait_br
         dead = await client.queue("dead")
         topic = await client.topic("events")
         nonsense = {"plait.priority": b"high", "plait.group": b"\xff", "mine": b"1"}
-        await topic.publish(b"one", headers=nonsense)  # a topic does not look at it
+        await topic.publish(b"one", headers=nonsense)  # topics do not validate delivery options
         await topic.publish(b"two", priority=3)
         async with topic.subscribe("strict", shared=True, dead_letter="dead") as consumer:
             for _ in range(2):
@@ -461,7 +461,7 @@ async def test_non_durable_subscription_deleted_just_before_attach_is_recreated(
 
 
 async def test_reader_of_a_recreated_topic_starts_from_the_beginning(plait_broker: PlaitBroker) -> None:
-    """What it committed would else count in the new one, and its first messages would be skipped."""
+    """Otherwise the old committed offset would skip the first messages of the new topic."""
     async with plait_broker.connect() as client:
         topic = await client.topic("events")
         for number in range(5):

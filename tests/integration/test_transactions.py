@@ -1,4 +1,4 @@
-"""Transactions: everything of them or nothing, whoever is killed. The SDK and real brokers."""
+"""Transaction atomicity through the SDK, including node failures."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.integration.virtual_time import in_virtual_time
 
 
 async def values_of(topic: plait.Topic) -> list[bytes]:
-    """All that a topic has, in no order."""
+    """Return all of a topic's values, in any order."""
     return sorted([message.value async for message in topic.read(to_end=True)])
 
 
@@ -204,7 +204,7 @@ async def test_lost_lease_aborts_the_transaction(plait_broker: PlaitBroker) -> N
             await transaction.publish(invoices, b"invoice")
             await transaction.ack(first)
             await transaction.ack(second)
-            await first.extend(0)  # its time is over now
+            await first.extend(0)  # the lease has now expired
             again = await anext(consumer)
             assert (again.value, again.deliveries) == (b"one", 2)
             with pytest.raises(plait.LeaseLost):
@@ -272,7 +272,7 @@ async def test_subscribe_waits_for_a_pending_transactional_offset(
         async with orders.subscribe("billing", auto_commit_s=None) as subscription:
             assert (await anext(subscription)).value == b"one"
             await transaction.commit_position(subscription)
-            await transaction._prepare()  # the broker holds the position, and nothing is decided
+            await transaction._prepare()  # the offset is pending in an undecided transaction
         with anyio.move_on_after(0.3):
             pytest.fail(f"{await next_order()!r} was read, which may be done already")
         await transaction.commit()
@@ -369,7 +369,7 @@ async def test_consume_process_produce_is_exactly_once_while_leaders_are_killed(
                     await transaction.publish(mails, order.value)
                     await transaction.ack(order)
             except (plait.LeaseLost, plait.TransactionAborted, plait.OutcomeUnknown):
-                pass  # nothing of it was done, and the order comes again; or all of it was
+                pass  # either it aborted and the order is redelivered, or it committed
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(work)

@@ -1,4 +1,4 @@
-"""Nodes are upgraded one by one. An older one is played by one that says that it knows less."""
+"""Rolling upgrades. An older node is simulated by advertising a lower feature level."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from cluster.model import commands
 from cluster.model.features import ACTIVATION_FEATURE, FEATURES
 from plait.wire.errors import BadRequest, NotLeader, StorageDamaged, Unavailable
 from replication.runtime.actor import Promise
-from tests.integration.clusters import LOOK_S, NODES, WAIT_S, Member, patiently, running_cluster, until
+from tests.integration.clusters import NODES, POLL_S, WAIT_S, Member, retrying, running_cluster, until
 from tests.integration.nodes import batch_of, running_node
 
 OLD = ACTIVATION_FEATURE - 1
 
 
 async def refused(ask: Callable[[], Promise[Any]]) -> None:
-    """It is refused, since not all nodes know it; until the catalogue is led, that is not known."""
+    """Expect a rejection for an unsupported feature, retrying until the catalogue has a leader."""
     with trio.fail_after(WAIT_S):
         while True:
             with pytest.raises((NotLeader, Unavailable)) as caught:
                 await ask().wait()
             if "upgrade the others" in str(caught.value):
                 return
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
 
 
 async def test_partition_feature_waits_until_all_nodes_support_it(
@@ -35,17 +35,15 @@ async def test_partition_feature_waits_until_all_nodes_support_it(
 ) -> None:
     monkeypatch.setattr("node.node.FEATURES", OLD)
     async with running_cluster(tmp_path) as cluster:
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
-        await patiently(
-            lambda: cluster.node(1).broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test")
-        )
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
+        await retrying(lambda: cluster.node(1).broker.publisher.publish("orders", 0, batch_of(b"a", b"b"), "test"))
         monkeypatch.undo()
         for node_id in NODES:
             await refused(lambda: cluster.node(2).broker.queues.purge("orders"))
             await cluster.kill(node_id)
             await cluster.start(node_id)
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
-        assert await patiently(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
+        assert await retrying(lambda: cluster.node(2).broker.queues.purge("orders")) == 2
 
 
 async def test_activated_feature_excludes_older_nodes_across_restarts(
@@ -53,7 +51,7 @@ async def test_activated_feature_excludes_older_nodes_across_restarts(
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
         await until(lambda: all(node.metadata.catalogue.features == FEATURES for node in cluster.nodes))
-        await patiently(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
+        await retrying(lambda: cluster.node(1).broker.admin.create("queue", "orders", {}))
         for node in cluster.nodes:
             group = node.metadata.replica.group
             assert group is not None
@@ -66,8 +64,8 @@ async def test_activated_feature_excludes_older_nodes_across_restarts(
                 await older.run()
         await older.kill()
         monkeypatch.undo()
-        await patiently(lambda: cluster.node(2).broker.publisher.publish("orders", 0, batch_of(b"a"), "test"))
-        assert await patiently(lambda: cluster.node(2).broker.queues.purge("orders")) == 1
+        await retrying(lambda: cluster.node(2).broker.publisher.publish("orders", 0, batch_of(b"a"), "test"))
+        assert await retrying(lambda: cluster.node(2).broker.queues.purge("orders")) == 1
         await cluster.kill(1)
         await cluster.kill(2)
         await cluster.start(*NODES)

@@ -1,4 +1,4 @@
-"""The wheel, installed into an empty environment, adds one name there, and a broker runs from it."""
+"""The wheel installs a single top-level package and can run a broker."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 SERVER_PACKAGES = ("replication", "cluster", "node", "gateways")
 COMMAND_S = 120
-"""Seconds after which a command is taken to hang."""
+"""Timeout for one command."""
 
 pytestmark = pytest.mark.slow
 
@@ -78,7 +78,7 @@ def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installe
 
 @contextmanager
 def broker(installed: Installed, folder: Path) -> Iterator[str]:
-    """`plait serve` of the installed wheel; gives its address, and sees to it that it ends cleanly."""
+    """Run `plait serve` from the wheel, yield its address and check that it exits cleanly."""
     ready_file = folder / "ready.json"
     process = subprocess.Popen(
         [
