@@ -93,7 +93,7 @@ class Judge:
                 break
             self._told = f"{backlog}, {len(left)} left, of them {left[:3]}"
             await trio.sleep(POLL_S)
-        self._stage = "wishes are not granted:"
+        self._stage = "delivery options are not honoured:"
         await world.wishes.see(client, self._tell)
         self._stage = "the topic cannot be read"
         content: dict[int, list[tuple[int, bytes]]] = {partition: [] for partition in range(topic.partitions)}

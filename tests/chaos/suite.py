@@ -42,7 +42,7 @@ CALM_S_MAX = 0.5
 QUIET_S = 2.0
 """Duration of the fault-free baseline measurement in each round."""
 TWO_PERCENT = 20
-"""Fraction of faults that overlap with a second one."""
+"""Percentage of faults that overlap with a second one."""
 TWO = "two at once"
 """Label for overlapping faults in the outage report."""
 FAULT_S = 25.0

@@ -48,7 +48,7 @@ class Way:
     cut: bool = False
     """Connections are reset, and so are new ones."""
     stall_percent: int = 0
-    """Fraction of chunks followed by a stall of `stall_s`, which simulates packet loss."""
+    """Percentage of chunks followed by a stall of `stall_s`, which simulates packet loss."""
     stall_s: float = 0.0
     reset_percent: float = 0.0
     """Share of the chunks with which the connection ends."""

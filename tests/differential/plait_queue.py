@@ -71,13 +71,13 @@ class PlaitQueue:
         self._later = 0  # messages that do not come in the time of a test
 
     def publish(self, value: str, *, priority: int = 0, delay_s: float = 0, expired: bool = False) -> None:
-        wishes: plait.DeliveryOptions = {"priority": priority}
+        options: plait.DeliveryOptions = {"priority": priority}
         if delay_s:
-            wishes["delay_s"] = delay_s
+            options["delay_s"] = delay_s
             self._later += delay_s >= LATER_S
         if expired:
-            wishes["ttl_s"] = 0
-        self._queue.publish(value.encode(), **wishes)
+            options["ttl_s"] = 0
+        self._queue.publish(value.encode(), **options)
 
     def attach(self, prefetch: int, priority: int) -> None:
         self._consumers.append(_Consumer(self._queue, prefetch, priority))

@@ -261,7 +261,7 @@ async def test_subscription_deletion_notifies_consumers(plait_broker: PlaitBroke
         with pytest.raises(plait.NotFound):
             await topic.delete_subscription("billing")
         async with topic.subscribe("billing", shared=True) as consumer:
-            assert await take(consumer, 1) == [b"one"], "it is another one, and begins anew"
+            assert await take(consumer, 1) == [b"one"], "a recreated subscription starts over"
 
 
 async def test_seek_rewinds_an_active_shared_subscription(plait_broker: PlaitBroker) -> None:
