@@ -128,31 +128,31 @@ def test_impostor_cannot_report_a_stale_disk() -> None:
 JOIN = Join(12345, "new", "n4:7000", "", "", 1)
 
 
-async def asked(world: PeerWorld, secret: bytes) -> Joined:
+async def try_join(world: PeerWorld, secret: bytes) -> Joined:
     stream = await world.internet.network("newcomer").connect("n1", PORT)
     return await request_join(
         stream, JOIN, Authenticator(ClusterKey(secret) if secret else None, DIALER, Random(3))
     )
 
 
-def let_in_and_remember(process: Any) -> list[Join]:
-    let_in: list[Join] = []
+def record_joins(process: Any) -> list[Join]:
+    joins: list[Join] = []
 
     async def one(join: Join) -> Joined:
-        let_in.append(join)
+        joins.append(join)
         return Joined(1, CLUSTER, 4, {1: "n1:7000"})
 
-    process.peers.let_in = one
-    return let_in
+    process.peers.on_join = one
+    return joins
 
 
 @pytest.mark.parametrize("secret", [b"", SECRET])
 def test_joining_node_with_the_right_secret_gets_an_id(secret: bytes) -> None:
     async def story(world: PeerWorld) -> None:
-        let_in = let_in_and_remember(await world.start(1, secret=secret))
-        joined = await asked(world, secret)
+        joins = record_joins(await world.start(1, secret=secret))
+        joined = await try_join(world, secret)
         assert (joined.node, joined.addresses) == (4, {1: "n1:7000"})
-        assert [join.disk for join in let_in] == [12345]
+        assert [join.disk for join in joins] == [12345]
 
     play(story)
 
@@ -160,11 +160,11 @@ def test_joining_node_with_the_right_secret_gets_an_id(secret: bytes) -> None:
 @pytest.mark.parametrize(("mine", "theirs"), [(SECRET, b""), (b"", SECRET), (SECRET, b"the secret of others")])
 def test_joining_node_with_the_wrong_secret_gets_only_an_error(mine: bytes, theirs: bytes) -> None:
     async def story(world: PeerWorld) -> None:
-        let_in = let_in_and_remember(await world.start(1, secret=mine))
+        joins = record_joins(await world.start(1, secret=mine))
         with pytest.raises(Refusal) as found:
-            await asked(world, theirs)
+            await try_join(world, theirs)
         assert found.value.code == "secret"
-        assert not let_in
+        assert not joins
 
     play(story)
 
@@ -172,7 +172,7 @@ def test_joining_node_with_the_wrong_secret_gets_only_an_error(mine: bytes, thei
 def test_replayed_join_handshake_is_rejected() -> None:
     async def story(world: PeerWorld) -> None:
         a = await world.start(1, secret=SECRET)
-        let_in = let_in_and_remember(a)
+        joins = record_joins(a)
         newcomer = Authenticator(ClusterKey(SECRET), DIALER, Random(3))
         said = [newcomer.sign(JOIN.to_header())]
         for copy in (False, True):
@@ -187,6 +187,6 @@ def test_replayed_join_handshake_is_rejected() -> None:
             answer = await read_handshake(stream, hearing)
             assert answer[0:2] == ([3, "secret"] if copy else [6, 1])
             await stream.aclose()
-        assert len(let_in) == 1
+        assert len(joins) == 1
 
     play(story)
