@@ -1,4 +1,4 @@
-"""A partition's log in memory, part of which can be made to need a read from disk."""
+"""An in-memory partition log that can simulate cache misses."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def batch_entry(
 def entry_with(
     index: int, offset: int, batch: bytes, stamp_ms: int = 1, specials: Sequence[RecordAttributes] = ()
 ) -> Entry:
-    """An entry with that batch, and with what its records ask for."""
+    """Build an entry from a batch and its record attributes."""
     payload = encode_batch(stamp_ms, (0, 0), assigned(batch, offset, 0), specials)
     return Entry(index, 1, KIND_BATCH, offset, read_header(batch).count, payload)
 
@@ -41,7 +41,7 @@ def command_entry(index: int, stamp_ms: int, *commands: list[object]) -> Entry:
 
 
 def claiming(batch: bytes, count: int) -> bytes:
-    """The batch with a header that says it had so many records."""
+    """Forge the record count in a batch header."""
     forged = bytearray(batch)
     pack_into(">i", forged, 23, count - 1)
     pack_into(">i", forged, 57, count)
@@ -50,11 +50,11 @@ def claiming(batch: bytes, count: int) -> bytes:
 
 
 class MemoryLog:
-    """What readers and deliveries need of a GroupLog."""
+    """The part of GroupLog that fetches and deliveries use."""
 
     def __init__(self, entries: list[Entry]) -> None:
         self.entries = entries
-        self.hot_from = 0  # what lies below this offset must be read
+        self.hot_from = 0  # offsets below this are not cached
         self.reads = 0
         self.damaged = False
         self.truncation_count = 0

@@ -1,6 +1,6 @@
-"""A queue with soft leases: a real partition, whose group commits, or loses its leader, when the test says so.
+"""Test harness for soft leases: a real partition whose commits and leader changes the test controls.
 
-What its consumers see is held against rules that a slow reader can check; `wrong` has what breaks one.
+Deliveries are checked against the lease invariants, and violations are collected in `Queue.wrong`.
 """
 
 from __future__ import annotations
@@ -40,14 +40,12 @@ NS_PER_MS = 1_000_000
 LEASES_MS = (40, 5_000)
 PREFETCH = 5
 TURNS = 30
-"""After so many a partition has done what it can do without a commit."""
+"""Upper bound on the mailbox drains before a partition is idle."""
 COMMITS = 200
-"""After so many nothing follows any more from what was proposed."""
+"""Upper bound on the commits before a partition stops proposing."""
 
 
 class Hands:
-    """A clock that is set by hand."""
-
     def __init__(self) -> None:
         self.now_ms = 1_000
 
@@ -59,7 +57,7 @@ class Hands:
 
 
 class AskedGroup(SlowGroup):
-    """A majority says at once who leads, or when it is heard again."""
+    """Completes ReadIndex requests immediately, unless `silent` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -74,7 +72,7 @@ class AskedGroup(SlowGroup):
         return promise
 
     def speak(self, *, leads: bool = True) -> None:
-        """Every question so far is answered, and those that come are at once."""
+        """Complete the pending ReadIndex requests and clear `silent`."""
         self.silent = False
         asked, self.asked = self.asked, []
         for promise in asked:
@@ -86,19 +84,19 @@ class AskedGroup(SlowGroup):
 
 @dataclass
 class Hold:
-    """A record in somebody's hands."""
+    """A record that a consumer holds."""
 
     consumer: str
     lease_id: int
     until_ms: int
     deliveries: int
     over: bool = False
-    """It may have ended."""
+    """Whether the lease may have ended."""
 
 
 @dataclass
 class Client:
-    """One consumer; as node/routing/consumer_proxy.py does it, it passes over what it has had."""
+    """A consumer that skips repeated deliveries, like node/routing/consumer_proxy.py."""
 
     consumer: Consumer
     delivered: Delivered = NOTHING_DELIVERED
@@ -106,7 +104,7 @@ class Client:
 
 @dataclass
 class Queue:
-    """Its one partition, a replica that follows, and what its consumers were given."""
+    """A queue's partition, a follower replica, and the deliveries made so far."""
 
     leases: Leases = "soft"
     clock: Hands = field(default_factory=Hands)
@@ -116,15 +114,15 @@ class Queue:
     clients: dict[str, Client] = field(default_factory=dict)
     holds: dict[int, Hold] = field(default_factory=dict)
     done: dict[int, None] = field(default_factory=dict)
-    """Acknowledged, as somebody was told."""
+    """Offsets whose ack was confirmed."""
     doubtful: dict[int, None] = field(default_factory=dict)
-    """Perhaps acknowledged, expired or purged."""
+    """Offsets that may have been acknowledged, expired or purged."""
     wishes: list[Delivery] = field(default_factory=list)
     """By offset."""
     wrong: list[str] = field(default_factory=list)
-    """What a partition survives if those whom it tells raise it."""
+    """Invariant violations. They are collected because the partition catches exceptions from callbacks."""
     claims: int = 0
-    """That are under way: they take from anybody."""
+    """Number of claims in flight, which may take any consumer's records."""
     term: int = 0
     applied: int = 0
     came: int = 0
@@ -156,7 +154,7 @@ class Queue:
     def shared(self) -> Any:
         return self.partition.state.shared[QUEUE_SUBSCRIPTION]
 
-    # the partition's life
+    # driving the partition
 
     def lead(self) -> None:
         self.term += 1
@@ -164,7 +162,7 @@ class Queue:
         self.turn()
 
     def turn(self) -> None:
-        """Everything that waits is handled, and every alarm rings that is due."""
+        """Drain the mailbox and fire due timers."""
         for _ in range(TURNS):
             assert not self.wrong, self.wrong
             if not self.partition.mailbox_size:
@@ -173,10 +171,10 @@ class Queue:
                 self.host.cancel_alarm(self.partition)
                 self.partition.post(Alarm())
             self.partition.drain()
-        assert self.group.full, "it comes to rest"
+        assert self.group.full, "the partition never becomes idle"
 
     def commit(self, entries: int | None = None) -> None:
-        """So many of the entries that are proposed are applied; None: all, and those that follow from them."""
+        """Apply `entries` proposed entries, or with None, continue until there are none left."""
         for _ in range(COMMITS):
             if not self.group.proposed:
                 return
@@ -197,15 +195,15 @@ class Queue:
             self.turn()
             if entries is not None:
                 return
-        raise AssertionError("it comes to rest")
+        raise AssertionError("the partition never stops proposing")
 
     def change_leader(self, survive: int = 0) -> None:
-        """The leader is gone, and of what it had proposed so many entries survive."""
+        """Replace the leader, keeping the first `survive` uncommitted entries."""
         self.partition.role_changed(RoleChange(self.term, Role.FOLLOWER, ready=False))
         self.group.speak(leads=False)
         del self.group.proposed[survive:]
         self.commit(survive)
-        self.group.last = self.applied  # the next one gives other entries the numbers of those that are lost
+        self.group.last = self.applied  # the new leader reuses the indexes of lost entries
         held = {
             (offset, state.lease_id)
             for first, last, state in self.shared.window.runs()
@@ -255,12 +253,12 @@ class Queue:
         self.turn()
 
     def leave(self, name: str) -> None:
-        """Its link is broken."""
+        """Detach a consumer without releasing its leases, as when a peer link breaks."""
         self.partition.post(Detach([name]))
         self.turn()
 
     def go(self, name: str) -> None:
-        """It is gone, and its node says so."""
+        """Disconnect a consumer and requeue its leases."""
         del self.clients[name]
         for hold in self.held_by(name).values():
             hold.over = True
@@ -281,7 +279,7 @@ class Queue:
         return {offset: hold for offset, hold in self.holds.items() if hold.consumer == name}
 
     def ack(self, offset: int, last: int | None = None) -> Promise[Settled]:
-        """Whoever has it acknowledges it, and what the same lease has behind it up to `last`."""
+        """Acknowledge `offset` through `last` with the lease that holds `offset`."""
         hold = self.holds[offset]
         last = offset if last is None else last
         names = [
@@ -300,7 +298,7 @@ class Queue:
                 return
             lost = {at for low, high in done.result().lost for at in range(low, high + 1)}
             self._must(done.result().records == last - offset + 1 - len(lost), "all are settled or lost")
-            self._must(not lost.intersection(in_time), f"whoever has {offset} in time can acknowledge it")
+            self._must(not lost.intersection(in_time), f"a timely ack of {offset} was reported lost")
             for at in range(offset, last + 1):
                 if at not in lost:
                     self._must(at not in self.done, f"{at} was done before")
@@ -335,26 +333,27 @@ class Queue:
         self._must(offset not in self.done, f"{offset} was acknowledged")
         former = self.holds.get(offset)
         if former is None or former.lease_id != hold.lease_id:
-            self._must(bool(self.claims) or not self._is_held(offset), f"somebody has {offset}")
-            self._must(former is None or former.deliveries < hold.deliveries, f"{offset} is counted")
+            self._must(bool(self.claims) or not self._is_held(offset), f"{offset} is already leased")
+            self._must(
+                former is None or former.deliveries < hold.deliveries,
+                f"the delivery count of {offset} did not increase",
+            )
         group = self.wishes[offset].group
         others = [at for at in self.holds if at != offset and group and self.wishes[at].group == group]
-        self._must(not any(self._is_held(at) for at in others), "one of a group is out at a time")
+        self._must(not any(self._is_held(at) for at in others), "two records of one message group are leased")
         known = [
             state for _, _, state in self.shared.window.runs(offset, offset) if state.lease_id == hold.lease_id
         ]
         softly = self.soft._held.get(hold.lease_id)
         if softly is not None:
-            self._must(not self.group.silent, f"nobody has said that whoever hands out {offset} leads")
+            self._must(not self.group.silent, f"{offset} was delivered before ReadIndex completed")
             hold.until_ms = softly.leased_ms + softly.lease_ms
         else:
             hold.until_ms, hold.over = (known[0].until_ms, False) if known else (0, True)
         self.holds[offset] = hold
 
-    # the end
-
     def drain(self) -> None:
-        """Everybody goes, and another one takes and acknowledges all that there is: nothing is lost."""
+        """Replace all consumers with one that acks everything, then check that nothing was lost."""
         for name in list(self.clients):
             self.go(name)
         self.commit()
@@ -375,18 +374,18 @@ class Queue:
 
 
 def commands_of(queue: Queue) -> list[int]:
-    """What is proposed and not committed."""
+    """Return the kinds of the uncommitted commands."""
     entries = [entry for entry in queue.group.proposed if entry.kind == KIND_COMMANDS]
     return [command[0] for entry in entries for command in decode_commands(entry.payload)[1]]
 
 
 def soft_queue(records: int = 3) -> tuple[Queue, str]:
-    """One with a consumer that has all of its records softly."""
+    """Build a queue with one consumer that holds only soft leases."""
     queue = Queue()
     name = queue.come()
     queue.publish(Delivery())
     queue.commit()
-    queue.ack(0)  # the first one is leased by the log: from then on the leader has ids to give
+    queue.ack(0)  # the first lease is durable and gives the leader ids for soft leases
     queue.commit()
     if records > 1:
         queue.publish(*[Delivery()] * (records - 1))

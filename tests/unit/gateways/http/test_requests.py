@@ -1,4 +1,4 @@
-"""HTTP requests out of bytes: whole, in pieces, and what is none."""
+"""HTTP request parsing: complete, fragmented and invalid input."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ TABLE = [
 
 
 @pytest.mark.parametrize(("data", "request_"), TABLE)
-def test_requests(data: bytes, request_: Request) -> None:
+def test_parses_valid_requests(data: bytes, request_: Request) -> None:
     assert reader().feed(data) == [request_]
 
 
 @pytest.mark.parametrize(("data", "request_"), TABLE)
-def test_requests_byte_by_byte(data: bytes, request_: Request) -> None:
+def test_parses_requests_byte_by_byte(data: bytes, request_: Request) -> None:
     one = reader()
     assert give(one, data) == [request_]
     assert not one.begun
@@ -62,7 +62,7 @@ def test_requests_byte_by_byte(data: bytes, request_: Request) -> None:
         (b"GET / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 413),
     ],
 )
-def test_what_is_no_request_is_refused_for_good(data: bytes, status: int) -> None:
+def test_invalid_request_fails_the_reader_permanently(data: bytes, status: int) -> None:
     one = reader()
     with pytest.raises(HttpError) as found:
         give(one, data)
@@ -74,21 +74,21 @@ def test_what_is_no_request_is_refused_for_good(data: bytes, status: int) -> Non
     assert at_once.value.status == status
 
 
-def test_what_came_whole_before_is_answered_first() -> None:
+def test_valid_requests_before_an_error_are_returned() -> None:
     one = reader()
     assert one.feed(GET % b"/" + b"nonsense\r\n\r\n") == [Request("GET", "/", True)]
     assert one.error is not None
     assert one.error.status == 400
 
 
-def test_a_pipeline_has_a_bound() -> None:
+def test_pipeline_depth_is_limited() -> None:
     assert len(reader().feed(GET % b"/" * 3)) == 3
     one = reader()
     one.feed(GET % b"/" * 4)
     assert one.error is not None
 
 
-def test_nothing_is_read_behind_an_upgrade() -> None:
+def test_input_after_an_upgrade_is_ignored() -> None:
     one = reader()
     upgrade = b"GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n"
     assert one.feed(upgrade + GET % b"/") == [Request("GET", "/", False)]

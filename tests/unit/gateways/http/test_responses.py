@@ -1,4 +1,4 @@
-"""HTTP answers as bytes, read back by the standard library."""
+"""HTTP response encoding, checked with the standard library's parser."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def read(data: bytes, method: str = "GET") -> HTTPResponse:
     return response
 
 
-def test_an_answer_is_read_back() -> None:
+def test_response_round_trips() -> None:
     found = read(encode(json_response(405, {"a": 1}, {"Allow": "GET"}), 0, keep_alive=True))
     assert (found.status, found.reason, found.read()) == (405, "Method Not Allowed", b'{"a":1}\n')
     assert found.getheader("Allow") == "GET"

@@ -1,4 +1,4 @@
-"""The driver: what is answered, time limits, the limit of connections, and crowds, in simulated time."""
+"""The HTTP server in simulated time: routes, timeouts and the connection limit."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.sim.network import Internet
 
 
 class Client:
-    """Raw bytes to the gateway, and answers from it."""
+    """A minimal HTTP client."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self.stream = stream
@@ -33,7 +33,7 @@ class Client:
         return await self.hear(has_body=method != "HEAD")
 
     async def hear(self, has_body: bool = True) -> tuple[int, bytes]:
-        """(status, body); (0, b"") when the connection is over."""
+        """Return (status, body), or (0, b"") if the connection is closed."""
         while b"\r\n\r\n" not in self._rest:
             if not await self._more():
                 return 0, b""
@@ -51,8 +51,6 @@ class Client:
 
 
 class Served:
-    """A gateway that runs, and a way to connect."""
-
     def __init__(self, gateway: HttpGateway, health: Health, internet: Internet, port: int) -> None:
         self.gateway = gateway
         self.health = health
@@ -80,7 +78,7 @@ async def served(scrape: Any = figures, **limits: Any) -> AsyncIterator[Served]:
         nursery.cancel_scope.cancel()
 
 
-async def test_pages_are_served_one_after_the_other_on_one_connection(autojump_clock: MockClock) -> None:
+async def test_routes_are_served_on_one_keep_alive_connection(autojump_clock: MockClock) -> None:
     async with served() as house:
         client = await house.connect()
         status, body = await client.ask("/")
@@ -93,7 +91,7 @@ async def test_pages_are_served_one_after_the_other_on_one_connection(autojump_c
         assert house.gateway.connections == 1
 
 
-async def test_a_node_that_starts_is_healthy_and_not_ready_and_says_why(autojump_clock: MockClock) -> None:
+async def test_starting_node_is_healthy_but_not_ready(autojump_clock: MockClock) -> None:
     async with served() as house:
         client = await house.connect()
         status, body = await client.ask("/readyz")
@@ -112,7 +110,7 @@ async def test_pipelined_requests_are_answered_in_order(autojump_clock: MockCloc
         assert [(await client.hear())[0] for _ in wanted] == [200, 404, 200] * 3
 
 
-async def test_whoever_speaks_something_else_is_told_and_the_others_go_on(autojump_clock: MockClock) -> None:
+async def test_non_http_client_gets_400_without_affecting_others(autojump_clock: MockClock) -> None:
     async with served() as house:
         polite, rude = await house.connect(), await house.connect()
         await rude.stream.send_all(b"\x16\x03\x01\x02\x00\x01")
@@ -121,7 +119,7 @@ async def test_whoever_speaks_something_else_is_told_and_the_others_go_on(autoju
         assert (await polite.ask("/healthz"))[0] == 200
 
 
-async def test_a_request_that_dribbles_is_too_late(autojump_clock: MockClock) -> None:
+async def test_slow_request_times_out(autojump_clock: MockClock) -> None:
     async with served(request_s=5) as house:
         client = await house.connect()
         begun = trio.current_time()
@@ -133,7 +131,7 @@ async def test_a_request_that_dribbles_is_too_late(autojump_clock: MockClock) ->
         assert 5 <= trio.current_time() - begun <= 10
 
 
-async def test_a_connection_may_be_idle_for_a_while(autojump_clock: MockClock) -> None:
+async def test_idle_connection_is_closed_after_the_timeout(autojump_clock: MockClock) -> None:
     async with served(idle_s=60) as house:
         client = await house.connect()
         await trio.sleep(59)
@@ -145,7 +143,7 @@ async def test_a_connection_may_be_idle_for_a_while(autojump_clock: MockClock) -
         assert house.gateway.connections == 0
 
 
-async def test_a_health_check_gets_through_a_crowd(autojump_clock: MockClock) -> None:
+async def test_health_check_succeeds_at_the_connection_limit(autojump_clock: MockClock) -> None:
     async with served(connections_max=4) as house:
         crowd = [await house.connect() for _ in range(10)]
         check = await house.connect()
@@ -154,14 +152,14 @@ async def test_a_health_check_gets_through_a_crowd(autojump_clock: MockClock) ->
         assert (await crowd[-1].ask("/healthz"))[0] == 200
 
 
-async def test_a_page_that_takes_too_long_is_given_up(autojump_clock: MockClock) -> None:
+async def test_slow_handler_returns_503(autojump_clock: MockClock) -> None:
     async with served(scrape=trio.sleep_forever, answer_s=10) as house:
         client = await house.connect()
         assert (await client.ask("/metrics"))[0] == 503
         assert (await client.ask("/healthz"))[0] == 200
 
 
-async def test_a_page_that_fails_is_told_and_the_next_one_works(
+async def test_failing_handler_returns_500_and_keeps_the_connection(
     autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def broken() -> bytes:
@@ -173,7 +171,7 @@ async def test_a_page_that_fails_is_told_and_the_next_one_works(
         assert (await client.ask("/healthz"))[0] == 200
 
 
-async def test_a_client_that_takes_nothing_is_cut_off(autojump_clock: MockClock) -> None:
+async def test_client_that_does_not_read_is_disconnected(autojump_clock: MockClock) -> None:
     async def large() -> bytes:
         return b"#" * 10_000_000
 

@@ -1,4 +1,4 @@
-"""A client without a library: frames over a stream, as a test wants them."""
+"""A native protocol client that sends raw frames without the SDK."""
 
 from __future__ import annotations
 
@@ -10,18 +10,16 @@ from tests.unit.gateways.native.scripted import frame
 
 
 class RawClient:
-    """One connection. What is read of it is in `heard` order; the end of the stream is None."""
-
     def __init__(self, stream: trio.abc.Stream) -> None:
         self.stream = stream
         self._reader = FrameReader(64 << 20)
 
     async def send(self, *requests: messages.Request, payload: bytes = b"") -> None:
-        """Send requests, all with the same payload, in one piece."""
+        """Send requests in one write, all with the same payload."""
         await self.stream.send_all(b"".join(frame(request, payload) for request in requests))
 
     async def hear(self) -> messages.Response | None:
-        """The next thing that the broker says; None when it has closed (or reset) the connection."""
+        """Return the next response, or None if the broker closed or reset the connection."""
         while True:
             for head, payload in self._reader.frames():
                 return messages.parse_response(head, payload)
@@ -34,18 +32,17 @@ class RawClient:
             self._reader.feed(bytes(data))
 
     async def ask(self, request: messages.Request, payload: bytes = b"") -> messages.Response | None:
-        """Send a request and hear the next thing that is said."""
+        """Send a request and return the next response."""
         await self.send(request, payload=payload)
         return await self.hear()
 
     async def hello(self, namespace: str = "") -> RawClient:
-        """Shake hands."""
         answer = await self.ask(messages.Hello(1, namespace=namespace))
         assert isinstance(answer, messages.Welcome), answer
         return self
 
     async def fails(self) -> tuple[int, str] | None:
-        """(correlation, code) of the next thing said, which must be an ERROR; None when it is the end."""
+        """Expect an ERROR frame and return (correlation, code), or None at end of stream."""
         answer = await self.hear()
         if answer is None:
             return None

@@ -1,4 +1,4 @@
-"""A broker that does what a test says, and a client that talks to a session without a socket."""
+"""A scripted broker, and a driver that runs a session without a socket."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Settled:
 
 
 class ScriptedPart:
-    """A part of a scripted broker that has a name of its own."""
+    """A sub-facade whose calls are recorded as "name.method"."""
 
     def __init__(self, broker: ScriptedBroker, name: str) -> None:
         self._broker = broker
@@ -71,9 +71,9 @@ class ScriptedPart:
 
 
 class ScriptedBroker:
-    """The Broker facade: notes what it is asked; answers at once what `answers` says, the rest when the test does.
+    """A fake Broker that records calls. Methods in `answers` complete at once; the test completes the rest.
 
-    An answer may be a value, an error, or a function of the call's arguments.
+    An answer is a value, an exception, or a function of the call's arguments.
     """
 
     cluster_id = "cluster"
@@ -96,17 +96,14 @@ class ScriptedBroker:
 
     @property
     def groups(self) -> ScriptedPart:
-        """The facade of consumer groups: asked for as "groups.join" and so on."""
         return ScriptedPart(self, "groups")
 
     @property
     def subscriptions(self) -> ScriptedPart:
-        """That of topics' subscriptions: "subscriptions.subscribe" and so on."""
         return ScriptedPart(self, "subscriptions")
 
     @property
     def transactions(self) -> ScriptedPart:
-        """That of transactions: "transactions.begin" and so on."""
         return ScriptedPart(self, "transactions")
 
     def ask(self, method: str, *arguments: Any) -> Promise[Any]:
@@ -124,7 +121,7 @@ class ScriptedBroker:
 
 
 def give(promise: Promise[Any], answer: Any, arguments: tuple[Any, ...] = ()) -> None:
-    """Resolve or reject, as the answer is."""
+    """Reject the promise if the answer is an exception, otherwise resolve it."""
     value = answer(*arguments) if callable(answer) else answer
     if isinstance(value, Exception):
         promise.reject(value)
@@ -133,7 +130,7 @@ def give(promise: Promise[Any], answer: Any, arguments: tuple[Any, ...] = ()) ->
 
 
 class ScriptedAttachment:
-    """What `attach` gives; settling is asked of the broker's script."""
+    """The result of `attach`. Forwards settlements to the scripted broker."""
 
     def __init__(self, broker: ScriptedBroker) -> None:
         self._broker = broker
@@ -156,7 +153,7 @@ class ScriptedAttachment:
 
 
 class Talk:
-    """A session, its driver, and the client's end of the conversation."""
+    """Drives a session, acting as both its connection and its client."""
 
     def __init__(self, broker: ScriptedBroker | None = None, *, hello: bool = True, **limits: Any) -> None:
         self.broker = broker or ScriptedBroker()
@@ -188,24 +185,22 @@ class Talk:
         self.defects.append(error)
 
     def say(self, *requests: messages.Request, payload: bytes = b"") -> list[messages.Response]:
-        """Send requests in one chunk; what is answered now."""
+        """Send requests in one chunk and return the immediate responses."""
         self.session.receive(b"".join(frame(request, payload) for request in requests))
         return self.heard()
 
     def heard(self) -> list[messages.Response]:
-        """Everything that waits in the outbox."""
+        """Drain the write buffer and parse the responses."""
         while data := self.session.write_buffer.take():
             self._reader.feed(bytes(data))
         return [messages.parse_response(head, payload) for head, payload in self._reader.frames()]
 
 
 def frame(request: messages.Request, payload: bytes = b"") -> bytes:
-    """A request as it is sent."""
     return b"".join(encode_frame(request.head(), [payload] if payload else []))
 
 
 def batch(*values: bytes) -> bytes:
-    """A batch of records with these values."""
     return encode_batch(values or (b"one",), 1_700_000_000_000)
 
 

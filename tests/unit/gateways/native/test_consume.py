@@ -1,4 +1,4 @@
-"""Consumers of one connection: their life, what is delivered, and who pauses whom."""
+"""Consumers on a native connection: lifecycle, delivery and flow control."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def leased(*values: bytes, lease_id: int = 1, deliveries: int = 1) -> Delivered:
 
 
 class Consuming:
-    """A talk with one attached consumer, tag 5."""
+    """A session with one attached consumer, tag 5."""
 
     def __init__(self, broker: ScriptedBroker | None = None, **limits: Any) -> None:
         self.talk = Talk(broker, **limits)
@@ -50,7 +50,7 @@ def test_a_consumer_is_attached_with_its_options() -> None:
     assert (options.prefetch, options.lease_ms, options.client) == (10, 30_000, "native/1")
 
 
-def test_what_is_leased_is_delivered_without_a_copy_of_the_records() -> None:
+def test_delivery_does_not_copy_records() -> None:
     consuming = Consuming()
     first = leased(b"one", b"two", lease_id=8, deliveries=3)
     consuming.deliver(1, [first, leased(b"three")])
@@ -94,7 +94,7 @@ def test_a_run_that_is_larger_than_a_frame_is_cut_between_records() -> None:
 
 
 @pytest.mark.parametrize("action", ["ack", "return", "extend"])
-def test_settling_is_passed_on_and_answered(action: str) -> None:
+def test_settle_request_is_forwarded_to_the_broker(action: str) -> None:
     consuming = Consuming()
     request = messages.Settle(3, 5, 1, action, 60_000, [(8, 0, 4), (9, 7, 7)])
     assert consuming.talk.say(request) == []
@@ -139,7 +139,7 @@ def test_a_refused_consumer_leaves_its_tag_free() -> None:
     assert errors(talk.say(messages.Settle(4, 5, 0, "ack", 0, [(1, 0, 0)]))) == [(4, "not_found")]
 
 
-def test_a_consumer_that_is_cancelled_while_attaching_is_detached_as_soon_as_it_is_attached() -> None:
+def test_consumer_cancelled_during_attach_is_detached() -> None:
     talk = Talk()
     attachment = ScriptedAttachment(talk.broker)
     assert talk.say(messages.Consume(2, 5, "jobs", "", 1, 0)) == []
@@ -150,7 +150,7 @@ def test_a_consumer_that_is_cancelled_while_attaching_is_detached_as_soon_as_it_
     assert talk.heard() == [Ok(2, [], OK)]
 
 
-def test_a_client_that_leaves_while_attaching_is_detached_too() -> None:
+def test_disconnect_during_attach_detaches_the_consumer() -> None:
     talk = Talk()
     attachment = ScriptedAttachment(talk.broker)
     talk.say(messages.Consume(2, 5, "jobs", "", 1, 0))
@@ -162,7 +162,7 @@ def test_a_client_that_leaves_while_attaching_is_detached_too() -> None:
     assert talk.heard() == []
 
 
-def test_a_client_that_leaves_returns_what_it_holds_once() -> None:
+def test_closing_twice_detaches_once() -> None:
     consuming = Consuming()
     consuming.talk.session.close()
     consuming.talk.session.close()
@@ -171,7 +171,7 @@ def test_a_client_that_leaves_returns_what_it_holds_once() -> None:
     assert consuming.talk.heard() == []
 
 
-def test_a_consumer_that_the_broker_ends_is_told_so() -> None:
+def test_client_is_notified_when_the_broker_ends_a_consumer() -> None:
     consuming = Consuming()
     consuming.gone(NotFound("queue jobs was deleted"))
     assert consuming.talk.heard() == [ConsumerGone(5, "not_found", "queue jobs was deleted")]
@@ -204,7 +204,7 @@ def test_a_consumer_that_attaches_while_the_client_does_not_read_starts_paused()
     assert (second.paused, second.resumed) == (1, 1)
 
 
-def test_a_delivery_that_cannot_be_encoded_ends_the_connection_and_raises_nothing() -> None:
+def test_delivery_encoding_error_closes_the_connection() -> None:
     consuming = Consuming()
     broken = Delivered("x" * 100_000, 1, RecordRun(0, 0, False, 0, 1, b"\x0c\0\0\0\x01\x01\0"))  # type: ignore[arg-type]
     consuming.deliver(0, [broken])
@@ -214,13 +214,13 @@ def test_a_delivery_that_cannot_be_encoded_ends_the_connection_and_raises_nothin
     assert consuming.attachment.detached == 1
 
 
-def test_claims_of_a_consumer_that_is_not_attached_yet_are_bounded_as_all_requests_are() -> None:
+def test_claims_before_attach_count_toward_the_pending_request_limit() -> None:
     talk = Talk(requests_pending_max=10)
     talk.say(messages.Consume(2, 5, "jobs", "", 10, 0))
     claims = [Claim(number, 5, 0, [(0, 9)], 0, 10, True) for number in range(3, 103)]
     assert talk.say(*claims) == []
     assert talk.session.reading_paused
-    assert talk.session.has_requests, "they wait to be looked at"
+    assert talk.session.has_requests, "the remaining requests are buffered"
     give(talk.broker.calls("attach")[0].promise, NotFound("there is no such queue"))
     talk.session.proceed()
     assert [correlation for correlation, _ in errors(talk.heard())] == list(range(2, 103))

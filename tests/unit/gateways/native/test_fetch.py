@@ -1,4 +1,4 @@
-"""Fetches of one connection: how many read at once, who waits in line, and that nobody waits for ever."""
+"""Fetches on a native connection: the concurrent read limit and its wait queue."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ NOTHING = Fetched(0, 0, 0, [])
 
 
 def talking(reads: int = 2, **limits: int) -> Talk:
-    """`reads`: how many may read at once, half of them before it is known that there is something."""
+    """Allow `reads` concurrent reads, of which half may start before data is known to exist."""
     return Talk(ScriptedBroker(BatchLimits(max_batch_bytes=1_000)), fetch_in_flight_bytes=reads * 1_000, **limits)
 
 
 def fetches(first: int, count: int, wait_ms: int = 50) -> list[messages.Request]:
-    """Of partitions that are numbered as the requests are."""
+    """Build fetches whose partition equals their correlation id."""
     return [messages.Fetch(number, "t", number, 0, 10, wait_ms) for number in range(first, first + count)]
 
 
 def asked(talk: Talk, since: int = 0) -> list[tuple[int, int, int]]:
-    """(partition, max_bytes, wait_ms) of each question."""
+    """Return (partition, max_bytes, wait_ms) of each broker fetch."""
     return [
         (each.arguments[1], each.arguments[3], each.arguments[4]) for each in talk.broker.calls("fetch")[since:]
     ]
 
 
 def question(talk: Talk, partition: int, max_bytes: int) -> Asked:
-    """The last such question."""
+    """Return the last matching broker fetch."""
     calls = talk.broker.calls("fetch")
     return next(each for each in reversed(calls) if each.arguments[1::2][:2] == (partition, max_bytes))
 
@@ -45,13 +45,13 @@ def numbers(answers: list[messages.Response]) -> list[int]:
     return [each.correlation for each in answers if isinstance(each, Ok)]
 
 
-def test_only_so_many_read_at_once_and_the_others_take_nothing_before_their_turn() -> None:
+def test_fetches_over_the_read_limit_probe_and_queue() -> None:
     talk = talking(reads=2)
     assert talk.say(*fetches(2, 4)) == []
     assert asked(talk) == [(2, 10, 50), (3, 0, 50), (4, 0, 50), (5, 0, 50)]
     for partition in (4, 3, 5):
         give(question(talk, partition, 0).promise, SOMETHING)
-    assert asked(talk, 4) == [(4, 10, 0)]  # what waits already for something does not hold it up
+    assert asked(talk, 4) == [(4, 10, 0)]  # the pending long poll does not block it
     give(question(talk, 4, 10).promise, FOUND)
     assert asked(talk, 5) == [(3, 10, 0)]
     give(question(talk, 3, 10).promise, FOUND)
@@ -62,7 +62,7 @@ def test_only_so_many_read_at_once_and_the_others_take_nothing_before_their_turn
     assert asked(talk, 7) == [(6, 10, 50)]
 
 
-def test_nobody_reads_while_the_client_does_not() -> None:
+def test_reads_pause_while_the_write_buffer_is_full() -> None:
     talk = talking(reads=2, outbox_bytes_high=500, outbox_bytes_low=400)
     talk.say(*fetches(2, 3))
     give(question(talk, 2, 10).promise, FOUND)
@@ -79,8 +79,8 @@ def test_nobody_reads_while_the_client_does_not() -> None:
 
 
 @pytest.mark.parametrize("found", [NOTHING, FOUND])
-def test_what_comes_without_a_turn_is_given_as_it_is(found: Fetched) -> None:
-    """Nothing, when the time is over; and a batch, from a node of a version that gives one in any case."""
+def test_final_probe_result_is_returned_without_another_read(found: Fetched) -> None:
+    """A probe returns nothing on timeout, or a batch if an older node serves it."""
     talk = talking()
     talk.say(*fetches(2, 2))
     give(question(talk, 3, 0).promise, found)
@@ -88,7 +88,7 @@ def test_what_comes_without_a_turn_is_given_as_it_is(found: Fetched) -> None:
     assert len(asked(talk)) == 2
 
 
-def test_refusals_do_not_hold_up_the_line_however_many_there_are() -> None:
+def test_failed_fetches_do_not_block_the_queue() -> None:
     talk = talking()
     talk.say(*fetches(2, 250))
     waiting = talk.broker.calls("fetch")[1:]
@@ -100,7 +100,7 @@ def test_refusals_do_not_hold_up_the_line_however_many_there_are() -> None:
     assert talk.session.fetch_budget.queued_reads == 0
 
 
-def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
+def test_filtered_fetch_holds_its_read_slot_until_its_next_read() -> None:
     talk = talking()
     talk.say(FetchMatching(2, "t", 2, 0, 10, 50, False, {"pattern": "eu"}), *fetches(3, 1))
     fetch = talk.broker.calls("subscriptions.fetch")[0].arguments[0]
@@ -119,7 +119,7 @@ def test_what_a_filter_looks_through_counts_until_it_asks_for_more() -> None:
     assert numbers(talk.heard()) == [2]
 
 
-def test_a_line_ends_with_its_connection() -> None:
+def test_disconnect_cancels_queued_fetches() -> None:
     talk = talking()
     talk.say(*fetches(2, 4))
     for partition in (3, 4):

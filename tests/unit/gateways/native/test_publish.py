@@ -1,4 +1,4 @@
-"""Publishes of one connection: order of answers, bytes in flight, throttling, and memory that is not pinned."""
+"""Publishes on a native connection: response order, in-flight bytes, throttling and buffer retention."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ def correlations(talk: Talk) -> list[int]:
     return [each.correlation for each in talk.heard() if isinstance(each, Ok | Failed)]
 
 
-def test_how_long_it_may_wait_is_handed_on() -> None:
+def test_wait_ms_is_passed_to_the_broker() -> None:
     talk = Talk()
     talk.session.receive(frame(messages.Publish(2, "orders", -1, wait_ms=250), batch()))
     assert talk.broker.asked[0].arguments[-1] == 250
 
 
-def test_a_publish_is_handed_on_and_answered_with_its_place() -> None:
+def test_publish_response_has_partition_and_offset() -> None:
     talk = Talk()
     talk.broker.answers = {"publish": Published(2, 17, 1_000, 0, True)}
     sent = batch(b"a", b"b")
@@ -40,7 +40,7 @@ def test_a_publish_is_handed_on_and_answered_with_its_place() -> None:
     assert talk.counters.publish_bytes == len(sent)
 
 
-def test_who_leads_is_told_to_those_who_want_to_know() -> None:
+def test_leader_hint_is_sent_when_negotiated() -> None:
     talk = Talk(hello=False)
     talk.broker.answers = {"publish": Published(2, 17, 1_000, 0, True)}
     talk.broker.leader_elsewhere = lambda name, partition: (3, f"{name}-{partition}:4150")  # type: ignore[attr-defined]
@@ -50,7 +50,7 @@ def test_who_leads_is_told_to_those_who_want_to_know() -> None:
     assert told.fields == [2, 17, 1_000, 0, True, 3, "orders-2:4150"]
 
 
-def test_answers_of_one_partition_keep_the_order_of_the_requests() -> None:
+def test_responses_keep_request_order_per_partition() -> None:
     talk = Talk()
     for correlation in (2, 3, 4):
         publish(talk, correlation)
@@ -72,7 +72,7 @@ def test_partitions_do_not_wait_for_each_other() -> None:
     assert correlations(talk) == [3, 4]
 
 
-def test_a_refusal_at_once_waits_for_its_turn_too() -> None:
+def test_immediate_error_keeps_response_order() -> None:
     talk = Talk()
     publish(talk, 2)
     talk.broker.answers = {"publish": BatchInvalid("bad")}
@@ -82,7 +82,7 @@ def test_a_refusal_at_once_waits_for_its_turn_too() -> None:
     assert correlations(talk) == [2, 3]
 
 
-def test_bytes_in_flight_pause_reading_until_half_of_them_are_answered() -> None:
+def test_in_flight_limit_pauses_reading_until_half_drains() -> None:
     size = len(batch())
     talk = Talk(publish_in_flight_bytes=4 * size)
     talk.session.receive(
@@ -101,7 +101,7 @@ def test_bytes_in_flight_pause_reading_until_half_of_them_are_answered() -> None
     assert len(talk.broker.asked) == 8
 
 
-def test_a_throttle_is_for_the_driver_to_take_once() -> None:
+def test_longest_throttle_is_applied_once() -> None:
     talk = Talk()
     for correlation, throttle_ms in ((2, 30), (3, 70), (4, 50)):
         talk.broker.answers = {"publish": Published(throttle_ms=throttle_ms)}
@@ -111,7 +111,7 @@ def test_a_throttle_is_for_the_driver_to_take_once() -> None:
     assert talk.session.take_throttle_ms() == 0
 
 
-def test_a_small_batch_does_not_keep_the_chunk_that_it_came_in() -> None:
+def test_small_batch_does_not_pin_the_receive_buffer() -> None:
     talk = Talk()
     large = frame(messages.Publish(2, "orders", 0), batch(bytes(100_000)))
     talk.session.receive(large + frame(messages.Publish(3, "orders", 0), batch(b"small")))
@@ -120,7 +120,7 @@ def test_a_small_batch_does_not_keep_the_chunk_that_it_came_in() -> None:
     assert len(kept_small.obj) == len(kept_small)
 
 
-def test_idle_lanes_are_dropped_when_there_are_many() -> None:
+def test_idle_response_queues_are_pruned() -> None:
     talk = Talk()
     talk.broker.answers = {"publish": Published()}
     for number in range(3_000):
@@ -133,9 +133,7 @@ def test_idle_lanes_are_dropped_when_there_are_many() -> None:
     partitions=st.lists(st.integers(-1, 2), min_size=1, max_size=30),
     order=st.randoms(use_true_random=False),
 )
-def test_whatever_order_the_broker_answers_in_each_lane_is_in_order_and_whole(
-    partitions: list[int], order: object
-) -> None:
+def test_responses_stay_ordered_for_any_completion_order(partitions: list[int], order: object) -> None:
     talk = Talk()
     for number, partition in enumerate(partitions):
         publish(talk, number + 2, partition)

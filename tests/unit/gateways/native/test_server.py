@@ -1,4 +1,4 @@
-"""The driver: time limits, limits of connections, clients that do not read, and the end, in simulated time."""
+"""The native server in simulated time: timeouts, connection limits, slow clients and shutdown."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ async def test_a_whole_pipeline_is_answered_though_reading_pauses(autojump_clock
 # the handshake
 
 
-async def test_connections_that_say_nothing_are_told_and_closed(autojump_clock: MockClock) -> None:
+async def test_silent_connections_time_out_before_the_handshake(autojump_clock: MockClock) -> None:
     async with served(handshake_timeout_s=10) as house:
         clients = [await house.connect() for _ in range(50)]
         polite = await house.client()
@@ -132,7 +132,7 @@ async def test_connections_that_say_nothing_are_told_and_closed(autojump_clock: 
         assert await polite.is_served()
 
 
-async def test_a_handshake_that_dribbles_is_too_late_too(autojump_clock: MockClock) -> None:
+async def test_slow_handshake_times_out(autojump_clock: MockClock) -> None:
     async with served(handshake_timeout_s=10) as house:
         client = await house.connect()
         begun = trio.current_time()
@@ -144,7 +144,7 @@ async def test_a_handshake_that_dribbles_is_too_late_too(autojump_clock: MockClo
         assert trio.current_time() - begun < 12
 
 
-async def test_what_is_not_the_protocol_is_told_so_and_closed(autojump_clock: MockClock) -> None:
+async def test_wrong_protocol_gets_an_error_and_is_closed(autojump_clock: MockClock) -> None:
     async with served() as house:
         client = await house.connect()
         await client.stream.send_all(b"GET / HTTP/1.1\r\nHost: broker\r\n\r\n")
@@ -152,7 +152,7 @@ async def test_what_is_not_the_protocol_is_told_so_and_closed(autojump_clock: Mo
         assert await client.hear() is None
 
 
-async def test_requests_behind_hello_in_the_same_piece_are_answered(autojump_clock: MockClock) -> None:
+async def test_requests_pipelined_after_hello_are_served(autojump_clock: MockClock) -> None:
     async with served() as house:
         client = await house.connect()
         await client.send(messages.Hello(1), messages.Ping(2), messages.Ping(3))
@@ -163,7 +163,7 @@ async def test_requests_behind_hello_in_the_same_piece_are_answered(autojump_clo
 # limits
 
 
-async def test_a_connection_beyond_the_limit_is_told_and_closed_until_there_is_room(
+async def test_connections_over_the_limit_are_refused(
     autojump_clock: MockClock,
 ) -> None:
     async with served(connections_max=2) as house:
@@ -179,7 +179,7 @@ async def test_a_connection_beyond_the_limit_is_told_and_closed_until_there_is_r
         assert await (await house.client()).is_served()
 
 
-async def test_a_flood_beyond_the_limit_is_closed_without_words(autojump_clock: MockClock) -> None:
+async def test_connection_flood_does_not_affect_existing_clients(autojump_clock: MockClock) -> None:
     async with served(connections_max=1) as house:
         one = await house.client()
         many = [await house.connect() for _ in range(200)]
@@ -188,13 +188,13 @@ async def test_a_flood_beyond_the_limit_is_closed_without_words(autojump_clock: 
         assert await one.is_served()
 
 
-async def test_errors_of_accept_are_survived(autojump_clock: MockClock) -> None:
+async def test_server_survives_accept_errors(autojump_clock: MockClock) -> None:
     async with served(network=Failing) as house:
         assert await (await house.client()).is_served()
         assert house.counters.accept_errors == 5
 
 
-async def test_a_client_sees_why_though_it_is_still_sending(autojump_clock: MockClock) -> None:
+async def test_oversized_frame_error_reaches_a_client_that_is_still_sending(autojump_clock: MockClock) -> None:
     async with served(ScriptedBroker(BatchLimits(1_000, 2_000))) as house:
         client = await house.client()
         async with trio.open_nursery() as nursery:
@@ -206,7 +206,7 @@ async def test_a_client_sees_why_though_it_is_still_sending(autojump_clock: Mock
         assert await client.hear() is None
 
 
-async def test_a_frame_that_is_not_finished_in_time_ends_the_connection(autojump_clock: MockClock) -> None:
+async def test_stalled_frame_times_out(autojump_clock: MockClock) -> None:
     async with served(frame_stall_s=30) as house:
         client = await house.client()
         await client.stream.send_all(b"\0\0\1\0\0")
@@ -217,7 +217,7 @@ async def test_a_frame_that_is_not_finished_in_time_ends_the_connection(autojump
         assert house.counters.connections_stalled == 1
 
 
-async def test_unfinished_frames_of_all_clients_together_are_bounded(autojump_clock: MockClock) -> None:
+async def test_total_buffered_input_is_limited(autojump_clock: MockClock) -> None:
     async with served(input_bytes_max=100_000) as house:
         clients = [await house.client() for _ in range(8)]
         for client in clients:
@@ -238,7 +238,7 @@ async def test_unfinished_frames_of_all_clients_together_are_bounded(autojump_cl
 # clients that do not read
 
 
-async def test_a_client_that_does_not_read_is_cut_off_and_its_leases_are_returned(
+async def test_stalled_reader_is_disconnected_and_detached(
     autojump_clock: MockClock,
 ) -> None:
     async with served(outbox_bytes_high=100_000, outbox_bytes_low=50_000, send_stall_s=30) as house:
@@ -289,10 +289,10 @@ async def test_a_throttled_client_is_not_read_for_that_time(autojump_clock: Mock
         assert trio.current_time() - begun < 5.2
 
 
-# the end
+# disconnects and shutdown
 
 
-async def test_a_client_that_leaves_gives_everything_back(autojump_clock: MockClock) -> None:
+async def test_disconnect_detaches_consumers_and_abandons_requests(autojump_clock: MockClock) -> None:
     async with served() as house:
         attachment = ScriptedAttachment(house.broker)
         house.broker.answers = {"attach": attachment, "detach": None}
@@ -311,7 +311,7 @@ async def test_a_client_that_leaves_gives_everything_back(autojump_clock: MockCl
         assert house.counters.connections_now == 0
 
 
-async def test_a_defect_in_one_session_does_not_touch_the_others(autojump_clock: MockClock) -> None:
+async def test_internal_error_affects_only_its_session(autojump_clock: MockClock) -> None:
     async with served() as house:
         one, two = await house.client(), await house.client()
         house.broker.answers = {"describe": lambda _: 1 // 0}
@@ -322,7 +322,7 @@ async def test_a_defect_in_one_session_does_not_touch_the_others(autojump_clock:
         assert house.counters.internal_errors == 1
 
 
-async def test_a_gateway_that_stops_answers_what_is_under_way_and_tells_everybody(
+async def test_shutdown_completes_in_flight_requests_and_notifies_clients(
     autojump_clock: MockClock,
 ) -> None:
     async with served(shutdown_flush_s=5) as house:
@@ -343,7 +343,7 @@ async def test_a_gateway_that_stops_answers_what_is_under_way_and_tells_everybod
         assert house.counters.connections_now == 0
 
 
-async def test_a_gateway_that_stops_does_not_wait_for_ever(autojump_clock: MockClock) -> None:
+async def test_shutdown_has_a_timeout(autojump_clock: MockClock) -> None:
     async with served(shutdown_flush_s=5) as house:
         client = await house.client()
         await client.send(messages.Publish(2, "orders", 0), payload=batch())
@@ -354,7 +354,7 @@ async def test_a_gateway_that_stops_does_not_wait_for_ever(autojump_clock: MockC
         assert await client.hear() is None
 
 
-async def test_stopping_before_running_gives_the_port_back(autojump_clock: MockClock) -> None:
+async def test_stop_before_run_releases_the_port(autojump_clock: MockClock) -> None:
     internet = Internet(Random(1))
     async with trio.open_nursery() as nursery:
         world = sim_environment(nursery, 1, SimDisk(Random(1)), network=internet.network("broker"))
@@ -364,7 +364,7 @@ async def test_stopping_before_running_gives_the_port_back(autojump_clock: MockC
         await internet.network("broker").listen("127.0.0.1", 4150)
 
 
-async def test_a_gateway_that_is_cancelled_leaves_nothing_behind(autojump_clock: MockClock) -> None:
+async def test_cancellation_releases_consumers_and_listeners(autojump_clock: MockClock) -> None:
     async with served() as house:
         pass
     internet = Internet(Random(1))

@@ -1,4 +1,4 @@
-"""A session's rules: the handshake, which mistakes end a connection and which do not, and when reading pauses."""
+"""Native sessions: the handshake, fatal and non-fatal errors, flow control and namespaces."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ QUEUE_FIELDS = {"kind": "queue", "id": 1, "partitions": 0, "partitions_detail": 
 # handshake
 
 
-def test_hello_is_answered_with_who_the_broker_is_and_what_it_takes() -> None:
+def test_welcome_has_broker_identity_and_limits() -> None:
     talk = Talk(hello=False)
     assert talk.say(messages.Hello(9, 1, 5)) == [
         Welcome(
@@ -61,7 +61,7 @@ def test_hello_is_answered_with_who_the_broker_is_and_what_it_takes() -> None:
         (messages.Describe(1, "orders"), "bad_request"),
     ],
 )
-def test_a_bad_beginning_ends_the_connection(request_: messages.Request, code: str) -> None:
+def test_invalid_handshake_closes_the_connection(request_: messages.Request, code: str) -> None:
     talk = Talk(hello=False)
     assert errors(talk.say(request_)) == [(0, code)]
     assert talk.session.closing
@@ -70,7 +70,7 @@ def test_a_bad_beginning_ends_the_connection(request_: messages.Request, code: s
     assert talk.say(messages.Hello(2)) == []
 
 
-def test_the_longest_namespace_is_taken() -> None:
+def test_longest_namespace_is_accepted() -> None:
     talk = Talk(hello=False)
     assert isinstance(talk.say(messages.Hello(1, namespace="x" * 40))[0], Welcome)
 
@@ -82,7 +82,7 @@ def test_a_second_hello_changes_nothing() -> None:
     assert talk.broker.asked[0].arguments[0] == "orders"
 
 
-# mistakes
+# invalid requests
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_a_second_hello_changes_nothing() -> None:
         ([33, 5, 1], b"", (5, "not_found")),
     ],
 )
-def test_a_mistake_in_a_request_is_answered_and_the_connection_goes_on(
+def test_invalid_request_gets_an_error_and_keeps_the_connection(
     head: list[object], payload: bytes, answer: tuple[int, str]
 ) -> None:
     talk = Talk()
@@ -134,7 +134,7 @@ def test_a_mistake_in_a_request_is_answered_and_the_connection_goes_on(
         b"".join(encode_frame([])),
     ],
 )
-def test_what_makes_the_stream_meaningless_ends_the_connection(sent: bytes) -> None:
+def test_invalid_frame_closes_the_connection(sent: bytes) -> None:
     talk = Talk()
     talk.session.receive(sent + frame(messages.Describe(3, "orders")))
     answers = talk.heard()
@@ -145,7 +145,7 @@ def test_what_makes_the_stream_meaningless_ends_the_connection(sent: bytes) -> N
     assert not talk.broker.asked
 
 
-def test_a_frame_at_the_limit_is_taken_and_one_above_it_is_not() -> None:
+def test_frame_size_limit_is_inclusive() -> None:
     limits = BatchLimits(max_record_bytes=1000, max_batch_bytes=2000)
     talk = Talk(ScriptedBroker(limits))
     most = talk.session.max_frame_bytes
@@ -161,7 +161,7 @@ def test_a_frame_at_the_limit_is_taken_and_one_above_it_is_not() -> None:
     assert "max_frame_bytes" in answer.message
 
 
-def test_a_conversation_may_arrive_byte_by_byte() -> None:
+def test_frames_may_arrive_byte_by_byte() -> None:
     talk = Talk(hello=False)
     talk.broker.answers = {"describe": queue_info("orders")}
     sent = frame(messages.Hello(1)) + frame(messages.Ping(2)) + frame(messages.Describe(3, "orders"))
@@ -181,10 +181,10 @@ def test_an_unfinished_frame_is_noticed() -> None:
     assert talk.session.buffered_bytes == len(frame(messages.Ping(2))) - 1
 
 
-# answers of the broker
+# broker responses
 
 
-def test_answers_come_when_the_broker_has_them_in_any_order() -> None:
+def test_responses_are_sent_in_completion_order() -> None:
     talk = Talk()
     assert talk.say(messages.Describe(2, "a"), messages.Delete(3, "b"), messages.NewProducer(4)) == []
     describe, delete, producer = talk.broker.asked
@@ -206,7 +206,7 @@ def test_errors_keep_code_message_and_details() -> None:
     assert talk.say(messages.Describe(2, "a")) == [Failed(2, "overloaded", "full", details)]
 
 
-def test_a_defect_behind_the_facade_is_logged_and_the_client_sees_no_traceback() -> None:
+def test_internal_error_is_logged_and_hidden_from_the_client() -> None:
     talk = Talk()
     defect = ValueError("secret")
     talk.broker.answers = {"describe": defect}
@@ -218,7 +218,7 @@ def test_a_defect_behind_the_facade_is_logged_and_the_client_sees_no_traceback()
     assert not talk.session.closing
 
 
-def test_an_exception_out_of_the_facade_ends_this_connection_only() -> None:
+def test_facade_exception_closes_the_connection() -> None:
     talk = Talk()
     talk.broker.ask = lambda *_: 1 // 0  # type: ignore[assignment,method-assign]
     (answer,) = talk.say(messages.Describe(2, "a"), messages.Ping(3))
@@ -228,7 +228,7 @@ def test_an_exception_out_of_the_facade_ends_this_connection_only() -> None:
     assert isinstance(talk.defects[0], ZeroDivisionError)
 
 
-def test_an_answer_that_cannot_be_sent_does_not_raise_into_the_broker() -> None:
+def test_response_encoding_error_does_not_propagate_to_the_broker() -> None:
     talk = Talk()
     talk.say(messages.Describe(2, "a"))
     talk.broker.asked[0].promise.resolve({"name": object()})
@@ -236,7 +236,7 @@ def test_an_answer_that_cannot_be_sent_does_not_raise_into_the_broker() -> None:
     assert isinstance(talk.defects[0], TypeError)
 
 
-def test_a_long_list_is_answered_whole() -> None:
+def test_long_list_is_not_truncated() -> None:
     talk = Talk()
     found = [
         {**QUEUE_FIELDS, "name": f"queue-{number}", "settings": {"retention_ms": 1000}} for number in range(5000)
@@ -261,7 +261,7 @@ def test_a_fetch_gives_batches_as_the_payload() -> None:
     assert talk.broker.calls("fetch")[0].arguments == ("t", 0, 0, 1000, 50, False)
 
 
-def test_what_a_fetch_may_ask_for_is_bounded() -> None:
+def test_fetch_size_and_wait_are_capped() -> None:
     talk = Talk(fetch_bytes_max=5000, fetch_wait_ms_max=100)
     talk.say(messages.Fetch(2, "t", 0, 0, 1 << 30, 1 << 30))
     assert talk.broker.calls("fetch")[0].arguments == ("t", 0, 0, 5000, 100, False)
@@ -282,12 +282,12 @@ def test_batches_that_do_not_fit_into_a_frame_are_left_for_the_next_fetch() -> N
     assert answer.payload == batches[0]
 
 
-def test_only_so_many_fetches_wait() -> None:
+def test_long_polls_are_limited() -> None:
     talk = Talk(fetches_waiting_max=2, requests_pending_max=1)
     fetch = messages.Fetch(2, "t", 0, 0, 10, 1000)
     assert talk.say(fetch, fetch) == []
     assert errors(talk.say(messages.Fetch(3, "t", 0, 0, 10, 1000))) == [(3, "limit_reached")]
-    assert not talk.session.reading_paused  # those that wait do not keep others from being served
+    assert not talk.session.reading_paused  # long polls do not block other requests
     give(talk.broker.asked[0].promise, Fetched(0, 0, 0, []))
     assert len(talk.heard()) == 1
     assert talk.say(fetch) == []
@@ -313,7 +313,7 @@ def test_too_many_pending_requests_pause_reading_in_the_middle_of_a_chunk() -> N
     assert len(talk.broker.asked) == 5
 
 
-def test_what_arrives_while_reading_is_paused_is_kept() -> None:
+def test_input_is_buffered_while_reading_is_paused() -> None:
     talk = Talk(requests_pending_max=0)
     talk.say(messages.Describe(2, "a"))
     assert talk.say(messages.Ping(3)) == []
@@ -322,7 +322,7 @@ def test_what_arrives_while_reading_is_paused_is_kept() -> None:
     assert [each.correlation for each in talk.heard() if isinstance(each, Ok)] == [2, 3]
 
 
-def test_a_crowded_outbox_pauses_reading_until_it_is_taken() -> None:
+def test_full_write_buffer_pauses_reading() -> None:
     talk = Talk(outbox_bytes_high=1000, outbox_bytes_low=500)
     talk.broker.answers = {"describe": queue_info("x" * 600)}
     talk.session.receive(b"".join(frame(messages.Describe(number, "a")) for number in range(2, 9)))
@@ -333,10 +333,10 @@ def test_a_crowded_outbox_pauses_reading_until_it_is_taken() -> None:
     assert "resumed" in talk.events
 
 
-# ending
+# closing
 
 
-def test_a_client_that_leaves_abandons_what_it_asked() -> None:
+def test_disconnect_abandons_pending_requests() -> None:
     talk = Talk()
     talk.say(
         messages.Describe(2, "a"), messages.Fetch(3, "t", 0, 0, 1, 1), messages.Publish(4, "t", 0), payload=b""
@@ -351,7 +351,7 @@ def test_a_client_that_leaves_abandons_what_it_asked() -> None:
     assert talk.defects == []
 
 
-def test_a_broker_that_stops_answers_what_is_under_way_first() -> None:
+def test_shutdown_completes_in_flight_publishes_first() -> None:
     talk = Talk()
     talk.session.receive(frame(messages.Publish(2, "t", 0), batch()))
     talk.say(messages.Fetch(3, "t", 0, 0, 1, 1))
@@ -364,7 +364,7 @@ def test_a_broker_that_stops_answers_what_is_under_way_first() -> None:
     assert talk.session.closing
 
 
-def test_a_broker_that_stops_ends_idle_sessions_at_once() -> None:
+def test_shutdown_closes_idle_sessions_immediately() -> None:
     talk = Talk()
     talk.session.finish(Unavailable("broker is shutting down"))
     assert errors(talk.heard()) == [(0, "unavailable")]
@@ -382,7 +382,7 @@ def in_namespace(answers: dict[str, object]) -> Talk:
     return talk
 
 
-def test_every_name_is_made_full() -> None:
+def test_namespace_is_added_to_request_names() -> None:
     talk = in_namespace({})
     talk.say(
         messages.Create(2, "queue", "a", {"dead_letter": "b", "partitions": 3}),
@@ -404,7 +404,7 @@ def test_every_name_is_made_full() -> None:
     assert named[5].arguments == ("tests-7.sub", "tests-7.a", [(0, 5)], -1)
 
 
-def test_names_in_answers_are_the_clients_own() -> None:
+def test_namespace_is_stripped_from_responses() -> None:
     description = queue_info("tests-7.a", dead_letter="tests-7.b", lease_ms=1)
     others = [queue_info("a"), queue_info("tests-70.a"), queue_info("tests-7")]
     talk = in_namespace({"describe": description, "names": [*others, description]})
@@ -416,7 +416,7 @@ def test_names_in_answers_are_the_clients_own() -> None:
     assert description.name == "tests-7.a"  # the broker's own map is left alone
 
 
-def test_names_in_errors_are_the_clients_own() -> None:
+def test_namespace_is_stripped_from_errors() -> None:
     error = NotFound("no queue 'tests-7.a', see my-tests-7.a and tests-7. Sorry", name="tests-7.a")
     talk = in_namespace({"describe": error})
     assert talk.say(messages.Describe(2, "a")) == [

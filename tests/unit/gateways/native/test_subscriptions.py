@@ -1,4 +1,4 @@
-"""Requests about subscriptions: what the broker is asked, and what the client sees of its answers."""
+"""How subscription requests map to broker calls and responses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def in_namespace(**answers: object) -> Talk:
     return talk
 
 
-def test_names_are_made_full_and_short_again() -> None:
+def test_namespace_is_added_and_stripped() -> None:
     made = SubscriptionInfo("ns.s", "shared", settings={"dead_letter": "ns.d"})
     talk = in_namespace(subscribe=made, unsubscribe=None, seek=[(0, 5)], position=Where(3, [(0, 5)]))
     assert talk.say(
@@ -48,7 +48,7 @@ def test_a_shared_subscription_is_consumed_by_its_full_name() -> None:
     assert [each.arguments[:2] for each in talk.broker.calls("attach")] == [("ns.t", "ns.s"), ("ns.q", "")]
 
 
-def test_a_filter_that_is_none_is_refused_and_the_connection_goes_on() -> None:
+def test_invalid_filter_is_rejected() -> None:
     talk = in_namespace()
     (refused,) = talk.say(FetchMatching(2, "t", 0, 0, 1, 1, False, {"regex": "a"}))
     assert isinstance(refused, messages.Failed)

@@ -1,4 +1,4 @@
-"""Requests of transactions: how many one connection may have begun."""
+"""The limit on open transactions per connection."""
 
 from __future__ import annotations
 
@@ -9,20 +9,22 @@ from plait.wire.transactions import BeginTransaction, EndTransaction
 from tests.unit.gateways.native.scripted import Talk, error_of, errors
 
 
-def test_one_connection_begins_so_many_and_has_to_end_some_before_it_begins_others() -> None:
+def test_open_transactions_are_limited_per_connection() -> None:
     talk = Talk(transactions_max=2)
     talk.broker.answers = {"transactions.begin": ProducerEpoch(7, 0), "transactions.end": Decision(True, "", True)}
     answers = talk.say(*(BeginTransaction(2 + n, f"worker-{n}", 5_000) for n in range(3)))
     assert errors(answers) == [(4, "limit_reached")]
-    assert errors(talk.say(BeginTransaction(5, "worker-1", 5_000))) == [], "the same again is no other one"
+    assert errors(talk.say(BeginTransaction(5, "worker-1", 5_000))) == [], "the same id counts once"
     talk.say(EndTransaction(6, "worker-0", 7, 1, True))
-    assert errors(talk.say(BeginTransaction(7, "worker-2", 5_000))) == [(7, "limit_reached")], "it was another one"
+    assert errors(talk.say(BeginTransaction(7, "worker-2", 5_000))) == [(7, "limit_reached")], (
+        "the epoch did not match"
+    )
     assert isinstance(talk.say(EndTransaction(6, "worker-0", 7, 0, True))[0], Ok)
     assert errors(talk.say(BeginTransaction(7, "worker-2", 5_000))) == []
     assert len(talk.broker.calls("transactions.begin")) == 4
 
 
-def test_what_could_not_be_begun_does_not_count() -> None:
+def test_failed_begin_does_not_count_toward_the_limit() -> None:
     talk = Talk(transactions_max=2)
     for number in range(9):
         talk.say(BeginTransaction(2, f"worker-{number}", 5_000))

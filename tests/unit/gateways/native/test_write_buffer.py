@@ -1,4 +1,4 @@
-"""The outbox keeps order, joins what is small, never copies what is large, and knows when it is crowded."""
+"""The write buffer: ordering, coalescing, zero-copy sends and watermarks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Watched(WriteBuffer):
         )
 
 
-def test_many_small_frames_leave_as_one() -> None:
+def test_small_frames_are_coalesced() -> None:
     outbox = Watched()
     for number in range(10):
         outbox.append([b"head%d" % number, b"body"])
@@ -29,7 +29,7 @@ def test_many_small_frames_leave_as_one() -> None:
     assert outbox.size_bytes == 0
 
 
-def test_it_says_once_that_something_waits_until_it_was_emptied() -> None:
+def test_notifies_only_on_becoming_non_empty() -> None:
     outbox = Watched()
     outbox.append([b"a"])
     outbox.append([b"b"])
@@ -38,7 +38,7 @@ def test_it_says_once_that_something_waits_until_it_was_emptied() -> None:
     assert outbox.events == ["first", "first"]
 
 
-def test_a_large_buffer_is_sent_in_slices_of_itself() -> None:
+def test_large_buffer_is_sliced_without_copying() -> None:
     outbox = Watched()
     large = bytes(SEND_BYTES + 10)
     outbox.append([b"head", large])
@@ -50,7 +50,7 @@ def test_a_large_buffer_is_sent_in_slices_of_itself() -> None:
     assert len(outbox.take()) == 10
 
 
-def test_it_is_crowded_above_the_high_mark_until_below_the_low_one() -> None:
+def test_full_from_high_watermark_until_low_watermark() -> None:
     outbox = Watched(high_bytes=JOIN_BYTES_MAX * 3, low_bytes=JOIN_BYTES_MAX)
     piece = bytes(JOIN_BYTES_MAX + 1)
     for _ in range(2):

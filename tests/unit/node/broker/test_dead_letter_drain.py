@@ -1,4 +1,4 @@
-"""A consumer that cancels takes its subscription along only where no dead letter can come to be meanwhile."""
+"""Cancelling a consumer deletes its ephemeral subscription only if no new dead letter can appear."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def answered(value: Any) -> Promise[Any]:
 
 
 @pytest.mark.parametrize(("leased", "attached", "stays"), [(0, 0, False), (1, 0, True), (0, 1, True)])
-async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_along(
+async def test_subscription_is_kept_if_another_consumer_may_have_left_dead_letters(
     leased: int, attached: int, stays: bool
 ) -> None:
     house = modern()
@@ -33,7 +33,7 @@ async def test_who_turns_out_to_be_the_last_takes_no_dead_letters_of_another_alo
         house.value(RegisterConsumer(number, consumer, 5))
 
     def overtaken(command: UnregisterConsumer) -> Promise[Any]:
-        """Since the partition has answered, the other one has given up what it could, and left."""
+        """Unregister the other consumer after the partition has reported its stats."""
         house.value(UnregisterConsumer(number, "1.1.2", False, 6))
         return answered(house.value(command))
 

@@ -1,4 +1,4 @@
-"""Subscriptions that are not durable go when nobody has consumed them for a while, and not before."""
+"""Ephemeral subscriptions are deleted after a grace period without consumers."""
 
 from __future__ import annotations
 
@@ -60,17 +60,17 @@ async def cluster() -> AsyncIterator[Cluster]:
         nursery.cancel_scope.cancel()
 
 
-async def test_one_that_nobody_consumes_goes_and_the_durable_ones_stay(autojump_clock: MockClock) -> None:
+async def test_only_ephemeral_subscriptions_are_deleted_when_idle(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
         assert it.names == ["passing", "lasting"]
         await trio.sleep(5)
         assert it.names == ["lasting"]
-        assert it.vanishing.alarm_ns is None, "nothing is left to be watched"
+        assert it.vanishing.alarm_ns is None, "no timer remains"
 
 
-async def test_a_consumer_that_was_there_meanwhile_begins_the_time_anew(autojump_clock: MockClock) -> None:
+async def test_consumer_resets_the_grace_period(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
@@ -83,7 +83,7 @@ async def test_a_consumer_that_was_there_meanwhile_begins_the_time_anew(autojump
         assert it.names == ["passing", "lasting"]
 
 
-async def test_a_new_leader_begins_to_wait_anew(autojump_clock: MockClock) -> None:
+async def test_leader_change_resets_the_grace_period(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         it.vanishing.on_leadership(True)
         await trio.sleep(ALMOST_S)
@@ -96,7 +96,7 @@ async def test_a_new_leader_begins_to_wait_anew(autojump_clock: MockClock) -> No
         assert it.names == ["lasting"]
 
 
-async def test_one_whose_dead_letters_wait_stays_until_they_are_out(autojump_clock: MockClock) -> None:
+async def test_deletion_waits_for_pending_dead_letters(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         it.letters_wait = True
         it.vanishing.on_leadership(True)

@@ -1,4 +1,4 @@
-"""Queues that belong to a connection: who has them deleted, and when."""
+"""Deletion of exclusive queues when their connection or node is gone."""
 
 from __future__ import annotations
 
@@ -13,8 +13,6 @@ from tests.unit.cluster.logged_catalogue import modern
 
 
 class Hands:
-    """A clock that is set by hand."""
-
     def __init__(self) -> None:
         self.now_ns = 0
 
@@ -23,7 +21,7 @@ class Hands:
 
 
 class Node:
-    """One that has the catalogue, and asks for deletions, which are carried out unless told otherwise."""
+    """A node with a catalogue. Deletions succeed unless the test makes them fail."""
 
     def __init__(self, node_id: int = 1, leads: bool = True) -> None:
         self.house = modern()
@@ -58,12 +56,12 @@ class Node:
         self.exclusives.created(made.settings)
 
     def turn(self) -> list[str]:
-        """Have it do what it has to do; the queues that are left."""
+        """Run the actor and return the remaining queues."""
         self.exclusives.drain()
         return [topic.name for topic in self.house.catalogue.topics("queue")]
 
 
-def test_queues_go_with_their_connection_and_others_stay() -> None:
+def test_disconnect_deletes_only_that_connections_queues() -> None:
     node = Node()
     for queue, client in (("a", "native/1"), ("b", "native/1"), ("c", "native/2")):
         node.create(queue, node.exclusives.begin(client))
@@ -72,7 +70,7 @@ def test_queues_go_with_their_connection_and_others_stay() -> None:
     assert node.turn() == ["c"]
 
 
-def test_one_that_is_made_when_its_connection_is_over_goes_at_once() -> None:
+def test_queue_created_after_disconnect_is_deleted() -> None:
     node = Node()
     name = node.exclusives.begin("native/1")
     node.exclusives.end("native/1")
@@ -81,7 +79,7 @@ def test_one_that_is_made_when_its_connection_is_over_goes_at_once() -> None:
     assert node.turn() == []
 
 
-def test_it_is_tried_until_it_is_done() -> None:
+def test_failed_deletion_is_retried() -> None:
     node = Node()
     node.create("a", node.exclusives.begin("native/1"))
     node.refuses = True
@@ -93,7 +91,7 @@ def test_it_is_tried_until_it_is_done() -> None:
     node.turn()
 
 
-def test_a_queue_waits_for_its_dead_letters_but_not_for_ever() -> None:
+def test_deletion_waits_for_dead_letters_until_the_timeout() -> None:
     node = Node()
     for queue in ("a", "b"):
         node.create(queue, node.exclusives.begin(f"native/{queue}"))
@@ -110,7 +108,7 @@ def test_a_queue_waits_for_its_dead_letters_but_not_for_ever() -> None:
 
 
 class SlowNode(Node):
-    """Dead letters wait in all queues but "free", and it takes until after the turn to find that out."""
+    """All queues except "free" have pending dead letters, reported asynchronously."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -129,7 +127,7 @@ class SlowNode(Node):
         return left
 
 
-def test_queues_that_wait_for_their_dead_letters_keep_no_others_waiting() -> None:
+def test_draining_queues_do_not_block_other_deletions() -> None:
     for client in ("native/1", "native/2"):
         node = SlowNode()
         for number in range(DELETES_MAX):
@@ -141,14 +139,14 @@ def test_queues_that_wait_for_their_dead_letters_keep_no_others_waiting() -> Non
         assert "free" not in node.turn()
 
 
-def test_whoever_leads_the_catalogue_deletes_those_of_dead_nodes() -> None:
+def test_metadata_leader_deletes_queues_of_dead_nodes() -> None:
     node = Node(node_id=2, leads=False)
     node.create("a", "1.1.native/1")
     node.exclusives.reconcile()
     assert node.turn() == ["a"], "node 1 lives"
     node.house.value(SetLiveness(1, 1, True, 9))
     node.exclusives.reconcile()
-    assert node.turn() == ["a"], "it is for another one to do that"
+    assert node.turn() == ["a"], "only the metadata leader deletes it"
     node.leads = True
     node.exclusives.reconcile()
     assert node.turn() == []

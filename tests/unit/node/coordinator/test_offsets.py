@@ -1,4 +1,4 @@
-"""Stream subscriptions' positions: what was committed is there, what is forgotten is gone."""
+"""The store of committed offsets for stream subscriptions."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ def positions_after(*commands: OffsetCommand) -> OffsetStore:
 
 
 @given(COMMANDS)
-def test_a_command_comes_out_of_the_log_as_it_went_in(command: OffsetCommand) -> None:
+def test_commands_round_trip(command: OffsetCommand) -> None:
     assert decode_command(encode_command(command)) == command
 
 
 @given(st.lists(COMMANDS, max_size=20))
-def test_positions_are_what_a_dict_would_hold(commands: list[OffsetCommand]) -> None:
+def test_offset_store_matches_a_dict(commands: list[OffsetCommand]) -> None:
     positions = OffsetStore()
     slow: dict[tuple[str, int, int], int] = {}
     for index, command in enumerate(commands, 1):
@@ -78,7 +78,7 @@ def test_positions_are_what_a_dict_would_hold(commands: list[OffsetCommand]) -> 
     assert len(reborn) == len(positions)
 
 
-def test_a_position_may_go_back() -> None:
+def test_committed_offset_may_decrease() -> None:
     positions = positions_after(
         CommitOffsets("audit", 1, ((0, 50), (1, 7)), 100), CommitOffsets("audit", 1, ((0, 10),), 200)
     )
@@ -87,7 +87,7 @@ def test_a_position_may_go_back() -> None:
     assert positions.positions("nobody", 1) == []
 
 
-def test_equal_positions_have_equal_snapshots_whatever_their_order() -> None:
+def test_snapshot_is_independent_of_commit_order() -> None:
     some = CommitOffsets("audit", 1, ((1, 7), (0, 50)), 100)
     others = CommitOffsets("billing", 2, ((0, 3),), 100)
     forgotten = (CommitOffsets("gone", 9, ((0, 1),), 50), ForgetTopic(9))
@@ -96,7 +96,7 @@ def test_equal_positions_have_equal_snapshots_whatever_their_order() -> None:
     )
 
 
-def test_stamps_never_fall() -> None:
+def test_log_time_is_monotonic() -> None:
     positions = positions_after(
         CommitOffsets("audit", 1, ((0, 1),), 200), CommitOffsets("audit", 1, ((0, 2),), 100)
     )
@@ -104,7 +104,7 @@ def test_stamps_never_fall() -> None:
 
 
 @pytest.mark.parametrize(("partitions", "fits"), [(3, True), (4, True), (5, False)])
-def test_positions_are_bounded(monkeypatch: pytest.MonkeyPatch, partitions: int, fits: bool) -> None:
+def test_stored_offsets_are_limited(monkeypatch: pytest.MonkeyPatch, partitions: int, fits: bool) -> None:
     monkeypatch.setattr(offsets, "POSITIONS_MAX", 4)
     commit = CommitOffsets("audit", 1, tuple((n, 0) for n in range(partitions)), 1)
     if fits:
@@ -119,7 +119,7 @@ def test_positions_are_bounded(monkeypatch: pytest.MonkeyPatch, partitions: int,
 
 
 @pytest.mark.parametrize(("count", "fits"), [(2, True), (3, True), (4, False)])
-def test_one_commit_is_bounded(monkeypatch: pytest.MonkeyPatch, count: int, fits: bool) -> None:
+def test_offsets_per_commit_are_limited(monkeypatch: pytest.MonkeyPatch, count: int, fits: bool) -> None:
     monkeypatch.setattr(offsets, "COMMIT_POSITIONS_MAX", 3)
     commit = CommitOffsets("audit", 1, tuple((n, 0) for n in range(count)), 1)
     if fits:
@@ -130,7 +130,7 @@ def test_one_commit_is_bounded(monkeypatch: pytest.MonkeyPatch, count: int, fits
 
 
 @pytest.mark.parametrize("position", [(-1, 0), (1 << 32, 0), (0, -1), (0, HIGHEST_OFFSET + 1)])
-def test_what_is_no_position_is_refused_before_it_is_proposed(position: tuple[int, int]) -> None:
+def test_invalid_partition_or_offset_is_rejected(position: tuple[int, int]) -> None:
     with pytest.raises(BadRequest):
         encode_command(CommitOffsets("audit", 1, (position,), 1))
 
@@ -141,7 +141,7 @@ def test_a_name_that_cannot_be_stored_is_refused(name: str) -> None:
         encode_command(ForgetSubscription(name))
 
 
-def test_a_name_of_the_greatest_length_is_taken() -> None:
+def test_longest_name_is_accepted() -> None:
     longest = "x" * offsets.SUBSCRIPTION_NAME_BYTES_MAX
     assert positions_after(CommitOffsets(longest, 1, ((0, 1),), 1)).subscriptions(1) == [longest]
 

@@ -1,4 +1,4 @@
-"""Positions that transactions commit: they count with the commit, unless somebody has decided otherwise since."""
+"""Transactional offsets take effect at commit, unless a seek happened in between."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def settle(state: CoordinatorState, index: int, committed: bool = True) -> None:
 
 
 @pytest.mark.parametrize("restored", [False, True])
-def test_a_seek_counts_against_the_positions_of_a_transaction_that_had_not_heard_of_it(restored: bool) -> None:
+def test_later_seek_overrides_pending_offsets(restored: bool) -> None:
     state = coordinator()
     seek(state, 1, 50)
     stage(state, 2, 60, sought=1)
@@ -47,7 +47,7 @@ def test_a_seek_counts_against_the_positions_of_a_transaction_that_had_not_heard
     assert state.positions.positions("billing", TOPIC) == [(0, 0)]
 
 
-def test_positions_count_that_know_of_the_last_seek() -> None:
+def test_pending_offsets_with_the_current_seek_epoch_commit() -> None:
     state = coordinator()
     seek(state, 1, 50)
     stage(state, 2, 60, sought=1)
@@ -55,7 +55,7 @@ def test_positions_count_that_know_of_the_last_seek() -> None:
     assert state.positions.positions("billing", TOPIC) == [(0, 60)]
 
 
-def test_a_replica_that_was_restored_knows_the_time_though_nothing_else_is_left() -> None:
+def test_empty_snapshot_preserves_log_time() -> None:
     state, restored = coordinator(), coordinator()
     command = SettleOffsets(3, 0, True, UNTIL_MS, UNTIL_MS + 1)
     state.apply_command(1, encode_transaction_command(command))

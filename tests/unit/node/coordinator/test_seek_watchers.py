@@ -1,4 +1,4 @@
-"""Readers that wait to hear of a seek: answered once, when there was one or their time is over."""
+"""Long polls that notify readers of a seek."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PLACE = ("billing", 7)
 
 
 class Waits:
-    """The waits, and the positions that they tell."""
+    """Seek watchers with their offset store."""
 
     def __init__(self) -> None:
         self.positions = OffsetStore()
@@ -41,7 +41,7 @@ class Waits:
         return self.index
 
 
-def test_who_knows_of_the_last_seek_waits_for_the_next_one() -> None:
+def test_watcher_with_the_current_epoch_waits_for_the_next_seek() -> None:
     it = Waits()
     it.commit(9, 0)
     first, second = it.ask(0), it.ask(0)
@@ -52,7 +52,7 @@ def test_who_knows_of_the_last_seek_waits_for_the_next_one() -> None:
     assert not it.ask(sought).done
 
 
-def test_a_commit_of_somebody_who_has_not_heard_of_a_seek_counts_for_nothing() -> None:
+def test_commit_with_a_stale_seek_epoch_is_rejected() -> None:
     it = Waits()
     it.commit(9, 0)
     sought = it.commit(3, is_seek=True)
@@ -66,7 +66,7 @@ def test_a_commit_of_somebody_who_has_not_heard_of_a_seek_counts_for_nothing() -
     assert (restored.seek_epoch(*PLACE), restored.positions(*PLACE)) == (sought, [(0, 4)])
 
 
-def test_waits_end_with_their_time_and_with_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_ends_on_timeout_or_leadership_loss(monkeypatch: pytest.MonkeyPatch) -> None:
     it = Waits()
     short, long = it.ask(0, 50), it.ask(0, 100)
     assert it.waits.next_ns == 50
@@ -79,7 +79,7 @@ def test_waits_end_with_their_time_and_with_the_leader(monkeypatch: pytest.Monke
     it.waits.notify(PLACE)
 
 
-def test_who_is_gone_takes_nobodys_place(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abandoned_watcher_frees_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(seek_watchers, "SEEK_WAITS_MAX", 2)
     it = Waits()
     gone, stays = it.ask(0), it.ask(0)

@@ -1,4 +1,4 @@
-"""A coordinator that carries out transactions: whoever asked for a commit hears of it, whatever comes next."""
+"""The transaction coordinator's response to a commit that races with the next transaction."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.node.partition.test_settings_barrier import SlowGroup
 
 
 class Leader:
-    """A coordinator partition that is led here; the partitions that it tells answer when the test says so."""
+    """A coordinator leader. The test decides when participants acknowledge markers."""
 
     def __init__(self) -> None:
         clock = cast(Clock, SimpleNamespace(monotonic_ns=lambda: 1, wall_ms=lambda: 1))
@@ -44,14 +44,14 @@ class Leader:
                 actor.drain()
 
     def commit(self) -> None:
-        """Everything that was proposed is applied, together."""
+        """Apply all proposed entries in one batch."""
         self.turn()
         entries, self.group.proposed = self.group.proposed, []
         self.coordinator.replica.apply(entries)
         self.turn()
 
 
-def test_a_commit_is_answered_though_another_transaction_begins_as_soon_as_it_is_carried_out() -> None:
+def test_commit_succeeds_when_the_next_transaction_begins_immediately() -> None:
     leader = Leader()
     deciding = leader.coordinator.transactions
     begun = deciding.begin("billing", 7, 10_000)

@@ -1,4 +1,4 @@
-"""Records that ask for a time, a priority or an order, the slow and obvious way: one entry per record."""
+"""Reference model of delays, TTLs, priorities and message groups, with one entry per record."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ class Cell:
 
 @dataclass
 class Model:
-    """All records, and what became of them."""
+    """The state of every record."""
 
     cells: list[Cell] = field(default_factory=list)
     rules: Rules = field(default_factory=Rules)
     given_up: list[tuple[int, int]] = field(default_factory=list)
-    """(offset, why) of what became dead-letter pending, in order."""
+    """(offset, reason) of each dead-lettered record, in order."""
 
     def store(self, special: RecordAttributes, stamp: int) -> None:
         later = special.deliver_at_ms > stamp
@@ -61,10 +61,10 @@ class Model:
         return [offset for offset, cell in enumerate(self.cells) if cell.kind in kinds]
 
     def eligible(self) -> list[int]:
-        """What can be leased, in the order of leasing."""
+        """Return the leasable offsets in delivery order."""
         heads: dict[str, int] = {}
         for offset, cell in enumerate(self.cells):
-            if cell.group and cell.kind != DONE:  # a dead letter has none any more
+            if cell.group and cell.kind != DONE:  # a dead letter has left its group
                 heads.setdefault(cell.group, offset)
         can = [
             offset for offset in self.of(NEW, RETURNED) if heads.get(self.cells[offset].group, offset) == offset
@@ -92,7 +92,7 @@ class Model:
     def claim(
         self, stamp: int, lease_id: int, consumer: str, lease_ms: int, idle_ms: int, limit: int, counts: bool
     ) -> list[int]:
-        """What a consumer gets of what others hold; the longest held first."""
+        """Claim other consumers' records, oldest lease first."""
         others = [o for o in self.of(LEASED) if self.cells[o].consumer != consumer]
         idle = [o for o in others if stamp - self.cells[o].leased_ms >= idle_ms]
         got = []
@@ -131,7 +131,7 @@ class Model:
         self.cells[offset] = Cell(kind, self.cells[offset].deliveries)
 
     def take_out(self, offsets: list[int]) -> None:
-        """To other queues, unless they are taken back: they are still of their group, and expire."""
+        """Lock records for a redrive. They keep their message group and TTL."""
         for offset in offsets:
             self.cells[offset] = replace(self.cells[offset], kind=DEAD_LETTER_PENDING)
 

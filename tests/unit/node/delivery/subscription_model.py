@@ -1,4 +1,4 @@
-"""A shared subscription the slow and obvious way: one entry per record."""
+"""Reference model of a shared subscription, with one entry per record."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def joined(offsets: list[int]) -> list[Range]:
 
 @dataclass
 class Model:
-    """All records ever published, and what each is."""
+    """The state of every published record."""
 
     ranges_max: int
     records_max: int
@@ -52,12 +52,12 @@ class Model:
     cells: list[Cell] = field(default_factory=list)
     acked: int = 0
     removed: int = 0
-    """Done without an ack: dropped, trimmed, sought past, moved to the dead-letter queue."""
+    """Records removed without an ack: dropped, trimmed, skipped by a seek or dead-lettered."""
 
     def publish(self, count: int) -> None:
         self.cells += [Cell(NEW)] * count
 
-    # What follows from the cells
+    # Derived state
 
     @property
     def end(self) -> int:
@@ -67,7 +67,7 @@ class Model:
         return [offset for offset, cell in enumerate(self.cells) if cell.kind in kinds]
 
     def runs(self) -> list[tuple[int, int, Cell]]:
-        """Below the end, what is not done, equal neighbours joined; never delivered counts as returned."""
+        """Return runs of unfinished records before `end`. Undelivered records count as returned."""
         result: list[tuple[int, int, Cell]] = []
         for offset, cell in enumerate(self.cells[: self.end]):
             if cell.kind == NEW:
@@ -148,14 +148,14 @@ class Model:
         limit: int,
         counts: bool,
     ) -> list[tuple[int, int]]:
-        """(offset, deliveries) of what was taken from others."""
+        """Return (offset, deliveries) of the claimed records."""
         if any(cell.lease_id == lease_id for cell in self.cells):
             return []
         others = [offset for offset in self.of(LEASED) if self.cells[offset].consumer != consumer]
         idle = [offset for offset in others if stamp - self.cells[offset].leased_ms >= idle_ms]
         if ranges:
             idle = [offset for offset in idle if any(first <= offset <= last for first, last in ranges)]
-        else:  # by lease, up to the first one that is younger: there is none behind it that is not
+        else:  # in lease order, up to the first lease that has not been idle long enough
             younger = [self.cells[offset].lease_id for offset in others if offset not in idle]
             idle = [offset for offset in idle if self.cells[offset].lease_id < min(younger, default=NEVER_MS)]
             idle.sort(key=lambda offset: (self.cells[offset].lease_id, offset))
@@ -168,7 +168,7 @@ class Model:
         return got
 
     def settle(self, items: list[tuple[int, int, int]], become: Any) -> tuple[int, list[Range]]:
-        """Change what the leases hold to what `become` makes of it."""
+        """Apply `become` to each record that the leases hold."""
         count = 0
         lost: set[int] = set()
         for lease_id, first, last in items:

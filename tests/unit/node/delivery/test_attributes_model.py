@@ -1,4 +1,4 @@
-"""A shared subscription with special records against the slow model, and against itself restored at any time."""
+"""A shared subscription with record attributes, compared with the reference model and a restored replica."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ RULES = (Rules(), Rules(2, True, False), Rules(0, True, True), Rules(3, False, F
 
 
 class History:
-    """`steady` lives through everything; `reborn` is restored now and then; both must be the model."""
+    """Two replicas that must match the model. `restored` is rebuilt from snapshots, `steady` never."""
 
     def __init__(self) -> None:
         self.model = Model()
         self.steady, self.reborn = SharedSubscription(), SharedSubscription()
         self.stamp, self.lease_id = 1_000, 0
         self.redriven: dict[int, None] = {}
-        """What was taken out, and not taken back."""
+        """Offsets locked for a redrive."""
 
     def both(self, command: Callable[..., Any], *args: Any) -> Any:
         answer = command(self.steady, *args)
@@ -153,7 +153,7 @@ class History:
 
     def due(self, a: int, b: int) -> None:
         chooser, chosen = LeaseSelector(self.steady), list[tuple[int, int]]()
-        if a % 2:  # one of them leads, and chooses already
+        if a % 2:  # the leader selects records before DUE is applied
             self.steady.anticipate_due(self.stamp, 1 + a % 5)
             chosen = chooser.choose(1 + b % 5, self.next_offset)
         for _ in range(RECORDS_MAX):
@@ -162,7 +162,7 @@ class History:
             if deadline is None or deadline > self.stamp:
                 break
         else:
-            raise AssertionError("what is due never ends")
+            raise AssertionError("due records never run out")
         while ranges := chooser.choose(RECORDS_MAX, self.next_offset):
             assert not intersect(chosen, ranges), "chosen twice"
         chooser.reset()
@@ -249,7 +249,7 @@ class History:
         return NEW if state.kind == RETURNED and not state.deliveries else state.kind
 
     def is_offered(self, subscription: SharedSubscription) -> None:
-        """The chooser gives what can be leased, in order, and no more."""
+        """Check that the selector yields exactly the leasable records, in order."""
         chooser = LeaseSelector(subscription)
         chosen: list[int] = []
         while ranges := chooser.choose(2, self.next_offset):
@@ -295,7 +295,7 @@ HISTORIES = st.lists(st.tuples(st.sampled_from(COMMANDS), NUMBERS, NUMBERS), max
 
 @pytest.fixture(params=["wide", "narrow"])
 def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With limits that histories of this length never meet, or always."""
+    """Run with the default limits, and with limits small enough to be reached."""
     monkeypatch.setattr(sorted_ints, "BLOCK_NUMBERS_MAX", 4)
     if request.param == "narrow":
         monkeypatch.setattr(shared, "DUE_RUNS_MAX", 2)
@@ -304,7 +304,7 @@ def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @given(history=HISTORIES)
-@example(  # giving back three records costs more than three
+@example(  # requeueing three records costs more than three units
     history=[
         (History.publish, 0, 0),
         (History.place, 3014, 3292),
@@ -316,7 +316,7 @@ def limits(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
     ]
 )
 @settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_special_records_are_what_the_slow_model_says_after_every_step(limits: None, history: Any) -> None:
+def test_record_attributes_match_the_model_after_every_step(limits: None, history: Any) -> None:
     state = History()
     for command, a, b in history:
         command(state, a, b)

@@ -1,4 +1,4 @@
-"""What few messages cost does not depend on how many others wait: counted in calls, not in seconds."""
+"""Operation cost, measured in function calls, is independent of backlog size."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LEASES = 200
 
 
 def calls(work: Callable[[], Any]) -> int:
-    """How many functions of Python it calls, each step of a generator counted."""
+    """Count the Python calls that `work` makes, including generator steps."""
     count = 0
 
     def note(frame: FrameType, event: str, argument: object) -> None:
@@ -34,7 +34,7 @@ def calls(work: Callable[[], Any]) -> int:
 
 
 def waiting(records: int) -> SharedSubscription:
-    """So many messages wait, each with another priority than its neighbours; those between them are done."""
+    """Build a fragmented backlog in which neighbouring records differ in priority."""
     queue = SharedSubscription()
     for offset in range(0, 2 * records, 2):
         queue.add_records(0, RecordAttributes(offset, offset, priority=offset % 10))
@@ -42,7 +42,7 @@ def waiting(records: int) -> SharedSubscription:
     return queue
 
 
-def test_leases_cost_the_same_however_many_messages_wait() -> None:
+def test_lease_cost_is_independent_of_backlog() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
 
@@ -57,7 +57,7 @@ def test_leases_cost_the_same_however_many_messages_wait() -> None:
     assert cost(MANY) < 1.1 * cost(FEW)
 
 
-def test_a_new_leader_chooses_at_once_however_many_messages_wait() -> None:
+def test_first_selection_cost_is_independent_of_backlog() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
         return calls(lambda: LeaseSelector(queue).choose(10, 2 * records))
@@ -65,7 +65,7 @@ def test_a_new_leader_chooses_at_once_however_many_messages_wait() -> None:
     assert cost(MANY) == cost(FEW)
 
 
-def test_messages_that_expire_while_somebody_has_them_cost_nothing_until_they_come_back() -> None:
+def test_expired_leased_records_cost_nothing_until_requeued() -> None:
     def held(records: int) -> SharedSubscription:
         queue = SharedSubscription()
         for offset in range(records):
@@ -81,7 +81,7 @@ def test_messages_that_expire_while_somebody_has_them_cost_nothing_until_they_co
     assert many.window.would_lease(500_000, [(0, many.window.end - 1)]) == [], "all of them have expired"
 
 
-def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_held_before_them() -> None:
+def test_eviction_cost_is_independent_of_lease_count() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
         for number in range(records - 10):
@@ -92,7 +92,7 @@ def test_a_full_queue_lets_go_of_the_oldest_at_the_same_cost_however_many_are_he
     assert cost(MANY) == cost(FEW)
 
 
-def test_a_queue_that_has_far_more_than_it_may_lets_go_of_it_little_by_little() -> None:
+def test_large_eviction_is_incremental() -> None:
     def cost(records: int) -> int:
         queue = waiting(records)
         return calls(lambda: drop_oldest(queue, 1, count_evictable(queue, records, 2 * records), 2 * records))

@@ -1,7 +1,7 @@
-"""Messages that expire: a replica that applied everything and one that was restored just now do the same.
+"""Message expiry is identical on a long-running replica and a restored one.
 
-The leader has what is due done in steps of bounded cost. Where a step ends must follow from the replicated state
-alone, or the replicas differ from then on.
+Due records are processed in bounded steps. Step boundaries must depend only on replicated state, or replicas
+diverge.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ FAR_MS = 1 << 40
 
 
 class Replicas:
-    """`steady` lives through everything, `reborn` is restored now and then."""
+    """Two replicas. `restored` is rebuilt from snapshots, `steady` never."""
 
     def __init__(self) -> None:
         self.steady, self.reborn = PartitionState(True), PartitionState(True)
@@ -35,7 +35,7 @@ class Replicas:
         self.epoch = 0
 
     def do(self, *command: Any) -> Any:
-        """Apply a command to both; they must answer the same, and be the same."""
+        """Apply a command to both replicas and compare results and state."""
         self.index += 1
         entry = command_entry(self.index, self.stamp, list(command))
         results = self.steady.apply(entry)
@@ -142,13 +142,13 @@ STEPS = (
     Replicas.let_go_of_the_oldest,
     Replicas.letters_arrive,
 )
-"""As often as they are named here."""
+"""Repeated entries act as weights."""
 NUMBERS = st.integers(0, 9_999)
 
 
 @given(st.lists(st.tuples(st.sampled_from(STEPS), NUMBERS, NUMBERS), max_size=50))
 @settings(max_examples=60, deadline=None)
-def test_a_step_of_what_is_due_does_the_same_on_a_restored_replica(history: Any) -> None:
+def test_due_step_is_identical_on_a_restored_replica(history: Any) -> None:
     replicas = Replicas()
     replicas.do(Command.CONFIGURE, QUEUE, [3, True, True])
     replicas.do(Command.SET_DEAD_LETTER_TARGET, "dead", 1)
@@ -156,12 +156,12 @@ def test_a_step_of_what_is_due_does_the_same_on_a_restored_replica(history: Any)
         step(replicas, a, b)
 
 
-def test_what_expired_while_somebody_has_it_takes_no_part_in_a_step() -> None:
+def test_due_step_skips_expired_leased_records() -> None:
     replicas = Replicas()
     for _ in range(12):
         replicas.publish(0, 0)
     replicas.do(Command.LEASE, QUEUE, CONSUMERS[0], 9_000, [[0, 10]])
     replicas.stamp += 50
     replicas.restart(0, 0)
-    assert replicas.do(Command.DUE_STEP, 10) is False, "one has expired, and nobody has it"
+    assert replicas.do(Command.DUE_STEP, 10) is False, "only one expired record is not leased"
     assert replicas.steady.shared[QUEUE].summary().returned == 0

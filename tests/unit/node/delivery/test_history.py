@@ -1,4 +1,4 @@
-"""The story of a message: what the trail tells of it, and that it says what it has forgotten."""
+"""Message traces: recorded events and the limits of the history."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Queue:
         return [(each["at_ms"], each["what"]) for each in self.tell(offset, now_ms)["events"]]
 
 
-def test_a_message_is_followed_from_hand_to_hand_until_it_is_done() -> None:
+def test_trace_lists_every_delivery_until_the_ack() -> None:
     queue = Queue()
     assert queue.tell(3, 10) == {"state": "ready", "events": [], "known_since_ms": 0, "acks_since_ms": 0}
     first = queue.lease(10, 0, 5)
@@ -77,7 +77,7 @@ def test_a_message_is_followed_from_hand_to_hand_until_it_is_done() -> None:
     assert found["events"][1]["until_ms"] == 50
 
 
-def test_what_is_given_up_says_why_and_when_it_was_moved() -> None:
+def test_trace_shows_dead_letter_reason_and_move() -> None:
     queue = Queue()
     queue.do(1, Command.CONFIGURE, "", [1, True, False])
     lease = queue.lease(10, 0, 1)
@@ -96,7 +96,7 @@ def test_what_is_given_up_says_why_and_when_it_was_moved() -> None:
     assert queue.tell(1, 30)["events"][1]["why"] == "rejected"
 
 
-def test_claims_purges_and_redrives_are_told() -> None:
+def test_trace_shows_claims_purges_and_redrives() -> None:
     queue = Queue()
     lease = queue.lease(10, 0, 4)
     queue.do(15, Command.ACK, "", [[lease, 0, 0]])
@@ -119,7 +119,7 @@ def test_claims_purges_and_redrives_are_told() -> None:
     assert [each["what"] for each in queue.tell(9, 30)["events"]] == ["taken-back", "stayed"]
 
 
-def test_what_is_dropped_says_why() -> None:
+def test_trace_shows_drop_reason() -> None:
     queue = Queue()
     lease = queue.lease(10, 0, 0)
     queue.do(20, Command.REJECT, "", [[lease, 0, 0]])
@@ -135,7 +135,7 @@ def test_what_is_dropped_says_why() -> None:
     assert queue.tell(11, 50)["state"] == "duplicate"
 
 
-def test_what_is_forgotten_is_said_to_be(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trace_reports_truncated_history(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trail_module, "HISTORY_EVENTS_MAX", 3)
     queue = Queue(20)
     lease = queue.lease(10, 0, 19)
@@ -152,7 +152,7 @@ def test_what_is_forgotten_is_said_to_be(monkeypatch: pytest.MonkeyPatch) -> Non
     assert queue.tell(7, 40 + HISTORY_MS)["known_since_ms"] == 40
 
 
-def test_every_replica_can_tell_and_one_from_a_snapshot_says_since_when() -> None:
+def test_restored_replica_reports_when_its_history_starts() -> None:
     queue = Queue()
     lease = queue.lease(10, 0, 9)
     queue.do(20, Command.ACK, "", [[lease, 0, 4]])
@@ -166,7 +166,7 @@ def test_every_replica_can_tell_and_one_from_a_snapshot_says_since_when() -> Non
     assert late.words(5, 30) == queue.words(5, 30) == [(10, "leased"), (30, "acked")]
 
 
-def test_neighbours_to_whom_the_same_happens_share_an_event() -> None:
+def test_adjacent_records_share_an_event() -> None:
     queue = Queue(100)
     for offset in range(100):
         queue.do(offset, Command.DROP, "", 1, 100)
@@ -182,7 +182,7 @@ def test_neighbours_to_whom_the_same_happens_share_an_event() -> None:
 
 @given(history=HISTORIES)
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_the_story_ends_as_the_slow_model_has_it(history: Any) -> None:
+def test_final_trace_state_matches_the_model(history: Any) -> None:
     state = History()
     for command, a, b in history:
         command(state, a, b)

@@ -1,4 +1,4 @@
-"""What a shared subscription promises, sentence by sentence (every combination: test_shared_model.py)."""
+"""Examples of shared subscription behaviour. test_subscription_model.py covers combinations."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_the_floor_stays_at_the_first_record_that_is_not_done() -> None:
     assert queue.live_ranges(12) == [(0, 0), (10, 11)]
 
 
-def test_a_returned_record_comes_next_where_it_was() -> None:
+def test_requeued_record_keeps_its_position() -> None:
     queue = SharedSubscription()
     chooser = LeaseSelector(queue)
     queue.lease(100, 1, A, [(0, 9)], 30_000)
@@ -41,7 +41,7 @@ def test_a_returned_record_comes_next_where_it_was() -> None:
     assert chooser.choose(3, 20) == [(4, 5), (10, 10)]
 
 
-def test_deliveries_are_counted_and_the_first_is_remembered() -> None:
+def test_delivery_count_and_first_delivery_time_are_tracked() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 1)], 30_000)
     queue.return_(150, [(1, 0, 1)])
@@ -50,19 +50,19 @@ def test_deliveries_are_counted_and_the_first_is_remembered() -> None:
     assert (listed.consumer, listed.deliveries, listed.idle_ms, listed.first_delivery_ms) == (B, 2, 60, 100)
 
 
-def test_a_delivery_that_was_not_made_is_not_counted() -> None:
+def test_uncounted_requeue_restores_the_initial_state() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 30_000)
     queue.return_(150, [(1, 0, 9)], count_delivery=False)
     assert run_steps(snapshot_subscription(queue)) == run_steps(snapshot_subscription(SharedSubscription()))
 
 
-def test_an_expired_lease_comes_back_when_the_leader_says_so_and_not_before() -> None:
+def test_expired_lease_is_requeued_only_by_a_due_command() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.next_deadline_ms() == 150
     assert queue.due(149) == 0
-    assert queue.ack(151, [(1, 0, 0)]) == (1, [])  # late, and nobody else was given it
+    assert queue.ack(151, [(1, 0, 0)]) == (1, [])  # late, but not yet redelivered
     assert queue.due(151) == 9
     assert queue.window.returned_within() == [(1, 9)]
     assert queue.next_deadline_ms() is None
@@ -75,7 +75,7 @@ def test_a_lease_without_deadline_never_expires() -> None:
     assert queue.due(1 << 50) == 0
 
 
-def test_a_stale_lease_settles_nothing_of_anybody_else() -> None:
+def test_stale_lease_cannot_settle_redelivered_records() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     queue.due(150)
@@ -87,7 +87,7 @@ def test_a_stale_lease_settles_nothing_of_anybody_else() -> None:
     assert queue.next_deadline_ms() == 210
 
 
-def test_what_is_lost_is_told_range_by_range() -> None:
+def test_ack_reports_lost_ranges() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     queue.ack(110, [(1, 3, 4)])
@@ -95,7 +95,7 @@ def test_what_is_lost_is_told_range_by_range() -> None:
     assert queue.ack(130, [(1, 5, 6), (7, 7, 8)]) == (0, [(5, 8)])
 
 
-def test_a_range_of_absurd_size_costs_nothing() -> None:
+def test_ack_accepts_a_huge_range() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.ack(110, [(1, 0, (1 << 62))]) == (10, [(10, 1 << 62)])
@@ -112,7 +112,7 @@ def test_extending_moves_the_deadline_of_just_those_records() -> None:
     assert queue.next_deadline_ms() == 210
 
 
-def test_a_consumer_that_is_gone_gives_everything_back() -> None:
+def test_consumer_disconnect_requeues_its_leases() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
     queue.lease(100, 2, B, [(5, 9)], 50)
@@ -124,7 +124,7 @@ def test_a_consumer_that_is_gone_gives_everything_back() -> None:
     assert queue.window.returned_within() == [(0, 1), (3, 4), (10, 14)]
 
 
-def test_a_return_with_a_delay_comes_back_when_it_is_due() -> None:
+def test_delayed_requeue_becomes_available_when_due() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     queue.return_(110, [(1, 0, 9)], delay_ms=1_000)
@@ -134,28 +134,28 @@ def test_a_return_with_a_delay_comes_back_when_it_is_due() -> None:
     assert queue.lease(1_200, 3, B, [(0, 9)], 50) == [(0, 9, 2)]
 
 
-def test_what_is_no_longer_available_is_skipped() -> None:
+def test_lease_skips_unavailable_records() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     queue.return_(110, [(1, 3, 4)])
     assert queue.lease(120, 2, B, [(2, 12)], 50) == [(3, 4, 2), (10, 12, 1)]
 
 
-def test_a_choice_that_was_never_applied_leaves_its_records_to_be_delivered() -> None:
+def test_records_skipped_by_a_lease_stay_available() -> None:
     queue = SharedSubscription()
     assert queue.lease(100, 2, A, [(10, 19)], 50) == [(10, 19, 1)]
     assert queue.window.returned_within() == [(0, 9)]
     assert queue.lease(100, 3, A, [(0, 9)], 50) == [(0, 9, 1)]
 
 
-def test_a_lease_id_that_still_holds_records_leases_nothing() -> None:
+def test_active_lease_id_cannot_be_reused() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.lease(100, 1, B, [(10, 19)], 50) == []
     assert queue.window.end == 10
 
 
-def test_dropping_spares_what_somebody_holds() -> None:
+def test_drop_oldest_skips_leased_records() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
     assert drop_oldest(queue, 110, 3, 20) == 3
@@ -163,7 +163,7 @@ def test_dropping_spares_what_somebody_holds() -> None:
     assert queue.ack(120, [(1, 0, 4)]) == (5, [])
 
 
-def test_a_purge_takes_all_that_is_waiting() -> None:
+def test_drop_removes_leased_records_only_on_request() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
     queue.return_(105, [(1, 0, 1)])
@@ -174,7 +174,7 @@ def test_a_purge_takes_all_that_is_waiting() -> None:
     assert queue.ack(120, [(1, 2, 4)]) == (0, [(2, 4)])
 
 
-def test_a_purge_of_delayed_messages_is_one_step_however_many_they_are() -> None:
+def test_purge_of_delayed_messages_takes_one_step() -> None:
     queue, records = SharedSubscription(), 40 * PURGE_RUNS_MAX
     for offset in range(records):
         queue.add_records(
@@ -188,7 +188,7 @@ def test_a_purge_of_delayed_messages_is_one_step_however_many_they_are() -> None
     assert queue.next_deadline_ms() == 1_050
 
 
-def test_a_purge_that_spares_much_goes_on_where_it_stopped() -> None:
+def test_partial_purge_resumes_where_it_stopped() -> None:
     queue, records = SharedSubscription(), 40 * PURGE_RUNS_MAX
     for offset in range(records):
         queue.add_records(100, RecordAttributes(offset, offset, priority=offset % 3, expires_at_ms=5_000 + offset))
@@ -201,7 +201,7 @@ def test_a_purge_that_spares_much_goes_on_where_it_stopped() -> None:
     assert queue.live_ranges(records) == [(records // 2, records - 1)]
 
 
-def test_what_is_given_up_waits_for_the_dead_letter_queue_and_is_then_done() -> None:
+def test_dead_letters_stay_live_until_moved() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 4)], 50)
     queue.return_(105, [(1, 1, 2)])
@@ -215,7 +215,7 @@ def test_what_is_given_up_waits_for_the_dead_letter_queue_and_is_then_done() -> 
     assert queue.backlog_records(20) == 0
 
 
-def test_records_before_the_logs_start_are_gone() -> None:
+def test_trim_removes_records_before_the_log_start() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     assert queue.trim(5) == 5
@@ -234,7 +234,7 @@ def test_seeking_back_delivers_again_and_ends_every_lease() -> None:
     assert queue.lease(120, 2, A, [(5, 6)], 50) == [(5, 6, 1)]
 
 
-def test_a_full_window_leases_only_what_was_returned(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_window_leases_only_requeued_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inflight_window, "WINDOW_RANGES_MAX", 3)
     queue = SharedSubscription()
     chooser = LeaseSelector(queue)
@@ -260,7 +260,7 @@ def test_the_window_is_bounded_in_records_too(monkeypatch: pytest.MonkeyPatch) -
     assert queue.lease(120, 3, A, [(10, 50)], 50) == [(10, 10, 1)]
 
 
-def test_many_due_leases_come_back_in_bounded_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_leases_are_requeued_in_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscription, "DUE_RUNS_MAX", 4)
     queue = SharedSubscription()
     for lease_id in range(10):
@@ -272,7 +272,7 @@ def test_many_due_leases_come_back_in_bounded_turns(monkeypatch: pytest.MonkeyPa
     assert queue.summary().returned == 20
 
 
-def test_a_restored_replica_takes_the_same_turns_as_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restored_replica_expires_leases_in_the_same_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscription, "DUE_RUNS_MAX", 2)
     steady = SharedSubscription()
     steady.lease(100, 1, A, [(0, 19)], 50)
@@ -287,7 +287,7 @@ def test_a_restored_replica_takes_the_same_turns_as_the_others(monkeypatch: pyte
     assert reborn.window.leased_count == 0
 
 
-def test_memory_follows_what_is_outstanding_and_not_the_backlog() -> None:
+def test_memory_is_independent_of_backlog_size() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 49)], 50)
     assert queue.backlog_records(5_000_000) == 5_000_000
@@ -303,7 +303,7 @@ def test_ranges_of_one_state_are_one_run() -> None:
     assert queue.window.runs() == [(0, 19, record_state.RecordState(record_state.RETURNED, 1, 100))]
 
 
-def test_equal_states_have_equal_snapshots_whatever_their_histories() -> None:
+def test_equal_states_have_equal_snapshots() -> None:
     one, other = SharedSubscription(), SharedSubscription()
     one.lease(100, 1, A, [(0, 9)], 50)
     one.ack(110, [(1, 0, 4)])
@@ -327,14 +327,14 @@ def test_pending_lists_by_offset_and_in_bounded_pages() -> None:
     assert queue.summary()[:5] == (0, 9, 5, 4, 0)
 
 
-def test_a_new_leaders_chooser_starts_from_what_is_returned() -> None:
+def test_new_leader_selects_requeued_records_first() -> None:
     queue = SharedSubscription()
     queue.lease(100, 1, A, [(0, 9)], 50)
     queue.return_(110, [(1, 2, 5)])
-    assert LeaseSelector(queue).choose(2, 10) == [(2, 3)]  # promised by a leader that is no more
+    assert LeaseSelector(queue).choose(2, 10) == [(2, 3)]  # reserved by the previous leader
     again = LeaseSelector(queue)
     assert again.available(12) == 6
     assert again.choose(10, 12) == [(2, 5), (10, 11)]
     assert again.reserved_count == 6
-    again.release([(2, 5), (10, 11)])  # given up
+    again.release([(2, 5), (10, 11)])  # the grant is cancelled
     assert again.choose(1, 12) == [(2, 2)]

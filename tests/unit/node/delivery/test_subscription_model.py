@@ -1,7 +1,7 @@
-"""A shared subscription against the slow model: every command, question and snapshot, restored at any time.
+"""A shared subscription compared with the reference model: commands, queries and snapshots.
 
-A history is a list of (command, number, number): the numbers are taken modulo what makes sense at that moment, so
-that most commands have something to do.
+A history is a list of (command, int, int). The integers are reduced modulo the valid range, so most commands have
+an effect.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ RECORDS_MAX = 150
 CONSUMERS = ("1.1.1", "1.1.2", "2.1.1")
 LEASES_MS = (0, 1, 5, 10, 10, 20, 30, NEVER_MS)
 AGAIN = 5
-"""Of so many leases one has the id of the last one, which may still be out. Ids never descend in a log."""
+"""One in this many leases reuses the previous id, which may still be active. Ids never decrease."""
 
 
 class History:
-    """`steady` lives through everything; `reborn` is restored now and then; both must be the model."""
+    """Two replicas that must match the model. `restored` is rebuilt from snapshots, `steady` never."""
 
     def __init__(self) -> None:
         self.model = Model(window_module.WINDOW_RANGES_MAX, window_module.WINDOW_RECORDS_MAX, shared.DUE_RUNS_MAX)
@@ -45,7 +45,7 @@ class History:
         self.lease_id = 0
 
     def both(self, command: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        """Apply a command to both; they must answer the same."""
+        """Apply a command to both replicas and compare the results."""
         answer = command(self.steady, *args, **options)
         assert command(self.reborn, *args, **options) == answer
         return answer
@@ -244,7 +244,7 @@ COMMANDS = (
     History.given_up,
     History.trim,
 )
-"""As often as they are named here."""
+"""Repeated entries act as weights."""
 NUMBERS = st.integers(0, 9_999)
 
 
@@ -255,7 +255,7 @@ def histories_of(commands: Any, longest: int) -> Any:
 
 
 class Choices:
-    """The chooser promises the lowest records that are free, and nothing twice."""
+    """Checks that the selector reserves the lowest free records, each once."""
 
     def __init__(self) -> None:
         self.shared = SharedSubscription()
@@ -265,7 +265,7 @@ class Choices:
         self.lease_id = 0
 
     def free(self) -> list[int]:
-        """The slow way: what is returned or undelivered and not promised."""
+        """Return the requeued or undelivered offsets that are not reserved."""
         taken = {o for _, ranges in self.promised for first, last in ranges for o in range(first, last + 1)}
         held = {o for first, last, state in self.shared.window.runs() for o in range(first, last + 1)}
         returned = {o for first, last in self.shared.window.returned_within() for o in range(first, last + 1)}
@@ -330,7 +330,7 @@ CHOICES = (
 
 @pytest.fixture(params=["wide", "narrow"])
 def window(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """With limits that histories of this length never meet, or always."""
+    """Run with the default limits, and with limits small enough to be reached."""
     if request.param == "narrow":
         monkeypatch.setattr(window_module, "WINDOW_RANGES_MAX", 5)
         monkeypatch.setattr(window_module, "WINDOW_RECORDS_MAX", 20)
@@ -340,7 +340,7 @@ def window(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
 
 @given(history=histories_of(COMMANDS, 80), sought=st.booleans())
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_a_subscription_is_the_slow_model_after_every_step(window: str, history: Any, sought: bool) -> None:
+def test_subscription_matches_the_model_after_every_step(window: str, history: Any, sought: bool) -> None:
     state = History()
     state.publish(19, 0)
     for command, a, b in history:
@@ -354,7 +354,7 @@ def test_a_subscription_is_the_slow_model_after_every_step(window: str, history:
 
 @given(history=histories_of(CHOICES, 80))
 @settings(max_examples=250, deadline=None)
-def test_the_lowest_free_records_are_promised_and_nothing_twice(history: Any) -> None:
+def test_selector_reserves_the_lowest_free_records_once(history: Any) -> None:
     state = Choices()
     for command, a, b in history:
         command(state, a, b)

@@ -1,4 +1,4 @@
-"""What may have much to do is done in steps, each an entry of its own, whoever leads meanwhile."""
+"""Expensive commands run in bounded steps, one log entry each, even across leader changes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ STAMP_MS = 10
 
 
 class Leader:
-    """Proposes what `have` wants, turn by turn. Two replicas apply each entry, one of them just restored."""
+    """Proposes queued commands in rounds. Two replicas apply each entry, one of them freshly restored."""
 
     def __init__(self, is_queue: bool = True) -> None:
         self.state = PartitionState(is_queue)
@@ -96,19 +96,19 @@ def is_back(leader: Leader) -> bool:
     )
 
 
-def test_what_a_consumer_held_in_many_pieces_comes_back_a_few_at_a_time() -> None:
+def test_consumer_disconnect_requeues_in_steps() -> None:
     leader = scattered()
     leader.have(Command.CONSUMER_GONE, "1.1.0")
     leader.turn()
-    assert leader.answers == [], "it is told when all is back"
+    assert leader.answers == [], "no result until everything is requeued"
     leader.finish()
     assert leader.answers == [None]
     assert is_back(leader)
-    assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX, "each run is another one afterwards"
+    assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX, "a changed run counts twice: old and new"
     assert leader.turns < 8, "steps are proposed together where there are many"
 
 
-def test_so_does_what_the_consumers_of_a_node_held() -> None:
+def test_node_restart_requeues_in_steps() -> None:
     leader = scattered(consumers=30)
     leader.have(Command.NODE_RESTARTED, 1, 2)
     leader.finish()
@@ -116,7 +116,7 @@ def test_so_does_what_the_consumers_of_a_node_held() -> None:
     assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX
 
 
-def test_so_does_what_was_leased_until_now() -> None:
+def test_lease_expiry_requeues_in_steps() -> None:
     leader = scattered()
     leader.do(Command.EXTEND, "", [[leader.state.shared[""].window.runs()[0][2].lease_id, 0, 2 * PIECES]], 0)
     leader.have(Command.DUE)
@@ -125,7 +125,7 @@ def test_so_does_what_was_leased_until_now() -> None:
     assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX
 
 
-def test_delayed_messages_are_ready_a_few_at_a_time_each_at_its_own_time() -> None:
+def test_delayed_messages_become_ready_in_steps() -> None:
     leader = Leader()
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     for at in range(400):
@@ -138,8 +138,8 @@ def test_delayed_messages_are_ready_a_few_at_a_time_each_at_its_own_time() -> No
 
 
 @pytest.mark.parametrize("wish", [{"priority": 1}, {"group": "a"}, {"expires_at_ms": 900}])
-def test_what_messages_ask_for_counts(wish: dict[str, Any]) -> None:
-    """They are one range on lease, and yet each is to be seen to."""
+def test_record_attributes_count_toward_step_cost(wish: dict[str, Any]) -> None:
+    """The records form one leased range, but each needs separate work."""
     leader = Leader()
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     for at in range(3 * ENTRY_RANGES_MAX):
@@ -157,8 +157,8 @@ def test_what_messages_ask_for_counts(wish: dict[str, Any]) -> None:
     assert not shared.window.leased_count
 
 
-def test_steps_go_on_with_what_is_left_when_another_one_leads() -> None:
-    """Whoever asked asks the new leader, which knows nothing of the steps that were done."""
+def test_steps_resume_after_a_leader_change() -> None:
+    """The caller retries at the new leader, which does not know about earlier steps."""
     leader = scattered()
     leader.have(Command.CONSUMER_GONE, "1.1.0")
     leader.turn()
@@ -171,7 +171,7 @@ def test_steps_go_on_with_what_is_left_when_another_one_leads() -> None:
     assert (leader.answers, is_back(leader)) == ([None], True)
 
 
-def test_many_that_hold_little_share_an_entry_and_whoever_waits_for_all_is_told_once() -> None:
+def test_small_commands_share_entries_and_report_one_result() -> None:
     commands: list[QueuedCommand] = []
     answers: list[Any] = []
     enqueue_all(commands, [[Command.CONSUMER_GONE, f"1.1.{n}"] for n in range(25)], answers.append, FEATURES)
@@ -185,7 +185,7 @@ def test_many_that_hold_little_share_an_entry_and_whoever_waits_for_all_is_told_
     assert answers == [None, None]
 
 
-def test_an_error_of_any_is_that_of_all() -> None:
+def test_one_failed_command_fails_the_group() -> None:
     commands: list[QueuedCommand] = []
     answers: list[Any] = []
     enqueue_all(
@@ -197,7 +197,7 @@ def test_an_error_of_any_is_that_of_all() -> None:
     assert answers == [error]
 
 
-def test_the_more_there_is_the_more_steps_are_under_way() -> None:
+def test_steps_per_round_double_up_to_the_limit() -> None:
     commands: list[QueuedCommand] = []
     enqueue(commands, [Command.DUE], lambda _: None, FEATURES)
     sizes = []
@@ -213,19 +213,19 @@ def test_the_more_there_is_the_more_steps_are_under_way() -> None:
 @pytest.mark.parametrize(
     "command", [[Command.DUE], [Command.CONSUMER_GONE, "1.1.1"], [Command.NODE_RESTARTED, 1, 2]]
 )
-def test_older_nodes_are_told_what_they_know(command: list[Any]) -> None:
+def test_older_feature_level_uses_unchunked_commands(command: list[Any]) -> None:
     commands: list[QueuedCommand] = []
     enqueue(commands, command, lambda _: None, EXTENDED_OPERATIONS_FEATURE - 1)
     assert [each for each, _ in commands] == [command]
 
 
-def test_steps_are_plain_data() -> None:
+def test_step_command_round_trips() -> None:
     commands: list[QueuedCommand] = []
     enqueue(commands, [Command.DUE], lambda _: None, FEATURES)
     assert decode_commands(encode_commands(1, [commands[0][0]]))[1] == [[Command.DUE_STEP, FIRST_STEP_RUNS]]
 
 
-def test_a_subscription_gives_the_same_back_in_steps_as_at_once() -> None:
+def test_stepwise_requeue_equals_single_requeue() -> None:
     for most in (1, 3, 1_000):
         one, other = SharedSubscription(), SharedSubscription()
         for each in (one, other):
@@ -240,7 +240,7 @@ def test_a_subscription_gives_the_same_back_in_steps_as_at_once() -> None:
         assert run_steps(snapshot_subscription(one)) == run_steps(snapshot_subscription(other))
 
 
-def test_a_snapshot_takes_small_steps_and_is_of_the_moment_in_which_it_was_begun() -> None:
+def test_incremental_snapshot_captures_the_state_at_its_start() -> None:
     leader = Leader()
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     records = 5_000

@@ -1,4 +1,4 @@
-"""Commands are cut so that no log entry names many ranges, and who asked hears of them as of one."""
+"""Commands are split to bound the ranges per log entry, and their results are merged."""
 
 from __future__ import annotations
 
@@ -29,15 +29,14 @@ def in_portions(command: list[Any], waiter: Waiter) -> list[QueuedCommand]:
     return [each for part in pack_entries([(command, waiter)], one) for each in part]
 
 
-def ignore(_: Any) -> None:
-    """Nobody waits."""
+def ignore(_: Any) -> None: ...
 
 
 def lease(ranges: int) -> list[Any]:
     return [Command.LEASE, "", "1.1.1", 100, [(at * 2, at * 2) for at in range(ranges)]]
 
 
-def test_what_settles_many_ranges_does_so_in_portions_and_is_answered_once() -> None:
+def test_large_settlement_is_split_and_reports_one_result() -> None:
     answers: list[Any] = []
     items = [[7, at * 2, at * 2] for at in range(8)]
     parts = in_portions([Command.RETURN, "", items, 50], answers.append)
@@ -53,7 +52,7 @@ def test_what_settles_many_ranges_does_so_in_portions_and_is_answered_once() -> 
     assert answers == [Settled(5, [(6, 6), (8, 12)])]
 
 
-def test_an_error_of_one_portion_is_that_of_all() -> None:
+def test_one_failed_chunk_fails_the_command() -> None:
     answers: list[Any] = []
     parts = in_portions([Command.ACK, "", [[7, at * 2, at * 2] for at in range(8)]], answers.append)
     unknown = OutcomeUnknown("who knows")
@@ -63,11 +62,11 @@ def test_an_error_of_one_portion_is_that_of_all() -> None:
 
 
 @pytest.mark.parametrize("command", [lease(9), [Command.ACK, "", [[7, 1, 2]]], [Command.DUE]])
-def test_other_commands_stay_whole(command: list[Any]) -> None:
+def test_other_commands_are_not_split(command: list[Any]) -> None:
     assert in_portions(command, ignore) == [(command, ignore)]
 
 
-def test_commands_share_an_entry_until_it_names_enough() -> None:
+def test_commands_share_an_entry_up_to_the_range_limit() -> None:
     due, ack = [Command.DUE], [Command.ACK, "", [[7, 1, 2], [7, 4, 5]]]
     commands = [lease(1), lease(1), due, ack, lease(2), lease(9), due, due, due, due]
     entries = [
@@ -77,8 +76,8 @@ def test_commands_share_an_entry_until_it_names_enough() -> None:
     assert list(pack_entries([], one)) == []
 
 
-def test_what_cannot_be_cut_has_an_entry_of_its_own_if_it_takes_long() -> None:
-    """Clients ask for as many of these at once as they like."""
+def test_expensive_unsplittable_command_gets_its_own_entry() -> None:
+    """Clients can send any number of these at once."""
     take = [Command.ACK_IN_TRANSACTION, 7, 0, "", [[7, at, at] for at in (0, 2, 4)]]
     claim = [Command.CLAIM, "", "1.1.1", 100, [], 0, 10_000, True]
     purge = [Command.PURGE, "", 0, 10, False]
@@ -89,8 +88,8 @@ def test_what_cannot_be_cut_has_an_entry_of_its_own_if_it_takes_long() -> None:
     assert entries == [[each] for each in commands]
 
 
-def test_a_range_counts_for_what_it_costs() -> None:
-    """As many messages, each of which asks for something else."""
+def test_ranges_are_weighted_by_cost() -> None:
+    """A range costs more when its records have different attributes."""
     ack = [Command.ACK, "", [[7, 0, 0], [7, 2, 3], [7, 5, 9], [7, 11, 11]]]
     entries = list(pack_entries([(ack, ignore), (lease(1), ignore)], lambda _, first, last: last - first + 1))
     items = [[item for command, _ in part for item in command[2]] for part in entries[:-1]]
@@ -98,8 +97,8 @@ def test_a_range_counts_for_what_it_costs() -> None:
     assert [command[0] for command, _ in entries[-1]] == [Command.ACK, Command.LEASE]
 
 
-def test_one_range_that_names_many_pieces_is_cut() -> None:
-    """A consumer that has acknowledged every other message gives back all others at once, and says so twice."""
+def test_fragmented_range_is_split() -> None:
+    """A consumer acks every other message, then requeues the rest with two overlapping ranges."""
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, *[b"x"] * 40))
     ((lease_id, _),) = state.apply(command_entry(2, 1, [Command.LEASE, "", "1.1.1", 100, [[0, 29]]]))

@@ -1,4 +1,4 @@
-"""Deliveries whose records have to be read from disk first."""
+"""The dispatcher: distributing records to consumers, including records read from disk."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.unit.node.partition.test_fetch import NurseryTasks
 
 
 class Queue:
-    """A queue of six records in three batches, its consumers, and a log that is cold until told otherwise."""
+    """A queue of six records in three batches, initially uncached."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.log = MemoryLog([batch_entry(at + 1, at * 2, b"a", b"b") for at in range(3)])
@@ -64,7 +64,7 @@ class Queue:
         return self.consumers.choose(self.state.next_offset, 100)
 
 
-async def test_cold_records_come_in_order_and_to_whom_they_were_leased(nursery: trio.Nursery) -> None:
+async def test_uncached_records_reach_their_consumers_in_order(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.consumer("1.1.1", prefetch=3)
     queue.consumer("1.1.2", prefetch=3)
@@ -73,7 +73,7 @@ async def test_cold_records_come_in_order_and_to_whom_they_were_leased(nursery: 
     assert queue.got == {"1.1.1": [], "1.1.2": []}
     await trio.testing.wait_all_tasks_blocked()
     assert queue.got == {"1.1.1": [0, 1, 2], "1.1.2": [3, 4, 5]}
-    assert queue.choose() == [], "both hold as much as they may"
+    assert queue.choose() == [], "both are at their prefetch limit"
 
 
 async def test_leasing_waits_for_disk_reads(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,7 +88,7 @@ async def test_leasing_waits_for_disk_reads(nursery: trio.Nursery, monkeypatch: 
     assert [grant.ranges for grant in queue.choose()] == [[(2, 3)]]
 
 
-async def test_a_lease_that_ended_before_its_records_were_read_harms_nobody(nursery: trio.Nursery) -> None:
+async def test_lease_expiry_during_a_disk_read_keeps_the_consumer(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.consumer("1.1.1")
     (grant,) = queue.choose()
@@ -96,7 +96,7 @@ async def test_a_lease_that_ended_before_its_records_were_read_harms_nobody(nurs
     queue.command([Command.DUE], stamp_ms=1_000)
     shared = queue.state.shared[QUEUE_SUBSCRIPTION]
     shared.drop(1_000, 3)
-    del queue.log.entries[:2]  # done by somebody else, and deleted from the disk
+    del queue.log.entries[:2]  # acked by another consumer and deleted from disk
     await trio.testing.wait_all_tasks_blocked()
     assert queue.ended == {}
     (again,) = queue.choose()
@@ -105,7 +105,7 @@ async def test_a_lease_that_ended_before_its_records_were_read_harms_nobody(nurs
     assert queue.got == {"1.1.1": [4, 5]}
 
 
-async def test_damage_ends_the_consumer_that_meets_it_and_the_others_go_on(nursery: trio.Nursery) -> None:
+async def test_corrupt_record_ends_only_its_consumer(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.consumer("1.1.1", prefetch=4)
     (grant,) = queue.choose()
@@ -121,7 +121,7 @@ async def test_damage_ends_the_consumer_that_meets_it_and_the_others_go_on(nurse
     assert queue.got == {"1.1.1": [], "1.1.2": [4, 5]}
 
 
-async def test_who_leaves_while_records_are_read_gets_none(nursery: trio.Nursery) -> None:
+async def test_consumer_removed_during_a_read_gets_nothing(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     consumer = queue.consumer("1.1.1")
     (grant,) = queue.choose()
@@ -132,7 +132,7 @@ async def test_who_leaves_while_records_are_read_gets_none(nursery: trio.Nursery
     assert not queue.consumers
 
 
-async def test_a_grant_that_is_not_proposed_gives_its_credit_and_records_back(nursery: trio.Nursery) -> None:
+async def test_cancelled_grant_releases_credit_and_records(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     consumer = queue.consumer("1.1.1", prefetch=4)
     (grant,) = queue.choose()
@@ -142,7 +142,7 @@ async def test_a_grant_that_is_not_proposed_gives_its_credit_and_records_back(nu
     assert [again.ranges for again in queue.choose()] == [[(0, 3)]]
 
 
-async def test_records_are_shared_out_and_the_turn_goes_round(nursery: trio.Nursery) -> None:
+async def test_records_are_distributed_round_robin(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.log.hot_from = 0
     for name in ("1.1.1", "1.1.2", "1.1.3"):
@@ -157,9 +157,7 @@ async def test_records_are_shared_out_and_the_turn_goes_round(nursery: trio.Nurs
     assert sorted(offset for got in queue.got.values() for offset in got) == [0, 1, 2, 3, 4, 5]
 
 
-async def test_a_turn_leases_so_many_ranges_and_the_next_one_the_rest(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_ranges_per_round_are_limited(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consumers_module, "ENTRY_RANGES_MAX", 2)
     queue = Queue(nursery)
     queue.log.hot_from = 0
@@ -172,7 +170,7 @@ async def test_a_turn_leases_so_many_ranges_and_the_next_one_the_rest(
     assert (other.ranges, queue.consumers.budget_exhausted) == ([(4, 5)], False)
 
 
-async def test_what_nobody_can_open_stops_no_subscription_of_a_topic(nursery: trio.Nursery) -> None:
+async def test_undecodable_batch_does_not_block_a_topic_subscription(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.log.hot_from = 0
     broken = bytearray(queue.log.entries[1].payload)
@@ -197,7 +195,7 @@ async def test_what_nobody_can_open_stops_no_subscription_of_a_topic(nursery: tr
     assert (got, passed) == ([0, 1, 4, 5], [("s", (lease_id, 2, 3))])
 
 
-async def test_a_consumer_that_is_paused_gets_what_it_was_leased_when_it_goes_on(nursery: trio.Nursery) -> None:
+async def test_resumed_consumer_gets_deferred_deliveries_first(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     queue.log.hot_from = 0
     first, second = queue.consumer("1.1.1", prefetch=3), queue.consumer("1.1.2", prefetch=3)
@@ -212,11 +210,11 @@ async def test_a_consumer_that_is_paused_gets_what_it_was_leased_when_it_goes_on
     for grant in queue.choose():
         if grant.consumer is first:
             queue.lease(grant)
-    assert queue.got["1.1.1"][:2] == [0, 2], "what it has no more is left out, and nothing comes before it"
+    assert queue.got["1.1.1"][:2] == [0, 2], "the acked record is skipped and order is kept"
     assert sorted(queue.got["1.1.1"]) == queue.got["1.1.1"]
 
 
-async def test_what_was_held_back_is_delivered_though_nothing_more_is_leased(nursery: trio.Nursery) -> None:
+async def test_resume_delivers_deferred_records_without_a_new_lease(nursery: trio.Nursery) -> None:
     queue = Queue(nursery)
     consumer = queue.consumer("1.1.1")
     (grant,) = queue.choose()

@@ -1,4 +1,4 @@
-"""Deliberate bugs in soft leases: the histories of test_soft.py must catch each of them."""
+"""Mutation tests: the histories in test_soft_leases.py must detect each injected bug."""
 
 from __future__ import annotations
 
@@ -17,33 +17,33 @@ from tests.unit.node.dispatch.test_soft_leases import HISTORIES, live_through
 
 MUTANTS = (
     Mutant(
-        "other commands are not told of soft leases",
+        "soft leases are not persisted before other commands",
         (),
-        "What is leased softly is free for a purge, a claim, an expiry.",
+        "A purge, claim or expiry treats soft-leased records as free.",
         (edit(SoftLeases.order_commands, ("            last = self._last_id\n", "")),),
     ),
     Mutant(
-        "whoever names a soft lease may acknowledge anything",
+        "a soft lease can acknowledge any record",
         (),
-        "The leader does not look whether the lease holds what is acknowledged.",
+        "The leader does not check that the lease holds the acknowledged records.",
         (edit(SoftLeases._covers, ("first <= last <= lease.grant.ranges[at][1]", "True")),),
     ),
     Mutant(
-        "soft leases are given while others' commands are under way",
+        "soft leases are granted while other commands are in flight",
         (),
-        "A purge takes what was leased softly behind its back.",
+        "A purge removes records that were soft-leased after it was proposed.",
         (edit(SoftLeases.is_open.fget, ("not self._others and has_room", "has_room")),),  # type: ignore[attr-defined]
     ),
     Mutant(
-        "what is not committed is delivered softly",
+        "uncommitted records are soft-leased",
         (),
         "The leader hands out messages that it may lose.",
         (edit(DeliveryPolicy.grant, ("state.next_offset if softly else", "")),),
     ),
     Mutant(
-        "a leader that may be none any more delivers softly",
+        "soft leases skip ReadIndex",
         (),
-        "What its successor's consumers have acknowledged is delivered again.",
+        "A deposed leader redelivers records acknowledged at its successor.",
         (
             edit(
                 PartitionLeader._grant,
@@ -55,7 +55,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "what a full turn has promised is ready as soon as it is stored",
+        "reserved records become ready when stored",
         (),
         "Two consumers have a message that expires.",
         (edit(InflightWindow._exclude_reserved, ("if self.reserved:", "if False:")),),
@@ -65,7 +65,7 @@ MUTANTS = (
 
 @pytest.mark.verify
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_the_histories_catch(mutant: Mutant) -> None:
+def test_random_histories_detect_the_mutant(mutant: Mutant) -> None:
     @settings(
         max_examples=2_000,
         phases=[Phase.generate],

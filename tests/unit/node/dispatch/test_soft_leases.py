@@ -1,7 +1,4 @@
-"""Soft leases: what is told of them in sentences, and any history of a queue that has them.
-
-A history is a list of (step, number, number).
-"""
+"""Soft leases: examples, and random histories of (step, int, int)."""
 
 from __future__ import annotations
 
@@ -29,21 +26,21 @@ from replication.machine.interface import run_steps
 from tests.unit.node.soft_queue import LEASES_MS, PREFETCH, Queue, commands_of, soft_queue
 
 
-def test_a_soft_lease_goes_out_without_a_word_in_the_log_and_its_ack_is_one() -> None:
+def test_soft_lease_logs_only_its_ack() -> None:
     queue, _ = soft_queue()
     assert queue.group.proposed == []
     assert queue.shared.window.leased_count == 0
     asked = queue.ack(1, 2)
     assert commands_of(queue) == [Command.ACK_SOFT]
-    assert not asked.done, "no answer before the disk"
+    assert not asked.done, "no response before the commit"
     queue.commit()
     assert asked.result() == Settled(2, [])
     queue.drain()
 
 
-def test_what_is_held_for_long_is_written_down_and_outlives_its_leader() -> None:
+def test_long_held_lease_is_persisted_and_survives_failover() -> None:
     queue, name = soft_queue()
-    queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
+    queue.clock.now_ms += soft_module.SOFT_MS + 1  # timers fire slightly late
     queue.turn()
     assert commands_of(queue) == [Command.MAKE_DURABLE]
     queue.commit()
@@ -56,20 +53,20 @@ def test_what_is_held_for_long_is_written_down_and_outlives_its_leader() -> None
     queue.drain()
 
 
-def test_a_new_leader_delivers_again_and_refuses_the_leases_of_the_former_one() -> None:
+def test_new_leader_redelivers_and_rejects_old_soft_leases() -> None:
     queue, _ = soft_queue()
     lease_id = queue.holds[1].lease_id
     queue.change_leader()
     queue.commit()
     assert queue.holds[1].lease_id > lease_id
-    assert queue.holds[1].deliveries == 1, "nobody knows of the first delivery"
+    assert queue.holds[1].deliveries == 1, "the first delivery was not logged"
     asked = queue.ask([Command.ACK, QUEUE_SUBSCRIPTION, [[lease_id, 1, 2]]])
     queue.commit()
     assert asked.result() == Settled(0, [(1, 2)])
     queue.drain()
 
 
-def test_what_was_leased_softly_is_free_when_its_leader_leads_again_without_consumers() -> None:
+def test_reelection_releases_soft_leases() -> None:
     queue, _ = soft_queue()
     queue.clients.clear()
     queue.change_leader()
@@ -77,7 +74,7 @@ def test_what_was_leased_softly_is_free_when_its_leader_leads_again_without_cons
     queue.drain()
 
 
-def test_an_ack_that_the_former_leader_has_proposed_counts_if_it_is_committed() -> None:
+def test_ack_proposed_by_the_old_leader_applies_if_committed() -> None:
     for survives in (0, 1):
         queue, _ = soft_queue()
         asked = queue.ack(1, 2)
@@ -103,7 +100,7 @@ def test_a_return_counts_the_delivery_and_touches_no_other_lease() -> None:
     queue.drain()
 
 
-def test_nobody_acknowledges_what_a_lease_does_not_hold() -> None:
+def test_ack_outside_the_lease_is_reported_lost() -> None:
     queue, _ = soft_queue(6)
     lease_id = queue.holds[1].lease_id
     queue.ask([Command.ACK, QUEUE_SUBSCRIPTION, [[lease_id, 0, 2]]])
@@ -118,7 +115,7 @@ def test_nobody_acknowledges_what_a_lease_does_not_hold() -> None:
     queue.drain()
 
 
-def test_a_purge_spares_what_is_leased_softly() -> None:
+def test_purge_skips_soft_leased_records() -> None:
     queue, _ = soft_queue(PREFETCH + 3)
     asked = queue.ask([Command.PURGE, QUEUE_SUBSCRIPTION, 0, 100, False])
     queue.commit()
@@ -127,7 +124,7 @@ def test_a_purge_spares_what_is_leased_softly() -> None:
     queue.drain()
 
 
-def test_nothing_is_leased_softly_while_a_command_is_under_way_that_may_touch_it() -> None:
+def test_no_soft_lease_while_a_conflicting_command_is_in_flight() -> None:
     queue, _ = soft_queue(1)
     queue.ask([Command.PURGE, QUEUE_SUBSCRIPTION, 0, 1, False])
     queue.publish(Delivery())
@@ -139,21 +136,21 @@ def test_nothing_is_leased_softly_while_a_command_is_under_way_that_may_touch_it
     queue.drain()
 
 
-def test_leases_that_cannot_be_written_now_are_written_later() -> None:
+def test_persisting_leases_is_retried_after_overload() -> None:
     queue, _ = soft_queue()
     queue.group.full = True
-    queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
+    queue.clock.now_ms += soft_module.SOFT_MS + 1  # timers fire slightly late
     queue.turn()
     assert queue.soft.records(QUEUE_SUBSCRIPTION) == 2
     queue.group.full = False
-    queue.clock.now_ms += soft_module.SOFT_MS + 1  # alarms ring a little late
+    queue.clock.now_ms += soft_module.SOFT_MS + 1  # timers fire slightly late
     queue.turn()
     queue.commit()
     assert queue.shared.window.leased_count == 2
     queue.drain()
 
 
-def test_a_consumer_that_comes_back_is_given_what_it_lacks_and_nothing_twice() -> None:
+def test_reattached_consumer_gets_only_missed_records() -> None:
     for lacks in (False, True):
         queue, name = soft_queue()
         client = queue.clients[name]
@@ -173,7 +170,7 @@ def test_a_consumer_that_comes_back_is_given_what_it_lacks_and_nothing_twice() -
 
 
 @pytest.mark.parametrize("leases", ["durable", "soft"])
-def test_a_consumer_that_comes_back_while_it_is_being_leased_something_holds_no_more_than_before(
+def test_reattach_during_a_grant_respects_prefetch(
     leases: Leases,
 ) -> None:
     queue = Queue(leases=leases)
@@ -194,7 +191,7 @@ def test_a_consumer_that_comes_back_while_it_is_being_leased_something_holds_no_
     assert queue.partition.dispatcher.soft.records("") + queue.shared.window.leased_count == PREFETCH
 
 
-def test_a_leader_hands_out_nothing_softly_until_a_majority_says_that_it_leads() -> None:
+def test_soft_delivery_waits_for_read_index() -> None:
     for leads in (True, False):
         queue, _ = soft_queue(1)
         queue.group.silent = True
@@ -211,7 +208,7 @@ def test_a_leader_hands_out_nothing_softly_until_a_majority_says_that_it_leads()
         queue.drain()
 
 
-def test_what_waits_for_the_word_of_a_majority_is_not_given_to_who_has_left() -> None:
+def test_disconnect_cancels_grants_waiting_for_read_index() -> None:
     queue, name = soft_queue(1)
     queue.group.silent = True
     queue.publish(Delivery())
@@ -232,7 +229,7 @@ def test_what_waits_for_the_word_of_a_majority_is_not_given_to_who_has_left() ->
     queue.drain()
 
 
-def test_what_is_left_of_a_lease_in_many_pieces_is_written_down_in_portions(
+def test_fragmented_lease_is_persisted_in_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     queue, name = soft_queue(PREFETCH + 1)
@@ -252,8 +249,8 @@ def test_what_is_left_of_a_lease_in_many_pieces_is_written_down_in_portions(
     queue.drain()
 
 
-def test_a_restored_replica_gives_back_in_the_same_steps_what_was_written_down_late() -> None:
-    """Its lease has a lower id than others that the log knew before."""
+def test_restored_replica_handles_late_persisted_leases_identically() -> None:
+    """The persisted lease has a lower id than leases logged before it."""
     for claims in (False, True):
         shared = SharedSubscription()
         shared.lease(0, 20, "1.1.1", [(0, 4)], 1_000)
@@ -267,7 +264,7 @@ def test_a_restored_replica_gives_back_in_the_same_steps_what_was_written_down_l
         assert run_steps(snapshot_subscription(shared)) == run_steps(snapshot_subscription(restored))
 
 
-def test_nobody_is_the_only_consumer_while_another_one_holds_something_softly() -> None:
+def test_soft_lease_blocks_an_exclusive_consumer() -> None:
     queue, name = soft_queue()
     queue.leave(name)
     alone = Consumer(
@@ -280,7 +277,7 @@ def test_nobody_is_the_only_consumer_while_another_one_holds_something_softly() 
     queue.drain()
 
 
-def test_what_was_promised_is_not_ready_when_a_redrive_gives_it_back() -> None:
+def test_reserved_record_stays_reserved_after_a_redrive_stops() -> None:
     queue, name = soft_queue(5)
     queue.go(name)
     queue.commit()
@@ -296,26 +293,26 @@ def test_what_was_promised_is_not_ready_when_a_redrive_gives_it_back() -> None:
     queue.commit(2)
     queue.come()
     queue.commit()
-    assert queue.holds[3].consumer == "1.1.2", "nobody else was given it"
-    queue.doubtful[1] = None  # it is on its way
+    assert queue.holds[3].consumer == "1.1.2", "no other consumer received it"
+    queue.doubtful[1] = None  # the redrive is in flight
     queue.ask([Command.REDRIVEN, QUEUE_SUBSCRIPTION, 1, "elsewhere/0/9", 1, 1])
     queue.commit()
     queue.drain()
 
 
-def test_settings_change_while_leases_are_out() -> None:
+def test_switch_to_durable_persists_active_soft_leases() -> None:
     queue, _ = soft_queue()
     queue.leases = "durable"
     queue.partition.apply_settings(queue._topic())
     queue.publish(Delivery())
     queue.commit()
-    assert queue.shared.window.leased_count == 3, "no lease of the log goes out before it knows those of before"
+    assert queue.shared.window.leased_count == 3, "soft leases are persisted before a durable lease is granted"
     queue.ack(1, 2)
     queue.commit()
     queue.drain()
 
 
-# any history
+# random histories
 
 
 def publish(queue: Queue, a: int, b: int) -> None:
@@ -439,7 +436,7 @@ STEPS = (
     no_majority,
     *[silence] * 2,
 )
-"""As often as they are named here."""
+"""Repeated entries act as weights."""
 HISTORIES = st.lists(
     st.tuples(st.sampled_from(STEPS), st.integers(0, 999), st.integers(0, 999)), min_size=20, max_size=80
 )
@@ -447,20 +444,20 @@ HISTORIES = st.lists(
 
 @given(HISTORIES)
 @settings(max_examples=150)
-def test_within_one_leadership_soft_leases_are_like_all_others_and_nothing_is_ever_lost(
+def test_random_histories_keep_lease_invariants_and_lose_nothing(
     history: list[tuple[Any, int, int]],
 ) -> None:
     live_through(history)
 
 
-def test_what_is_due_is_chosen_once_though_a_leader_says_so_twice() -> None:
-    """The first time too much is under way, and nobody says yet who leads."""
+def test_due_record_is_selected_once_when_due_is_retried() -> None:
+    """The first proposal is rejected as overloaded, while ReadIndex is pending."""
     steps = [(publish, 3, 7), (come, 1, 0), (no_majority, 0, 0), (silence, 0, 0), (commit_all, 0, 0)]
     live_through([*steps, (time_passes, 4, 0), (no_majority, 0, 0), (publish, 2, 0), (commit_all, 0, 0)])
 
 
 def live_through(history: list[tuple[Any, int, int]]) -> None:
-    """Every step, and then everything must arrive."""
+    """Run the history, then check that no record was lost."""
     queue = Queue()
     queue.come()
     for step, a, b in history:
@@ -471,7 +468,7 @@ def live_through(history: list[tuple[Any, int, int]]) -> None:
     queue.drain()
 
 
-def test_few_ranges_are_soft_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_soft_ranges_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(soft_module, "SOFT_RANGES_MAX", 1)
     queue, _ = soft_queue(2)
     queue.publish(Delivery())

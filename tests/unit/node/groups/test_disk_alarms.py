@@ -1,4 +1,4 @@
-"""What nodes tell each other of their disks: every change, to everybody, until it was heard; nothing twice."""
+"""Nodes report each change of disk pressure to all peers, and retry until acknowledged."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MS = 1_000_000
 
 
 class Links:
-    """As Peers, with the nodes 2 and 3 up; the test answers."""
+    """Fake Peers with nodes 2 and 3 up. The test supplies the responses."""
 
     def __init__(self) -> None:
         self.up = [2, 3]
@@ -42,7 +42,7 @@ class Links:
         return promise
 
     def take(self) -> list[tuple[int, str]]:
-        """What was said since, all of which is heard."""
+        """Acknowledge and return the reports sent since the last call."""
         told, self.told = self.told, []
         for _, _, promise in told:
             promise.resolve(([], memoryview(b"")))
@@ -62,7 +62,7 @@ class House:
         return self.links.take()
 
 
-def test_everybody_is_told_once_of_every_change() -> None:
+def test_each_change_is_sent_to_every_peer_once() -> None:
     house = House()
     assert house.look(0) == [(2, "none"), (3, "none")]
     assert house.look(100) == []
@@ -73,7 +73,7 @@ def test_everybody_is_told_once_of_every_change() -> None:
     assert (house.spaces.is_low, house.changes) == (False, 2)
 
 
-def test_who_did_not_hear_is_told_again_after_a_while() -> None:
+def test_failed_report_is_retried() -> None:
     house = House()
     house.spaces.update(0, "low")
     (_, _, heard), (_, _, lost) = house.links.told
@@ -84,7 +84,7 @@ def test_who_did_not_hear_is_told_again_after_a_while() -> None:
     assert house.look(REPORT_TIMEOUT_MS, "low") == [(3, "low")]
 
 
-def test_whoever_comes_is_told() -> None:
+def test_reconnected_peer_gets_a_report() -> None:
     house = House()
     house.look(0, "low")
     for told in house.links.on_node:
@@ -93,7 +93,7 @@ def test_whoever_comes_is_told() -> None:
     assert house.look(100, "low") == [(2, "low")]
 
 
-def test_what_others_say_is_noted_until_they_say_more() -> None:
+def test_peer_pressure_is_kept_until_its_next_report() -> None:
     house = House()
     house.links.handler(2, ["low"], memoryview(b""))
     house.links.handler(2, ["low"], memoryview(b""))
@@ -109,7 +109,7 @@ def test_what_others_say_is_noted_until_they_say_more() -> None:
         house.links.handler(2, ["much"], memoryview(b""))
 
 
-def test_what_a_node_said_that_is_removed_counts_no_more() -> None:
+def test_pressure_of_a_removed_node_is_cleared() -> None:
     house = House()
     house.links.handler(2, ["low"], memoryview(b""))
     house.links.up.remove(2)

@@ -1,4 +1,4 @@
-"""What is led here, counted and told in sums."""
+"""Leadership changes are counted and logged in aggregate."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_leaderships_are_counted_once_each() -> None:
     assert standings.leads == 0
 
 
-def test_many_changes_are_one_line() -> None:
+def test_changes_are_aggregated_into_one_log_line() -> None:
     standings = LeadershipLog(alone=lambda: False)
     now_ns = REPORT_MS * NS_PER_MS
     with capture_logs() as lines:
@@ -52,7 +52,7 @@ def test_many_changes_are_one_line() -> None:
     ]
 
 
-def test_whoever_is_alone_has_nothing_to_tell() -> None:
+def test_single_node_logs_no_changes() -> None:
     standings = LeadershipLog(alone=lambda: True)
     change(standings, 1, Role.LEADER, ready=True)
     with capture_logs() as lines:

@@ -1,4 +1,4 @@
-"""Replicas that are being added: when they count as in service."""
+"""When a learner counts as caught up."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def follower(replica: int, index: int, commit: int, *, voter: bool = False) -> F
     return FollowerStatus(replica, replica, voter, True, max(0, commit - index), index)
 
 
-def test_one_is_in_service_when_it_has_what_there_was_when_it_came() -> None:
+def test_learner_is_caught_up_at_the_initial_commit_index() -> None:
     newcomers = LearnerTracker()
     newcomers.add([8])
     newcomers.update([follower(2, 5, 5, voter=True), follower(8, 0, 500)])
@@ -23,7 +23,7 @@ def test_one_is_in_service_when_it_has_what_there_was_when_it_came() -> None:
     assert newcomers.catching_up == ()
 
 
-def test_what_came_meanwhile_is_the_next_goal_if_it_is_much() -> None:
+def test_target_advances_while_lag_is_large() -> None:
     newcomers = LearnerTracker()
     newcomers.add([8])
     newcomers.update([follower(8, 0, MANY)])
@@ -35,7 +35,7 @@ def test_what_came_meanwhile_is_the_next_goal_if_it_is_much() -> None:
     assert newcomers.catching_up == ()
 
 
-def test_whoever_has_arrived_stays_so_while_it_waits_to_vote() -> None:
+def test_learner_stays_caught_up_until_promoted() -> None:
     newcomers = LearnerTracker()
     newcomers.add([8])
     newcomers.update([follower(8, 5, 5)])
@@ -44,7 +44,7 @@ def test_whoever_has_arrived_stays_so_while_it_waits_to_vote() -> None:
     assert newcomers.catching_up == ()
 
 
-def test_whoever_votes_or_is_gone_is_forgotten_and_may_come_again() -> None:
+def test_promoted_or_removed_learner_is_no_longer_tracked() -> None:
     newcomers = LearnerTracker()
     newcomers.add([8, 9])
     newcomers.update([follower(8, 0, 500), follower(9, 0, 500)])

@@ -1,4 +1,4 @@
-"""Who should lead: the preferred node; and anybody but a node that is short of disk space."""
+"""Leadership transfer away from nodes that are low on disk or draining."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Led:
 
 
 class House:
-    """A node with its Leading; every node may lead unless it is in `closed`."""
+    """A node with a LeaderBalancer. Nodes in `closed` may not lead."""
 
     def __init__(self) -> None:
         self.closed: set[int] = set()
@@ -77,9 +77,7 @@ async def house(nursery: trio.Nursery) -> House:
     return found
 
 
-async def test_a_node_that_is_short_hands_over_all_that_it_leads_the_catalogue_too_in_turns(
-    house: House, autojump_clock: MockClock
-) -> None:
+async def test_low_disk_transfers_all_leaderships_round_robin(house: House, autojump_clock: MockClock) -> None:
     groups = [Led(METADATA_GROUP), Led(7), Led(8), Led(9)]
     house.leads(*groups)
     await trio.sleep(2 * BALANCE_INTERVAL_MS / 1_000)
@@ -93,7 +91,7 @@ async def test_a_node_that_is_short_hands_over_all_that_it_leads_the_catalogue_t
     assert house.leaving == {}
 
 
-async def test_it_goes_on_in_rounds_and_with_what_it_comes_to_lead_meanwhile(
+async def test_transfers_run_in_rounds_and_include_new_leaderships(
     house: House, autojump_clock: MockClock
 ) -> None:
     groups = [Led(number) for number in range(1, TRANSFERS + 11)]
@@ -110,9 +108,7 @@ async def test_it_goes_on_in_rounds_and_with_what_it_comes_to_lead_meanwhile(
     assert all(group.asked for group in [*groups, late])
 
 
-async def test_it_waits_for_somebody_who_is_caught_up_and_publishes_wait_with_it(
-    house: House, autojump_clock: MockClock
-) -> None:
+async def test_transfer_waits_for_a_caught_up_follower(house: House, autojump_clock: MockClock) -> None:
     group = Led(7, caught_up=())
     house.leads(group)
     house.leading.on_disk_alarm(True)
@@ -123,7 +119,9 @@ async def test_it_waits_for_somebody_who_is_caught_up_and_publishes_wait_with_it
     assert group.asked[0] == THIRD
 
 
-async def test_nobody_waits_for_what_nobody_else_can_lead(house: House, autojump_clock: MockClock) -> None:
+async def test_group_is_not_marked_leaving_without_an_eligible_target(
+    house: House, autojump_clock: MockClock
+) -> None:
     house.closed |= {OTHER, THIRD}
     group = Led(7)
     house.leads(group)
@@ -137,7 +135,7 @@ async def test_nobody_waits_for_what_nobody_else_can_lead(house: House, autojump
     assert group.asked == [OTHER]
 
 
-async def test_with_space_again_nothing_is_handed_over_any_more(house: House, autojump_clock: MockClock) -> None:
+async def test_transfers_stop_when_disk_space_recovers(house: House, autojump_clock: MockClock) -> None:
     house.leading.on_disk_alarm(True)
     house.leading.on_disk_alarm(False)
     group = Led(7)
@@ -147,7 +145,7 @@ async def test_with_space_again_nothing_is_handed_over_any_more(house: House, au
 
 
 @pytest.mark.parametrize("state", ["draining", "leaving"])
-async def test_a_node_that_is_to_lead_nothing_does_not_lead_the_catalogue_either(
+async def test_draining_node_transfers_metadata_leadership(
     house: House, autojump_clock: MockClock, state: str
 ) -> None:
     group = Led(METADATA_GROUP)
@@ -166,7 +164,7 @@ async def test_a_node_that_is_to_lead_nothing_does_not_lead_the_catalogue_either
     assert again.asked == []
 
 
-async def test_it_leads_the_catalogue_until_somebody_is_heard_who_may(
+async def test_metadata_leadership_is_kept_until_a_target_is_eligible(
     house: House, autojump_clock: MockClock
 ) -> None:
     group = Led(METADATA_GROUP)

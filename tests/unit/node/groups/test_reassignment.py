@@ -1,4 +1,4 @@
-"""A replica that has lost what it vouched for is replaced, however often that has to be asked for."""
+"""Replacement of a replica that lost acknowledged data."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.unit.replication.storage.world import new_disk, opened
 
 
 class Cluster:
-    """Three nodes' catalogue, as the first node of a group asks it, and that node's replica of it."""
+    """A three-node catalogue and the first replica of one Raft group."""
 
     def __init__(self, group: Group, replicas: int) -> None:
         self.house = House(founded=False)
@@ -37,7 +37,7 @@ class Cluster:
         own = self.assignment.wanted[0]
         self.node, self.group.replica = own.node, own.replica
         self.answers = 0
-        """Commands that are refused, before one is heard."""
+        """How many commands fail before one succeeds."""
         self.asked: list[Command] = []
         self.moving = Reassigner(group.host, self.house.catalogue, self.node, self.submit)
 
@@ -58,7 +58,7 @@ class Cluster:
         return promise
 
     def lose(self) -> None:
-        """The replica is fenced, since its disk is older than it was."""
+        """Fence the replica as if its disk had been rolled back."""
         self.group.lost = True
         self.moving.on_leadership(self.group, False)
 
@@ -82,7 +82,7 @@ async def test_a_lost_replica_is_replaced_by_another_on_its_node(autojump_clock:
         assert len(it.asked) == 1, "once is enough"
 
 
-async def test_it_is_asked_for_again_when_nobody_has_heard_it(autojump_clock: MockClock) -> None:
+async def test_replacement_request_is_retried(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         it.answers = 3
         it.lose()
@@ -91,7 +91,7 @@ async def test_it_is_asked_for_again_when_nobody_has_heard_it(autojump_clock: Mo
         assert len(it.asked) == 4
 
 
-async def test_it_is_replaced_also_while_its_group_is_on_its_way_elsewhere(autojump_clock: MockClock) -> None:
+async def test_lost_replica_is_replaced_during_a_reassignment(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         places = [[node, int(votes)] for node, votes in it.assignment.places]
         it.house.value(Reassign(it.group.group, 1, places, [places[1][0]], 4))  # another one is being replaced
@@ -101,7 +101,7 @@ async def test_it_is_replaced_also_while_its_group_is_on_its_way_elsewhere(autoj
         assert sorted(each.replica for each in it.assignment.leaving) == [1, 2]
 
 
-async def test_one_that_has_to_go_anyway_is_not_replaced(autojump_clock: MockClock) -> None:
+async def test_leaving_replica_is_not_replaced(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         places = [[node, int(votes)] for node, votes in it.assignment.places]
         it.house.value(Reassign(it.group.group, 1, places[1:], [], 4))
@@ -112,11 +112,11 @@ async def test_one_that_has_to_go_anyway_is_not_replaced(autojump_clock: MockClo
         assert it.asked == []
 
 
-async def test_groups_that_cannot_go_on_keep_no_others_waiting(autojump_clock: MockClock) -> None:
+async def test_stuck_groups_do_not_starve_others(autojump_clock: MockClock) -> None:
     stepped: set[int] = set()
 
     class Looking(Reassigner):
-        """Takes no step."""
+        """Records steps without making progress."""
 
         def _step(self, group: Group, assignment: Assignment) -> None:
             stepped.add(group.group)

@@ -1,4 +1,4 @@
-"""What the catalogue did not hear is said again in a while, not at once: perhaps nobody hears it for seconds."""
+"""Failed reassignment commands are retried at an interval, because the catalogue may be down for seconds."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 
 
 def unsettled() -> tuple[Catalogue, Group]:
-    """A catalogue that has not heard that a group has gone over, and the group, which has."""
+    """Return a group that finished its reassignment and a catalogue that has not recorded it."""
     house = House(founded=False)
     house.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
     for node in (1, 2, 3):
@@ -35,7 +35,7 @@ def unsettled() -> tuple[Catalogue, Group]:
     )
 
 
-async def test_what_nobody_hears_is_said_again_in_a_while(autojump_clock: MockClock) -> None:
+async def test_completion_is_retried_at_the_check_interval(autojump_clock: MockClock) -> None:
     asked: list[Command] = []
 
     def submit(command: Command) -> Promise[Any]:

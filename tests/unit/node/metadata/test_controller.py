@@ -1,4 +1,4 @@
-"""Groups on their way to a node that dies are sent elsewhere, and keep no others from being moved."""
+"""The controller redirects reassignments whose target node dies or leaves."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 
 
 class Cluster:
-    """A catalogue of four nodes that node 1 leads. Groups go over when the test says so."""
+    """A four-node catalogue led by node 1. The test completes reassignments."""
 
     def __init__(self, host: Host) -> None:
         self.house = House(founded=False)
@@ -64,7 +64,7 @@ class Cluster:
         self.house.value(Reassign(group, self.assignment(group).epoch, [[node, 1] for node in nodes], [], 3))
 
     def create(self, count: int) -> list[int]:
-        """That many groups, on the first three nodes."""
+        """Create `count` groups on the first three nodes."""
         topic = self.house.value(CreateTopic("topic", "t", {"partitions": count, "replicas": 3}, 3, [4]))
         return list(topic.groups)
 
@@ -78,7 +78,7 @@ async def cluster() -> AsyncIterator[Cluster]:
         nursery.cancel_scope.cancel()
 
 
-async def test_groups_on_their_way_to_a_node_that_dies_go_elsewhere(autojump_clock: MockClock) -> None:
+async def test_reassignment_to_a_dead_node_is_redirected(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         groups = it.create(2 * MOVES_DEFAULT)
         for group in groups[:MOVES_DEFAULT]:
@@ -87,13 +87,15 @@ async def test_groups_on_their_way_to_a_node_that_dies_go_elsewhere(autojump_clo
         it.controller.on_leadership(True)
         await trio.sleep(30)
         assert all(sorted(it.assignment(group).nodes) == [1, 2, 3] for group in groups)
-        assert all(it.assignment(group).replica_on(3).replica <= 3 for group in groups), "the one that it has"
+        assert all(it.assignment(group).replica_on(3).replica <= 3 for group in groups), (
+            "the existing replica is kept"
+        )
         for group in groups[:MOVES_DEFAULT]:
             it.go_over(group)
-        assert it.house.catalogue.assignments.replicas_on(4) == 1, "of the catalogue, which every node has"
+        assert it.house.catalogue.assignments.replicas_on(4) == 1, "only the metadata replica remains"
 
 
-async def test_groups_on_their_way_to_a_node_that_is_to_leave_go_elsewhere(autojump_clock: MockClock) -> None:
+async def test_reassignment_to_a_leaving_node_is_redirected(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         (group,) = it.create(1)
         it.move(group, 1, 2, 4)
@@ -103,7 +105,7 @@ async def test_groups_on_their_way_to_a_node_that_is_to_leave_go_elsewhere(autoj
         assert sorted(it.assignment(group).nodes) == [1, 2, 3]
 
 
-async def test_groups_on_their_way_to_nodes_that_serve_are_left_alone(autojump_clock: MockClock) -> None:
+async def test_reassignment_to_live_nodes_is_unchanged(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         (group,) = it.create(1)
         it.move(group, 1, 2, 4)
@@ -115,7 +117,7 @@ async def test_groups_on_their_way_to_nodes_that_serve_are_left_alone(autojump_c
         assert it.assignment(group) == before
 
 
-async def test_a_silent_node_that_leaves_is_removed_as_soon_as_others_have_what_it_had(
+async def test_unreachable_leaving_node_is_removed_once_its_replicas_move(
     autojump_clock: MockClock,
 ) -> None:
     async with cluster() as it:
@@ -127,8 +129,8 @@ async def test_a_silent_node_that_leaves_is_removed_as_soon_as_others_have_what_
         it.house.value(ChangeNode(4, "leaving", 5))
         it.controller.reconcile()
         await trio.sleep(5)
-        assert it.house.catalogue.assignments.replicas_on(4) == 1, "of the catalogue, on its way elsewhere"
+        assert it.house.catalogue.assignments.replicas_on(4) == 1, "the metadata replica is still being moved"
         it.go_over(METADATA_GROUP)
         await trio.sleep(5)
         assert it.house.catalogue.node_was_removed(4)
-        assert it.controller.alarm_ns is None, "nothing is left to be watched"
+        assert it.controller.alarm_ns is None, "no timer remains"

@@ -1,4 +1,4 @@
-"""The catalogue says what all nodes know: when they do, and behind no older node's start."""
+"""The feature level rises when all nodes support it, and never ahead of an older node's pending registration."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ OLD = ACTIVATION_FEATURE - 1
 
 
 class Cluster:
-    """The catalogue of three nodes of an older version, led here; `commit` is the other nodes' word."""
+    """The metadata leader of three older nodes. `commit` simulates the followers' acks."""
 
     def __init__(self, host: Host) -> None:
         self.catalogue = Catalogue()
@@ -45,7 +45,7 @@ class Cluster:
         self.applied = 0
 
     async def do(self, command: Command) -> Result:
-        """Have a command applied, and let everyone act on it."""
+        """Submit a command and commit until it completes."""
         asked = self.submit(command)
         while not asked.done:
             await trio.sleep(0.001)
@@ -60,7 +60,7 @@ class Cluster:
         return self.replica.submit(encode_command(command))
 
     async def settle(self) -> None:
-        """Time goes by, and whatever is proposed is committed."""
+        """Advance time and commit every proposal."""
         for _ in range(100):
             await trio.sleep(0.1)
             self.commit()
@@ -70,7 +70,7 @@ class Cluster:
         self.applied += len(ready)
         self.replica.apply(ready)
 
-    # what the replica has of a group
+    # Group interface
 
     def propose(self, proposals: Sequence[Proposal], expected_term: int) -> int:
         first = len(self.log) + 1
@@ -80,7 +80,7 @@ class Cluster:
             )
         return first
 
-    # what the group has of the catalogue
+    # state machine interface
 
     def apply_command(self, index: int, command: bytes) -> Result:
         result = self.catalogue.apply_command(index, command)
@@ -109,7 +109,7 @@ async def cluster() -> AsyncIterator[Cluster]:
         nursery.cancel_scope.cancel()
 
 
-async def test_it_is_said_as_soon_as_the_last_node_is_upgraded(autojump_clock: MockClock) -> None:
+async def test_feature_level_rises_after_the_last_node_upgrades(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         for node in (1, 2, 3):
             await it.settle()
@@ -121,7 +121,7 @@ async def test_it_is_said_as_soon_as_the_last_node_is_upgraded(autojump_clock: M
         assert "version" in str(late.error)
 
 
-async def test_it_is_said_when_the_last_older_node_was_removed(autojump_clock: MockClock) -> None:
+async def test_feature_level_rises_after_the_last_old_node_is_removed(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         for node in (1, 2):
             await it.start(node, 2, FEATURES)
@@ -136,12 +136,12 @@ async def test_it_is_said_when_the_last_older_node_was_removed(autojump_clock: M
         assert it.catalogue.features == FEATURES
 
 
-async def test_an_older_node_whose_start_is_under_way_does_not_meet_it(autojump_clock: MockClock) -> None:
+async def test_in_flight_registration_of_an_old_node_blocks_the_upgrade(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         for node in (1, 2):
             await it.start(node, 2, FEATURES)
         it.submit(RegisterNode(3, "n3", 7, 2, features=FEATURES))
-        it.submit(RegisterNode(2, "n2", 7, 3, features=OLD))  # it goes back to the version that it had
+        it.submit(RegisterNode(2, "n2", 7, 3, features=OLD))  # node 2 is downgraded
         await trio.sleep(1)
         it.commit(1)
         await trio.sleep(1)

@@ -1,4 +1,4 @@
-"""What a node knows of itself survives crashes and rot, and never goes back."""
+"""The node identity file survives crashes and corruption, and never rolls back."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ FOUNDED = replace(FIRST, starts=2, founders={1: 11, 2: 12345, 3: 33}, start_nonc
 )
 
 
-def test_an_empty_disk_belongs_to_nobody() -> None:
+def test_empty_disk_has_no_identity() -> None:
     assert read_identity(SimDisk(Random(1))) is None
 
 
 @pytest.mark.parametrize("identity", [FIRST, FOUNDED])
 @pytest.mark.parametrize("survival", list(Survival))
-def test_what_was_written_is_there_after_any_crash(identity: NodeIdentity, survival: Survival) -> None:
+def test_identity_survives_any_crash(identity: NodeIdentity, survival: Survival) -> None:
     disk = SimDisk(Random(1))
     write_identity(disk, FIRST)
     write_identity(disk, identity)
@@ -36,7 +36,7 @@ def test_what_was_written_is_there_after_any_crash(identity: NodeIdentity, survi
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_one_rotten_copy_is_no_harm(name: str) -> None:
+def test_one_corrupt_copy_is_tolerated(name: str) -> None:
     disk = SimDisk(Random(1))
     write_identity(disk, FOUNDED)
     disk.flip(name, 3)
@@ -44,7 +44,7 @@ def test_one_rotten_copy_is_no_harm(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_a_crash_while_writing_beside_a_rotten_copy_leaves_the_good_one(name: str) -> None:
+def test_crash_during_write_preserves_the_only_good_copy(name: str) -> None:
     for argument in range(0, COPY_BYTES, 997):
         disk = SimDisk(Random(1))
         write_identity(disk, FIRST)
@@ -57,7 +57,7 @@ def test_a_crash_while_writing_beside_a_rotten_copy_leaves_the_good_one(name: st
         assert read_identity(disk.crash(Survival.KILLED, Random(2))) in (FIRST, FOUNDED)
 
 
-def test_a_full_disk_still_takes_the_next_start() -> None:
+def test_identity_can_be_updated_on_a_full_disk() -> None:
     disk = SimDisk(Random(1))
     write_identity(disk, FIRST)
     disk.capacity_bytes = 0
@@ -65,7 +65,7 @@ def test_a_full_disk_still_takes_the_next_start() -> None:
     assert read_identity(disk) == FOUNDED
 
 
-def test_facts_outgrow_their_room_and_shrink_again() -> None:
+def test_identity_can_grow_and_shrink() -> None:
     many = replace(FOUNDED, founders={node: 1 << 60 | node for node in range(1, 2_000)})
     disk = SimDisk(Random(1))
     for identity in (FIRST, many, FOUNDED):
@@ -73,7 +73,7 @@ def test_facts_outgrow_their_room_and_shrink_again() -> None:
         assert read_identity(disk) == identity
 
 
-def test_two_rotten_copies_end_the_node() -> None:
+def test_two_corrupt_copies_raise_storage_damaged() -> None:
     disk = SimDisk(Random(1))
     write_identity(disk, FOUNDED)
     for name in FILES:
@@ -82,7 +82,7 @@ def test_two_rotten_copies_end_the_node() -> None:
         read_identity(disk)
 
 
-def test_of_two_copies_the_later_start_counts() -> None:
+def test_newer_copy_wins() -> None:
     disk = SimDisk(Random(1))
     write_identity(disk, FIRST)
     old = disk.content(FILES[0])
@@ -92,7 +92,7 @@ def test_of_two_copies_the_later_start_counts() -> None:
     assert read_identity(disk) == FOUNDED
 
 
-def test_all_founders_find_the_same_id_and_other_disks_another() -> None:
+def test_cluster_id_depends_only_on_the_bootstrap_disks() -> None:
     mine = FOUNDED.cluster_id
     assert replace(FOUNDED, node_id=3, disk=33, founders={3: 33, 1: 11, 2: 12345}).cluster_id == mine
     assert replace(FOUNDED, founders={1: 11, 2: 12345, 3: 34}).cluster_id != mine
@@ -105,7 +105,7 @@ def test_a_file_of_the_first_format_is_read() -> None:
     assert read_identity(disk) == NodeIdentity(2, 12345, 4, {1: 11, 2: 12345})
 
 
-def test_the_latest_starts_are_remembered_and_those_in_which_another_node_was_met() -> None:
+def test_history_keeps_recent_starts_and_starts_with_peer_contact() -> None:
     identity = FIRST
     for mark in range(1, 3 * HISTORY_KEPT_MAX):
         identity = identity.started(mark)
@@ -125,7 +125,7 @@ def test_the_latest_starts_are_remembered_and_those_in_which_another_node_was_me
         (Incarnation(5), Incarnation(5, 3), Incarnation(5, 3)),
     ],
 )
-def test_a_former_life_of_another_node_that_is_heard_of_late_takes_no_later_ones_place(
+def test_older_incarnation_does_not_replace_a_newer_one(
     known: Incarnation, told: Incarnation, kept: Incarnation
 ) -> None:
     identity = FIRST.with_contact(3, known).with_contact(3, told)

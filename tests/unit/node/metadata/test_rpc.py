@@ -1,4 +1,4 @@
-"""What came of a command is the same wherever it was asked for."""
+"""Encoding of metadata command results for RPC."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ COMMANDS: list[Command] = [
 
 
 @pytest.mark.parametrize("count", range(1, len(COMMANDS) + 1))
-def test_a_result_survives_its_way(count: int) -> None:
+def test_result_round_trips(count: int) -> None:
     catalogue = Catalogue()
     for index, command in enumerate(COMMANDS[:count], 1):
         result = catalogue.apply_command(index, encode_command(command))

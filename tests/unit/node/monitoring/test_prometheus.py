@@ -1,4 +1,4 @@
-"""Prometheus' text format, read back by Prometheus' own client."""
+"""The Prometheus text format, checked with the official client's parser."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def read(page: bytes) -> dict[tuple[str, tuple[str, ...]], float]:
     }
 
 
-def test_a_page_is_read_back() -> None:
+def test_page_round_trips() -> None:
     page = Page()
     page.put(GAUGE, 0.25)
     page.put(COUNTER, 3, "a", "b")
@@ -48,7 +48,7 @@ def test_an_empty_page_is_empty() -> None:
 
 
 @given(st.text().filter(lambda text: "\r" not in text), st.text(max_size=3), st.floats(allow_nan=False))
-def test_any_label_and_any_value(kind: str, name: str, value: float) -> None:
+def test_any_label_and_value_round_trips(kind: str, name: str, value: float) -> None:
     name = name.replace("\r", "")
     page = Page()
     page.put(COUNTER, value, kind, name)
@@ -60,6 +60,6 @@ def test_any_label_and_any_value(kind: str, name: str, value: float) -> None:
 
 
 @pytest.mark.parametrize(("name", "kind"), [("things", "counter"), ("things_total", "gauge")])
-def test_names_say_what_they_are(name: str, kind: str) -> None:
+def test_only_counters_end_in_total(name: str, kind: str) -> None:
     with pytest.raises(AssertionError):
         Metric(name, kind, "x")  # type: ignore[arg-type]  # a word of two

@@ -1,4 +1,4 @@
-"""What a node notices about itself: stalls, short space, refusals; each is a line, and no flood."""
+"""The resource monitor: disk and memory pressure, event loop stalls and rate-limited logging."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def watch(world: World, disk: Disk, pressure: NodePressure) -> ResourceMonitor:
     )
 
 
-async def test_the_disk_and_the_memory_are_what_admission_is_told(autojump_clock: MockClock) -> None:
+async def test_disk_and_memory_pressure_reach_admission(autojump_clock: MockClock) -> None:
     world, disk, pressure = World(), Disk(), NodePressure()
     world.used = 300
     with capture_logs() as lines:
@@ -75,7 +75,7 @@ async def test_the_disk_and_the_memory_are_what_admission_is_told(autojump_clock
     ]
 
 
-async def test_a_loop_that_stands_still_is_noticed(autojump_clock: MockClock) -> None:
+async def test_event_loop_stall_is_detected(autojump_clock: MockClock) -> None:
     world = World()
     looking = watch(world, Disk(), NodePressure())
     with capture_logs() as lines:
@@ -93,7 +93,7 @@ async def test_a_loop_that_stands_still_is_noticed(autojump_clock: MockClock) ->
     assert [line["event"] for line in lines] == ["loop stalled"]
 
 
-async def test_refusals_are_told_in_sums(autojump_clock: MockClock) -> None:
+async def test_refusals_are_logged_in_aggregate(autojump_clock: MockClock) -> None:
     pressure = NodePressure()
     with capture_logs() as lines:
         async with trio.open_nursery() as nursery:
@@ -109,7 +109,7 @@ async def test_refusals_are_told_in_sums(autojump_clock: MockClock) -> None:
     assert len(told) <= 4
 
 
-async def test_what_is_too_much_is_as_the_cluster_is_set_at_that_moment(autojump_clock: MockClock) -> None:
+async def test_thresholds_follow_cluster_settings(autojump_clock: MockClock) -> None:
     world, disk, pressure = World(), Disk(), NodePressure()
     world.used = 300
     async with trio.open_nursery() as nursery:

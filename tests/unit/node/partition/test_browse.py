@@ -1,4 +1,4 @@
-"""Looking into a partition: every page against the slow model, whatever the history, the limits and the disk."""
+"""Peek, pending and trace requests, compared with the reference model for any history and page size."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ WORDS = {LEASED: "leased", DELAYED: "delayed", SCHEDULED: "delayed", DEAD_LETTER
 
 
 class Place:
-    """A partition whose state has any history, with a log of small batches."""
+    """A partition built from a model history, with a log of small batches."""
 
     def __init__(self, history: History) -> None:
         self.history = history
@@ -61,7 +61,7 @@ class Place:
         return 5_000 + offset // 2 * 10
 
     def look(self, work: Callable[[Browser], Awaitable[Any]]) -> Any:
-        """Do something with a new Looking, in a loop of its own."""
+        """Run `work` with a new Browser in its own event loop."""
 
         async def run() -> Any:
             async with trio.open_nursery() as nursery:
@@ -77,7 +77,7 @@ class Place:
 
 
 async def messages(looking: Browser, sought: PeekQuery) -> list[dict[str, Any]]:
-    """All pages."""
+    """Collect the messages of all pages."""
     found: list[dict[str, Any]] = []
     while True:
         promise: Promise[dict[str, Any]] = Promise()
@@ -87,12 +87,12 @@ async def messages(looking: Browser, sought: PeekQuery) -> list[dict[str, Any]]:
         found += page["messages"]
         if page["after"] is None:
             return found
-        assert page["after"][0] < sought.priority or page["after"][1] > sought.offset, "it does not go on"
+        assert page["after"][0] < sought.priority or page["after"][1] > sought.offset, "the cursor did not advance"
         sought = sought._replace(priority=page["after"][0], offset=page["after"][1])
 
 
 async def leases(looking: Browser, held: PendingQuery) -> list[dict[str, Any]]:
-    """All pages."""
+    """Collect the leased ranges of all pages."""
     found: list[dict[str, Any]] = []
     while True:
         promise: Promise[dict[str, Any]] = Promise()
@@ -115,7 +115,7 @@ def lived(history: Any) -> History:
 
 
 def expected_words(history: History) -> dict[int, str]:
-    """What each record that is there is, by the slow model."""
+    """Return the model's state name for each live record."""
     eligible, found = history.model.eligible(), {}
     for offset, cell in enumerate(history.model.cells):
         if cell.kind in (NEW, RETURNED):
@@ -128,7 +128,7 @@ def expected_words(history: History) -> dict[int, str]:
 
 @pytest.fixture(params=["wide", "narrow"])
 def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With bounds that are never met, or always."""
+    """Run with the default limits, and with limits small enough to be reached."""
     if request.param == "narrow":
         for name, value in {"SCAN_RECORDS_MAX": 4, "STEP_RECORDS": 2, "STEP_RUNS": 2, "SCAN_RUNS_MAX": 3}.items():
             monkeypatch.setattr(browse_cursor, name, value)
@@ -139,9 +139,7 @@ def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 @given(history=HISTORIES, limit=st.integers(1, 9), cold=st.integers(0, 60), first=st.integers(0, 20))
 @example(history=[(History.place, 3, 0), (History.take_out, 0, 0)], limit=1, cold=0, first=0)
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_a_peek_shows_every_message_as_the_slow_model_has_it(
-    bounds: None, history: Any, limit: int, cold: int, first: int
-) -> None:
+def test_peek_matches_the_model(bounds: None, history: Any, limit: int, cold: int, first: int) -> None:
     place = Place(lived(history))
     place.log.hot_from = cold
     before, words = run_steps(snapshot_subscription(place.history.steady)), expected_words(place.history)
@@ -155,7 +153,7 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
         assert each["value"] == b"v%d" % each["offset"]
         assert each["deliveries"] == cell.deliveries
         assert each.get("consumer", "") == cell.consumer
-        leaves = cell.kind == DEAD_LETTER_PENDING  # its delay is kept in case it stays, but it is not coming
+        leaves = cell.kind == DEAD_LETTER_PENDING  # the delay is kept but not shown
         assert each.get("until_ms", NEVER_MS) == (NEVER_MS if leaves else cell.until_ms)
         assert each.get("expires_at_ms", 0) == cell.expires_ms
     for word in ("ready", "waiting", "leased", "delayed", "dead-letter"):
@@ -166,7 +164,7 @@ def test_a_peek_shows_every_message_as_the_slow_model_has_it(
 
 @given(history=HISTORIES, limit=st.integers(1, 9))
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_what_comes_next_is_shown_in_the_order_of_delivery(bounds: None, history: Any, limit: int) -> None:
+def test_peek_in_delivery_order_matches_the_model(bounds: None, history: Any, limit: int) -> None:
     place = Place(lived(history))
     words = expected_words(place.history)
     found = place.look(lambda looking: messages(looking, ALL._replace(order="delivery", limit=limit)))
@@ -177,7 +175,7 @@ def test_what_comes_next_is_shown_in_the_order_of_delivery(bounds: None, history
 
 @given(history=HISTORIES, limit=st.integers(1, 4), idle_ms=st.integers(0, 8))
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_what_is_pending_is_listed_with_its_owner(bounds: None, history: Any, limit: int, idle_ms: int) -> None:
+def test_pending_lists_leases_with_their_consumers(bounds: None, history: Any, limit: int, idle_ms: int) -> None:
     place = Place(lived(history))
     cells = place.history.model.cells
     for consumer in ("", "1.1.1"):
@@ -216,7 +214,7 @@ def test_messages_are_found_by_header_and_by_time() -> None:
     assert offsets(place, ALL._replace(since_ms=5_040, header="third")) == [9]
 
 
-def test_a_look_that_finds_nothing_ends_at_its_bound_and_says_where_to_go_on(
+def test_peek_stops_at_the_scan_limit_and_returns_a_cursor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(browse_cursor, "SCAN_RECORDS_MAX", 6)
@@ -243,7 +241,7 @@ def test_a_large_message_fills_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> 
     assert ([each["offset"] for each in found["messages"]], found["after"]) == ([0], (0, 1))
 
 
-def test_a_record_that_is_done_while_it_is_read_is_left_out_and_a_lost_one_is_told() -> None:
+def test_peek_skips_records_removed_during_a_read_and_reports_corruption() -> None:
     place = published(6)
     place.log.hot_from = 6
     reading = place.log.read_from_offset
@@ -261,7 +259,7 @@ def test_a_record_that_is_done_while_it_is_read_is_left_out_and_a_lost_one_is_to
         offsets(place, ALL)
 
 
-def test_only_so_many_look_at_a_time_and_nobody_at_what_is_not_there() -> None:
+def test_excess_requests_and_unknown_subscriptions_are_rejected() -> None:
     async def crowd(looking: Browser) -> list[BaseException | None]:
         promises: list[Promise[dict[str, Any]]] = [
             Promise() for _ in range(looking_module.BROWSE_REQUESTS_MAX + 1)
@@ -281,7 +279,7 @@ def test_only_so_many_look_at_a_time_and_nobody_at_what_is_not_there() -> None:
     assert published(3).look(crowd) == [None] * looking_module.BROWSE_REQUESTS_MAX
 
 
-def test_a_trace_says_when_a_message_was_stored_as_long_as_its_batch_is_kept() -> None:
+def test_trace_has_the_publish_time_while_the_batch_is_retained() -> None:
     place = published(6)
     place.log.hot_from = 3
 
@@ -299,7 +297,7 @@ def test_a_trace_says_when_a_message_was_stored_as_long_as_its_batch_is_kept() -
         place.look(lambda looking: trace(looking, 6))
 
 
-def test_questions_and_answers_travel() -> None:
+def test_browse_rpcs_round_trip() -> None:
     peek = PeekRpc(ALL._replace(header="third", value=b"1"))
     pending = PendingRpc(PendingQuery("", 7, 3, "1.1.1", 500))
     assert PeekRpc.decode_request(peek.fields(), memoryview(b"".join(peek.payload()))) == peek

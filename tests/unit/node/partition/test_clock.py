@@ -1,4 +1,4 @@
-"""A leader's stamps follow wall time, never jump and never go back."""
+"""Log time follows the wall clock without jumping or going backwards."""
 
 from __future__ import annotations
 
@@ -11,49 +11,49 @@ MS = 1_000_000
 START = 1_700_000_000_000
 
 
-def test_the_first_stamp_is_wall_time() -> None:
+def test_log_time_starts_at_wall_time() -> None:
     assert LogClock().log_time_ms(5, START, 0) == START
 
 
-def test_the_first_stamp_is_not_below_what_was_applied() -> None:
+def test_log_time_starts_no_earlier_than_the_last_applied_entry() -> None:
     assert LogClock().log_time_ms(5, START, START + 70) == START + 70
 
 
-def test_stamps_advance_by_elapsed_time() -> None:
+def test_log_time_advances_with_the_monotonic_clock() -> None:
     clock = LogClock()
     clock.log_time_ms(0, START, 0)
     assert clock.log_time_ms(250 * MS, START + 250, 0) == START + 250
 
 
-def test_a_wall_clock_that_is_set_ahead_is_followed_slowly() -> None:
+def test_forward_wall_clock_jump_is_slewed() -> None:
     clock = LogClock()
     clock.log_time_ms(0, START, 0)
     hour = 3_600_000
     assert clock.log_time_ms(1_000 * MS, START + 1_000 + hour, 0) == START + 1_000 + 10 * SLEW_PERCENT
 
 
-def test_a_wall_clock_that_is_set_back_slows_stamps_and_never_turns_them() -> None:
+def test_backward_wall_clock_jump_is_slewed() -> None:
     clock = LogClock()
     clock.log_time_ms(0, START, 0)
     hour = 3_600_000
     assert clock.log_time_ms(1_000 * MS, START + 1_000 - hour, 0) == START + 1_000 - 10 * SLEW_PERCENT
 
 
-def test_a_small_error_is_corrected_and_not_overdone() -> None:
+def test_small_drift_is_corrected_without_overshoot() -> None:
     clock = LogClock()
     clock.log_time_ms(0, START, 0)
     assert clock.log_time_ms(1_000 * MS, START + 1_007, 0) == START + 1_007
     assert clock.log_time_ms(2_000 * MS, START + 2_007, 0) == START + 2_007
 
 
-def test_a_new_leadership_counts_the_time_in_which_nobody_led() -> None:
+def test_new_term_includes_time_without_a_leader() -> None:
     clock = LogClock()
     clock.log_time_ms(0, START, 0)
     clock.reset()
     assert clock.log_time_ms(1 * MS, START + 3_600_000, START) == START + 3_600_000
 
 
-def test_a_timer_for_a_stamp_rings_when_it_is_reached() -> None:
+def test_log_time_converts_to_a_monotonic_deadline() -> None:
     clock = LogClock()
     clock.log_time_ms(10 * MS, START, 0)
     rings_ns = clock.monotonic_ns_at(START + 40)
@@ -63,7 +63,7 @@ def test_a_timer_for_a_stamp_rings_when_it_is_reached() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 10_000), st.integers(-(10**9), 10**9), st.integers(0, 100)), min_size=1))
-def test_stamps_never_fall_and_keep_their_pace(steps: list[tuple[int, int, int]]) -> None:
+def test_log_time_is_monotonic_with_bounded_slew(steps: list[tuple[int, int, int]]) -> None:
     clock = LogClock()
     monotonic_ms, last = 0, clock.log_time_ms(0, START, 0)
     for elapsed_ms, wall_error_ms, applied in steps:

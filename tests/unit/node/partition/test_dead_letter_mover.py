@@ -1,4 +1,4 @@
-"""Dead letters that nobody takes."""
+"""Logging when the dead-letter queue rejects messages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 
 
 class _Queue:
-    """What gives them up."""
+    """A source queue with one pending dead letter."""
 
     def __init__(self) -> None:
         self.outbox = Outbox()
@@ -37,7 +37,7 @@ class _Tasks:
         self._nursery.start_soon(run)
 
 
-async def test_they_are_complained_of_once_a_minute_and_when_the_reason_is_another(
+async def test_failure_is_logged_once_a_minute_or_when_its_reason_changes(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     tried: list[str] = []

@@ -1,4 +1,4 @@
-"""Messages whose time comes: nobody waits for two commits where one does."""
+"""A delayed message is made ready and leased in a single commit."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def wake(queue: Queue, now_ms: int) -> None:
     queue.turn()
 
 
-def test_what_is_due_is_leased_in_the_same_entry() -> None:
+def test_due_message_is_leased_in_the_same_entry() -> None:
     queue = Queue(QueueSettings())
     publish(queue, Delivery(delay_ms=100), Delivery(delay_ms=100, priority=5), Delivery(delay_ms=900))
     delivered = consume(queue, prefetch=1)
@@ -51,7 +51,7 @@ def test_what_is_due_is_leased_in_the_same_entry() -> None:
     assert [leased.run.first_offset for leased in delivered] == [1], "the highest priority first"
 
 
-def test_nothing_comes_before_its_time() -> None:
+def test_delayed_message_is_not_delivered_early() -> None:
     queue = Queue(QueueSettings())
     publish(queue, Delivery(delay_ms=100), Delivery(delay_ms=900))
     delivered = consume(queue, prefetch=10)
@@ -62,7 +62,7 @@ def test_nothing_comes_before_its_time() -> None:
     assert [leased.run.first_offset for leased in delivered] == [0]
 
 
-def test_what_was_about_to_come_and_is_dropped_is_not_ready() -> None:
+def test_evicted_due_message_leaves_the_ready_set() -> None:
     for drop in (overflow.drop_oldest, overflow.dead_letter_oldest):
         shared = SharedSubscription()
         shared.rules = Rules(dead_letters=True)

@@ -1,4 +1,4 @@
-"""Messages that ask for something, from the leader that takes them to the state of every replica."""
+"""Delivery options, from publish at the leader to the replicated state."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ PLAIN = Delivery()
 LATER = Delivery(delay_ms=500)
 
 
-def test_what_asks_for_an_order_is_leased_by_offset_only_when_it_is_applied() -> None:
+def test_batch_with_ordering_options_is_leasable_only_after_commit() -> None:
     leader = Leader()
     leader.send(PLAIN, PLAIN)
     assert leader.publishing.leasable_next == leader.publishing.proposed_next == 2
@@ -90,7 +90,7 @@ def test_what_asks_for_an_order_is_leased_by_offset_only_when_it_is_applied() ->
     assert leader.state.shared[""].summary().delayed == 1
 
 
-def test_what_is_not_proposed_after_all_holds_nothing_up() -> None:
+def test_withdrawn_proposal_does_not_block_leasing() -> None:
     leader = Leader()
     leader.send(LATER)
     leader.send(PLAIN)
@@ -100,7 +100,7 @@ def test_what_is_not_proposed_after_all_holds_nothing_up() -> None:
     assert leader.publishing.leasable_next == 1
 
 
-def test_nonsense_is_refused_and_nothing_is_proposed() -> None:
+def test_invalid_option_is_rejected_before_proposal() -> None:
     leader = Leader()
     builder = BatchBuilder()
     builder.append(b"x", headers=[("plait.priority", b"high")], timestamp_ms=1)
@@ -111,7 +111,7 @@ def test_nonsense_is_refused_and_nothing_is_proposed() -> None:
     assert not leader.publishing.proposals
 
 
-def test_older_nodes_are_not_sent_what_they_cannot_read() -> None:
+def test_options_require_their_feature_level() -> None:
     leader = Leader()
     leader.publishing.features = lambda: ATTRIBUTES_FEATURE - 1
     assert isinstance(leader.send(LATER).promise.error, Unavailable)
@@ -120,7 +120,7 @@ def test_older_nodes_are_not_sent_what_they_cannot_read() -> None:
     assert leader.state.next_offset == 1
 
 
-def test_there_is_an_end_to_what_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_records_with_options_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publishing_module, "RECORDS_WITH_OPTIONS_MAX", 2)
     leader = Leader()
     leader.send(LATER, LATER)
@@ -133,15 +133,15 @@ def test_there_is_an_end_to_what_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     assert leader.send(LATER).promise.error is None
 
 
-def test_a_batch_that_would_hold_up_the_replicas_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """100,000 messages, each of a group of its own, took 2 s, on all replicas at the same time."""
+def test_option_changes_per_batch_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Applying 100,000 distinct message groups blocks every replica for about 2 s."""
     monkeypatch.setattr(publishing_module, "OPTION_CHANGES_MAX", 2)
     leader = Leader()
     assert leader.send(*[Delivery(priority=1)] * 3, LATER).promise.error is None
     assert isinstance(leader.send(*(Delivery(group=name) for name in "abc")).promise.error, BadRequest)
 
 
-def test_a_queue_that_knows_too_many_ids_takes_others_when_the_first_windows_are_over(
+def test_full_dedup_table_accepts_ids_after_windows_expire(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dedup, "DEDUP_IDS_MAX", 2)
@@ -149,7 +149,7 @@ def test_a_queue_that_knows_too_many_ids_takes_others_when_the_first_windows_are
     leader.send(Delivery(dedup="a"), Delivery(dedup="b"))
     leader.commit()
     assert isinstance(leader.send(Delivery(dedup="c")).promise.error, Overloaded)
-    assert leader.send(LATER).promise.error is None, "it names none"
+    assert leader.send(LATER).promise.error is None, "it has no dedup id"
     leader.publishing.log_time_ms = NOW + 100
     assert leader.send(Delivery(dedup="c")).promise.error is None
     leader.commit()
@@ -158,18 +158,18 @@ def test_a_queue_that_knows_too_many_ids_takes_others_when_the_first_windows_are
 
 @pytest.mark.parametrize("asked", [Delivery(), Delivery(priority=3), Delivery(ttl_ms=9_000), Delivery(delay_ms=9)])
 @pytest.mark.parametrize("overflow", ["drop-oldest", "dead-letter"])
-def test_a_full_queue_of_which_all_is_held_lets_go_of_no_new_message(asked: Delivery, overflow: Any) -> None:
+def test_overflow_keeps_the_new_message_when_all_others_are_leased(asked: Delivery, overflow: Any) -> None:
     queue = Queue(QueueSettings(max_backlog_records=2, overflow=overflow, dead_letter="dead"))
     deliveries.publish(queue, Delivery(), Delivery())
     assert len(deliveries.consume(queue, prefetch=2)) == 1
     deliveries.publish(queue, asked)
     assert queue.partition.state.backlog_records() == 3
     deliveries.publish(queue, asked)
-    assert queue.partition.state.backlog_records() == 3, "the one before is held by nobody"
+    assert queue.partition.state.backlog_records() == 3, "the previous message is not leased, so it is evicted"
 
 
 @pytest.mark.parametrize("overflow", ["drop-oldest", "dead-letter"])
-def test_a_full_queue_lets_go_of_nothing_for_messages_that_it_has_already(overflow: Any) -> None:
+def test_duplicates_do_not_cause_eviction(overflow: Any) -> None:
     queue = Queue(QueueSettings(max_backlog_records=3, overflow=overflow, dead_letter="dead"))
     three = [Delivery(dedup=name) for name in "abc"]
     for _ in range(2):
@@ -178,12 +178,12 @@ def test_a_full_queue_lets_go_of_nothing_for_messages_that_it_has_already(overfl
     deliveries.publish(queue, three[0], Delivery(dedup="d"))
     assert queue.partition.state.backlog_records() == 3
     assert queue.partition.state.shared[""].window.free_ranges(0, 7) == [(1, 2), (7, 7)], (
-        "one has come, and one is gone"
+        "one message was added and one evicted"
     )
 
 
 @pytest.mark.parametrize("committed", [True, False])
-def test_a_full_queue_lets_go_of_nothing_for_a_transaction_before_it_is_committed(*, committed: bool) -> None:
+def test_uncommitted_transaction_does_not_cause_eviction(*, committed: bool) -> None:
     queue = Queue(QueueSettings(max_backlog_records=2, overflow="drop-oldest"))
     deliveries.publish(queue, PLAIN, PLAIN)
     queue.partition.post(Submit([Command.BEGIN_TRANSACTION, 7, 0, 1_000]))
@@ -203,7 +203,7 @@ def test_a_full_queue_lets_go_of_nothing_for_a_transaction_before_it_is_committe
     assert state.shared[""].window.free_ranges(0, 4) == ([(3, 4)] if committed else [(1, 1), (4, 4)])
 
 
-def test_a_queue_that_is_full_by_bytes_keeps_what_has_room_however_many_messages_come_at_once() -> None:
+def test_byte_limit_evicts_only_the_excess_during_a_burst() -> None:
     queue = Queue(QueueSettings(max_backlog_bytes=10_000, overflow="drop-oldest"))
     for size_bytes in (900, 900, 910):
         batch = BatchBuilder()
@@ -215,7 +215,7 @@ def test_a_queue_that_is_full_by_bytes_keeps_what_has_room_however_many_messages
         assert queue.partition.state.backlog_records() == 10_000 // len(built)
 
 
-def test_a_message_with_a_known_id_is_done_at_once_and_its_log_with_it() -> None:
+def test_duplicate_is_discarded_immediately() -> None:
     leader = Leader()
     leader.send(Delivery(dedup="a"))
     leader.send(Delivery(dedup="a"), Delivery(dedup="b"), Delivery(dedup="b"))
@@ -226,7 +226,7 @@ def test_a_message_with_a_known_id_is_done_at_once_and_its_log_with_it() -> None
     assert (leader.state.start_offset, leader.state.live_entries()) == (4, [])
 
 
-def test_what_is_given_up_waits_in_the_outbox_with_its_reason() -> None:
+def test_dead_letters_enter_the_outbox_with_their_reason() -> None:
     leader = Leader()
     leader.command(NOW, Command.CONFIGURE, "", [1, True, True])
     leader.send(Delivery(ttl_ms=10), PLAIN, PLAIN)
@@ -264,7 +264,7 @@ STEPS = st.lists(
 
 @given(STEPS, st.integers(0, 40))
 @settings(max_examples=150, deadline=None)
-def test_a_replica_restored_at_any_time_is_equal_from_then_on(steps: list[Any], at: int) -> None:
+def test_restored_replica_matches_the_leader(steps: list[Any], at: int) -> None:
     leader = Leader(QueueSettings(dedup_window_ms=15))
     leader.command(NOW, Command.CONFIGURE, "", [2, True, False])
     other = PartitionState(is_queue=True)
@@ -302,7 +302,7 @@ def test_a_replica_restored_at_any_time_is_equal_from_then_on(steps: list[Any], 
 
 
 @pytest.mark.parametrize("overflow", ["drop-oldest", "dead-letter"])
-def test_a_queue_that_may_have_far_less_from_now_on_comes_down_to_it_with_what_is_published(overflow: Any) -> None:
+def test_lowered_backlog_limit_is_reached_gradually(overflow: Any) -> None:
     queue = Queue(QueueSettings())
     deliveries.publish(queue, *(Delivery(priority=number % 2) for number in range(350)))
     queue.change(QueueSettings(max_backlog_records=3, overflow=overflow, dead_letter="dead"))

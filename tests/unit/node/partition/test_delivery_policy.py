@@ -1,4 +1,4 @@
-"""Whom a partition serves, and how fast: against rules that a slow reader can check."""
+"""Delivery policy: consumer priorities, single active consumer, pausing and rate limits."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ PREFETCH = 4
 
 
 class Hands:
-    """A clock that is set by hand."""
-
     def __init__(self) -> None:
         self.now_ns = 0
 
@@ -60,7 +58,7 @@ class Queue:
         self.consumers.add(consumer, self.shared, log_time_ms=stamp_ms)
 
     def go(self, number: int) -> None:
-        """Its client is gone, and says so."""
+        """Disconnect a consumer and requeue its leases."""
         self.consumers.remove(self.here.pop(number))
         self.apply_all()
         self.command([Command.CONSUMER_GONE, f"1.1.{number}"])
@@ -100,7 +98,7 @@ PRIORITIES = st.lists(st.integers(-1, 1), min_size=5, max_size=5)
 
 
 def step(queue: Queue, what: str, number: int, priority: int) -> None:
-    """Everything but choosing."""
+    """Run any step except "choose"."""
     if what == "come" and number not in queue.here:
         queue.come(number, priority, since_ms=10 - number)
     elif what == "apply":
@@ -131,7 +129,7 @@ def test_a_lower_priority_is_served_while_no_higher_one_has_credit(
 
 
 @given(STEPS, PRIORITIES)
-def test_a_single_active_consumer_is_the_first_and_begins_when_nobody_else_holds_anything(
+def test_single_active_consumer_is_top_ranked_and_waits_for_other_leases(
     steps: list[tuple[str, int]], priorities: list[int]
 ) -> None:
     queue = Queue()
@@ -148,7 +146,7 @@ def test_a_single_active_consumer_is_the_first_and_begins_when_nobody_else_holds
             holding.add(name)
 
 
-def test_a_newcomer_has_its_place_behind_those_that_are_there_and_keeps_it() -> None:
+def test_new_consumer_ranks_after_existing_ones() -> None:
     queue = Queue()
     queue.come(9, since_ms=70)
     for number, stamp_ms in ((8, 50), (7, 50), (6, 90)):
@@ -159,7 +157,7 @@ def test_a_newcomer_has_its_place_behind_those_that_are_there_and_keeps_it() -> 
     assert grant.consumer.consumer_id == "1.1.9"
 
 
-def test_what_the_former_one_held_comes_first_for_the_next() -> None:
+def test_next_active_consumer_gets_requeued_records_first() -> None:
     queue = Queue()
     queue.come(1, since_ms=1)
     queue.come(2, since_ms=2)
@@ -167,13 +165,13 @@ def test_what_the_former_one_held_comes_first_for_the_next() -> None:
     assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(0, 3)])
     queue.apply_all()
     queue.consumers.remove(queue.here.pop(1))
-    assert queue.choose(single=True) == [], "nobody has said what becomes of what it holds"
+    assert queue.choose(single=True) == [], "its leases have not been requeued yet"
     queue.command([Command.CONSUMER_GONE, "1.1.1"])
     (grant,) = queue.choose(single=True)
     assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.2", [(0, 3)])
 
 
-def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the_next_begins() -> None:
+def test_next_active_consumer_waits_for_transactional_acks() -> None:
     queue = Queue()
     queue.come(1, since_ms=1)
     queue.come(2, since_ms=2)
@@ -183,7 +181,9 @@ def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the
     queue.command([Command.BEGIN_TRANSACTION, 7, 0, 1_000])
     queue.command([Command.ACK_IN_TRANSACTION, 7, 0, QUEUE_SUBSCRIPTION, [[state.lease_id, first, last]]])
     (grant,) = queue.choose(single=True)
-    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(4, 7)]), "it goes on with others meanwhile"
+    assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(4, 7)]), (
+        "the active consumer still gets other records"
+    )
     queue.apply_all()
     queue.go(1)
     assert queue.choose(single=True) == []
@@ -192,7 +192,7 @@ def test_what_the_former_one_acknowledged_in_a_transaction_is_decided_before_the
     assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.2", [(0, 3)])
 
 
-def test_a_paused_queue_has_no_room_for_leases() -> None:
+def test_paused_queue_has_no_allowance() -> None:
     serving = DeliveryPolicy(QueueSettings(paused=True), cast(Clock, Hands()))
     assert serving.allowance() == 0
     assert serving.next_ns is None, "time alone changes nothing"
@@ -201,9 +201,7 @@ def test_a_paused_queue_has_no_room_for_leases() -> None:
 
 
 @given(st.integers(1, 50), st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(0, 30)), max_size=40))
-def test_consumers_are_given_the_rate_and_one_second_saved_up_at_the_most(
-    rate: int, wanted: list[tuple[int, int]]
-) -> None:
+def test_rate_limit_allows_a_one_second_burst(rate: int, wanted: list[tuple[int, int]]) -> None:
     clock = Hands()
     serving = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
     taken = 0
@@ -215,7 +213,7 @@ def test_consumers_are_given_the_rate_and_one_second_saved_up_at_the_most(
         assert taken * NS_PER_S <= rate * clock.now_ns + rate * NS_PER_S
 
 
-def test_a_queue_at_its_rate_says_when_there_is_more_to_give() -> None:
+def test_rate_limit_reports_the_next_delivery_time() -> None:
     clock = Hands()
     serving = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
     serving.charge(serving.allowance())
@@ -228,7 +226,7 @@ def test_a_queue_at_its_rate_says_when_there_is_more_to_give() -> None:
     assert serving.next_ns is None
 
 
-def test_no_more_is_chosen_than_there_is_room_for() -> None:
+def test_grants_do_not_exceed_the_allowance() -> None:
     queue = Queue()
     queue.come(1)
     queue.come(2)

@@ -1,4 +1,4 @@
-"""Fetches and searches whose records have to be read from disk, while other things happen."""
+"""Fetches and timestamp lookups that read from disk while the partition changes."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def readers_of(nursery: trio.Nursery) -> tuple[FetchHandler, PartitionState, Mem
     return FetchHandler("events/0", state, cast(GroupLog, log), NurseryTasks(nursery)), state, log
 
 
-async def test_a_fetch_from_disk_gives_whole_batches_and_says_where_to_go_on(nursery: trio.Nursery) -> None:
+async def test_disk_fetch_returns_whole_batches_and_the_next_offset(nursery: trio.Nursery) -> None:
     readers, _, log = readers_of(nursery)
     request = Fetch(1, 1, 0)
     readers.fetch(request, 0)
@@ -57,7 +57,7 @@ async def test_a_fetch_from_disk_gives_whole_batches_and_says_where_to_go_on(nur
     assert (fetched.next_offset, len(fetched.batches), log.reads) == (2, 1, 1)
 
 
-async def test_whoever_asks_only_whether_there_is_something_has_nothing_read(nursery: trio.Nursery) -> None:
+async def test_zero_byte_fetch_does_not_read_the_disk(nursery: trio.Nursery) -> None:
     readers, _, log = readers_of(nursery)
     there, waits = Fetch(1, 0, 50), Fetch(6, 0, 50)
     readers.fetch(there, 0)
@@ -67,7 +67,7 @@ async def test_whoever_asks_only_whether_there_is_something_has_nothing_read(nur
     assert not waits.promise.done
 
 
-async def test_what_is_trimmed_while_it_is_read_is_out_of_range_and_no_silent_gap(nursery: trio.Nursery) -> None:
+async def test_trim_during_a_read_raises_offset_out_of_range(nursery: trio.Nursery) -> None:
     readers, state, log = readers_of(nursery)
     request = Fetch(1, 1 << 20, 0)
     readers.fetch(request, 0)
@@ -77,7 +77,7 @@ async def test_what_is_trimmed_while_it_is_read_is_out_of_range_and_no_silent_ga
         await request.promise.wait()
 
 
-async def test_what_was_given_up_is_not_given_though_compaction_takes_it_while_it_is_read(
+async def test_aborted_records_stay_hidden_if_compacted_before_the_read(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     readers, state, log = readers_of(nursery)
@@ -95,7 +95,7 @@ async def test_what_was_given_up_is_not_given_though_compaction_takes_it_while_i
     assert ([read_header(batch).base_offset for batch in fetched.batches], fetched.next_offset) == ([0, 4], 6)
 
 
-async def test_what_is_not_committed_is_not_given(nursery: trio.Nursery) -> None:
+async def test_uncommitted_entries_are_not_returned(nursery: trio.Nursery) -> None:
     readers, _, log = readers_of(nursery)
     log.entries.append(batch_entry(4, 6, b"proposed"))
     for request in (Fetch(4, 1 << 20, 0), Fetch(6, 1 << 20, 0)):
@@ -104,7 +104,7 @@ async def test_what_is_not_committed_is_not_given(nursery: trio.Nursery) -> None
         assert (fetched.next_offset, fetched.end_offset) == (6, 6)
 
 
-async def test_damage_is_told_to_whoever_meets_it(nursery: trio.Nursery) -> None:
+async def test_corruption_fails_fetch_and_lookup(nursery: trio.Nursery) -> None:
     readers, _, log = readers_of(nursery)
     log.damaged = True
     fetch, locate = Fetch(0, 1, 0), Locate(1_000)
@@ -115,7 +115,7 @@ async def test_damage_is_told_to_whoever_meets_it(nursery: trio.Nursery) -> None
             await promise.wait()
 
 
-async def test_a_search_begins_at_the_start_of_what_is_kept(nursery: trio.Nursery) -> None:
+async def test_timestamp_lookup_starts_at_the_log_start(nursery: trio.Nursery) -> None:
     readers, state, _ = readers_of(nursery)
     state.apply(command_entry(4, 1, [Command.TRIM, 3]))
     request = Locate(0)
@@ -124,7 +124,7 @@ async def test_a_search_begins_at_the_start_of_what_is_kept(nursery: trio.Nurser
     assert (located.offset, located.start, located.end) == (3, 3, 6)
 
 
-async def test_fetches_that_wait_end_empty_in_the_order_of_their_deadlines(nursery: trio.Nursery) -> None:
+async def test_long_polls_time_out_in_deadline_order(nursery: trio.Nursery) -> None:
     readers, _, _ = readers_of(nursery)
     late, early = Fetch(6, 1, 20), Fetch(6, 1, 10)
     readers.fetch(late, 0)
@@ -138,17 +138,17 @@ async def test_fetches_that_wait_end_empty_in_the_order_of_their_deadlines(nurse
     assert isinstance(late.promise.error, StorageDamaged)
 
 
-async def test_only_what_cannot_be_taken_back_is_certain_without_asking_the_group(nursery: trio.Nursery) -> None:
+async def test_read_index_is_skipped_only_when_the_result_cannot_be_stale(nursery: trio.Nursery) -> None:
     readers, state, _ = readers_of(nursery)
     state.apply(command_entry(4, 1, [Command.TRIM, 2]))
     assert readers.can_skip_read_index(Fetch(2, 1, 0)), "a committed record"
-    assert readers.can_skip_read_index(Fetch(6, 1, 100)), "it waits, and is told nothing"
-    assert not readers.can_skip_read_index(Fetch(6, 1, 0)), "that this is the end"
-    assert not readers.can_skip_read_index(Fetch(7, 1, 100)), "that this is behind the end"
-    assert not readers.can_skip_read_index(Fetch(1, 1, 100)), "that this is gone"
+    assert readers.can_skip_read_index(Fetch(6, 1, 100)), "a long poll returns nothing yet"
+    assert not readers.can_skip_read_index(Fetch(6, 1, 0)), "reports the log end"
+    assert not readers.can_skip_read_index(Fetch(7, 1, 100)), "reports an offset after the log end"
+    assert not readers.can_skip_read_index(Fetch(1, 1, 100)), "reports a trimmed offset"
 
 
-async def test_what_comes_after_the_time_was_over_is_given_after_all(nursery: trio.Nursery) -> None:
+async def test_expired_long_poll_returns_records_that_just_arrived(nursery: trio.Nursery) -> None:
     readers, state, log = readers_of(nursery)
     request = Fetch(6, 1000, 10)
     readers.fetch(request, 0)
@@ -159,7 +159,7 @@ async def test_what_comes_after_the_time_was_over_is_given_after_all(nursery: tr
     assert (await request.promise.wait()).next_offset == 7
 
 
-async def test_what_was_not_committed_when_the_log_was_read_is_not_given_though_it_is_by_then(
+async def test_entry_replaced_by_a_new_leader_during_a_read_is_not_returned(
     nursery: trio.Nursery,
 ) -> None:
     readers, state, log = readers_of(nursery)
@@ -171,7 +171,7 @@ async def test_what_was_not_committed_when_the_log_was_read_is_not_given_though_
     assert (fetched.next_offset, len(fetched.batches)) == (6, 1)
 
 
-async def test_what_was_given_up_is_not_given_though_compaction_takes_it_meanwhile(nursery: trio.Nursery) -> None:
+async def test_aborted_records_stay_hidden_if_compacted_after_the_read(nursery: trio.Nursery) -> None:
     readers, state, log = readers_of(nursery)
     state.apply(command_entry(4, 1, [Command.BEGIN_TRANSACTION, 7, 0, 1_000]))
     builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=0)
@@ -199,7 +199,7 @@ async def test_what_was_given_up_is_not_given_though_compaction_takes_it_meanwhi
     assert fetched.next_offset == 8
 
 
-async def test_a_search_by_time_passes_over_no_record_that_another_claims_to_be(nursery: trio.Nursery) -> None:
+async def test_timestamp_lookup_ignores_forged_record_offsets(nursery: trio.Nursery) -> None:
     readers, state, log = readers_of(nursery)
     builder = BatchBuilder(compression="gzip")
     for at in range(100):
@@ -214,8 +214,8 @@ async def test_a_search_by_time_passes_over_no_record_that_another_claims_to_be(
     assert (await request.promise.wait()).offset == 6
 
 
-async def test_a_search_by_time_opens_no_large_batch_while_everybody_waits(nursery: trio.Nursery) -> None:
-    """A few kilobytes in a topic may have many megabytes in them."""
+async def test_timestamp_lookup_decompresses_large_batches_in_a_thread(nursery: trio.Nursery) -> None:
+    """A few compressed kilobytes can expand to many megabytes."""
     entry = batch_entry(1, 0, bytes(INLINE_BYTES_MAX), b"x", compression="gzip")
     state = PartitionState(is_queue=False)
     state.apply(entry)

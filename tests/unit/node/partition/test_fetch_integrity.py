@@ -1,4 +1,4 @@
-"""A replica that follows a compacted topic is read when it has what its leader had at first."""
+"""A follower of a compacted topic serves reads only after reaching the leader's end offset."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Leader:
         return self.asked[-1]
 
 
-def test_a_replica_is_whole_once_it_has_applied_what_the_leader_had() -> None:
+def test_gate_opens_at_the_leaders_end_offset() -> None:
     leader, state = Leader(), PartitionState(is_queue=False)
     whole = FollowerReadGate(state, leader.end)
     assert whole.is_open(compacted=False)
@@ -34,7 +34,7 @@ def test_a_replica_is_whole_once_it_has_applied_what_the_leader_had() -> None:
     assert len(leader.asked) == 1
 
 
-def test_a_leader_that_does_not_answer_is_asked_again_and_after_a_snapshot_too() -> None:
+def test_end_offset_is_requested_again_after_failure_or_reset() -> None:
     leader, state = Leader(), PartitionState(is_queue=False)
     whole = FollowerReadGate(state, leader.end)
     assert not whole.is_open(compacted=True)
@@ -42,6 +42,6 @@ def test_a_leader_that_does_not_answer_is_asked_again_and_after_a_snapshot_too()
     assert not whole.is_open(compacted=True)
     whole.reset()
     leader.asked[1].resolve(Located(0, 0, 0))
-    assert not whole.is_open(compacted=True), "that was about the state before"
+    assert not whole.is_open(compacted=True), "that response predates the reset"
     leader.asked[2].resolve(Located(0, 0, 0))
     assert whole.is_open(compacted=True)

@@ -1,4 +1,4 @@
-"""Records held against a subscription's filter ahead of its consumers, in bounded steps."""
+"""A subscription's filter scans ahead of its consumers in bounded steps."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 
 
 class Topic:
-    """Batches of ten records, every other one wanted, none of them in memory."""
+    """Uncached batches of ten records, of which every other one matches."""
 
     def __init__(self, nursery: trio.Nursery, batches: int = 5) -> None:
         self.log = MemoryLog([])
@@ -65,7 +65,7 @@ class Topic:
         return self.state.shared["s"].live_ranges(self.state.next_offset)
 
 
-async def test_all_is_looked_at_once_somebody_consumes(nursery: trio.Nursery) -> None:
+async def test_scan_starts_when_a_consumer_attaches(nursery: trio.Nursery) -> None:
     topic = Topic(nursery)
     topic.sifting.poll(False)
     await trio.testing.wait_all_tasks_blocked()
@@ -76,7 +76,7 @@ async def test_all_is_looked_at_once_somebody_consumes(nursery: trio.Nursery) ->
     assert topic.state.topic_subscriptions["s"].filtered_until == 50
 
 
-async def test_a_step_names_so_many_ranges_and_there_are_enough_at_some_point(
+async def test_ranges_per_step_and_read_ahead_are_limited(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sifting_module, "FILTER_RANGES_MAX", 3)
@@ -85,7 +85,7 @@ async def test_a_step_names_so_many_ranges_and_there_are_enough_at_some_point(
     topic.sifting.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert max(len(ranges) for _, _, ranges in topic.steps) == 3
-    assert topic.state.topic_subscriptions["s"].filtered_until < 20, "nobody has taken what there is"
+    assert topic.state.topic_subscriptions["s"].filtered_until < 20, "the scan waits for consumers to catch up"
     lease_id, _ = topic.do([Command.LEASE, "s", "1.1.1", 100, [[0, 19]]])
     topic.do([Command.ACK, "s", [[lease_id, 0, 19]]])
     topic.sifting.poll(True)
@@ -93,7 +93,7 @@ async def test_a_step_names_so_many_ranges_and_there_are_enough_at_some_point(
     assert topic.state.topic_subscriptions["s"].filtered_until > 20
 
 
-async def test_who_is_sought_meanwhile_is_looked_at_from_there(nursery: trio.Nursery) -> None:
+async def test_scan_restarts_at_the_seek_offset(nursery: trio.Nursery) -> None:
     topic = Topic(nursery)
     topic.sifting.poll(True)
     topic.do([Command.SEEK, "s", 7, 35])
@@ -101,7 +101,7 @@ async def test_who_is_sought_meanwhile_is_looked_at_from_there(nursery: trio.Nur
     assert topic.left == [(offset, offset) for offset in range(35, 50, 2)]
 
 
-async def test_what_transactions_gave_up_behind_it_does_not_stop_it(
+async def test_later_aborted_ranges_do_not_stall_the_scan(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sifting_module, "WINDOW_RANGES_MAX", 8)

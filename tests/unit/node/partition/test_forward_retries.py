@@ -1,4 +1,4 @@
-"""A publish that its node sends again is stored once, in whatever state the first one is found."""
+"""A retried forwarded publish is stored once, whatever state the first attempt is in."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Leader:
             self.publishing.on_committed(publish, offset, stamp_ms, 0)
 
 
-def test_one_that_is_proposed_and_not_committed_is_not_proposed_again() -> None:
+def test_retry_of_an_uncommitted_publish_is_not_proposed_again() -> None:
     leader = Leader(settings_from("queue", {}))
     first, again = leader.send((7, 1)), leader.send((7, 1))
     assert len(leader.publishing.proposals) == 1
@@ -60,7 +60,7 @@ def test_one_that_is_proposed_and_not_committed_is_not_proposed_again() -> None:
     assert first.promise.result() == again.promise.result() == Published(0, 0, 1_000, 0, False)
 
 
-def test_one_that_is_stored_gets_its_first_answer_from_any_leader() -> None:
+def test_retry_at_a_new_leader_gets_the_original_result() -> None:
     leader = Leader(settings_from("queue", {}))
     leader.send((7, 1))
     leader.send((7, 2))
@@ -71,7 +71,7 @@ def test_one_that_is_stored_gets_its_first_answer_from_any_leader() -> None:
     assert again.promise.result() == Published(0, 1, 1_000, 0, False)
 
 
-def test_one_that_waits_for_room_waits_once() -> None:
+def test_retry_of_a_blocked_publish_shares_its_outcome() -> None:
     leader = Leader(BLOCKED)
     leader.send((7, 1))
     leader.commit()
@@ -83,7 +83,7 @@ def test_one_that_waits_for_room_waits_once() -> None:
     assert isinstance(again.promise.error, NotLeader)
 
 
-def test_one_that_was_refused_may_come_again() -> None:
+def test_rejected_publish_can_be_retried() -> None:
     leader = Leader(REFUSING)
     leader.send((7, 1))
     leader.commit()
@@ -92,7 +92,7 @@ def test_one_that_was_refused_may_come_again() -> None:
     assert leader.send((7, 2)).promise.error is None
 
 
-def test_one_that_comes_so_late_that_nobody_knows_is_refused_as_unknown() -> None:
+def test_retry_outside_the_window_gets_outcome_unknown() -> None:
     leader = Leader(settings_from("queue", {}))
     for request in range(1, FORWARD_WINDOW + 2):
         leader.send((7, request))
@@ -103,7 +103,7 @@ def test_one_that_comes_so_late_that_nobody_knows_is_refused_as_unknown() -> Non
     assert not leader.publishing.proposals
 
 
-def test_clients_of_a_node_that_is_gone_wait_no_more_and_others_do() -> None:
+def test_node_loss_fails_only_its_blocked_publishes() -> None:
     leader = Leader(BLOCKED)
     leader.send((7, 1))
     leader.commit()
@@ -115,7 +115,7 @@ def test_clients_of_a_node_that_is_gone_wait_no_more_and_others_do() -> None:
 
 
 @pytest.mark.parametrize("origin", [(7, 5), (0, 0)])
-def test_the_envelope_names_who_took_it(origin: ForwardId) -> None:
+def test_envelope_contains_the_forward_id(origin: ForwardId) -> None:
     leader = Leader(settings_from("queue", {}))
     leader.send(origin)
     ((proposal, _),) = leader.publishing.proposals

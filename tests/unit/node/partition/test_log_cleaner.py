@@ -1,4 +1,4 @@
-"""Compaction of a partition against a dictionary: who reads all of it comes to know the newest of each key."""
+"""Log compaction, compared with a dict: a full read yields the latest value of each key."""
 
 from __future__ import annotations
 
@@ -79,14 +79,14 @@ class World:
         self.log.entries.append(entry)
 
     async def compact(self) -> None:
-        """One pass, if it is time for one."""
+        """Run one pass if it is due."""
         self.cleaner.poll(self.stamp_ms)
         if self.cleaner._running:
             self._done = trio.Event()
             await self._done.wait()
 
     def visible(self, offset: int = 0) -> list[Record]:
-        """What a reader gets from there on."""
+        """Return the records that a reader sees from `offset`."""
         kept = self.state.live_entries()
         entries = [strip_entry(entry, kept) for entry in self.log.entries if entry.record_count]
         records = [record for entry in entries if entry.payload for record in iterate(batch_of(entry.payload))]
@@ -100,7 +100,7 @@ def settings(**values: Any) -> TopicSettings:
     return TopicSettings(cleanup="compact", tombstone_ms=TOMBSTONE_MS, **values)
 
 
-async def test_the_newest_of_each_key_stays_where_it_was(autojump_clock: MockClock) -> None:
+async def test_latest_record_per_key_keeps_its_offset(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
         world.publish(("a", b"1"), ("b", b"1"), ("a", b"2"))
@@ -113,7 +113,7 @@ async def test_the_newest_of_each_key_stays_where_it_was(autojump_clock: MockClo
 
 
 @pytest.mark.parametrize("longer", ["compact_lag_ms", "tombstone_ms"])
-async def test_a_pass_under_way_takes_nothing_that_is_to_stay_longer(
+async def test_running_pass_respects_increased_retention(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, longer: str
 ) -> None:
     async with trio.open_nursery() as nursery:
@@ -134,8 +134,8 @@ async def test_a_pass_under_way_takes_nothing_that_is_to_stay_longer(
         assert (("a", None) if longer == "tombstone_ms" else ("b", b"1")) in world.pairs()
 
 
-async def test_nothing_is_taken_any_more_once_the_topic_is_to_keep_all(autojump_clock: MockClock) -> None:
-    """Also if a pass was due before that, and only had to wait for another partition's."""
+async def test_disabling_compaction_cancels_a_queued_pass(autojump_clock: MockClock) -> None:
+    """The pass was already due and waiting for the compaction lock."""
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
         world.publish(("a", b"1"), ("a", b"2"))
@@ -151,7 +151,7 @@ async def test_nothing_is_taken_any_more_once_the_topic_is_to_keep_all(autojump_
         assert world.pairs() == [("a", b"4")]
 
 
-async def test_a_tombstone_goes_when_its_time_is_over_but_for_the_last_record(autojump_clock: MockClock) -> None:
+async def test_tombstones_expire_except_the_last_record(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
         world.publish(("a", b"1"), ("b", b"1"), ("a", None), ("b", None))
@@ -169,7 +169,7 @@ async def test_a_tombstone_goes_when_its_time_is_over_but_for_the_last_record(au
         assert world.pairs() == [("c", b"1")]
 
 
-async def test_the_last_record_that_readers_see_stays_whatever_comes_behind_it(autojump_clock: MockClock) -> None:
+async def test_last_stable_record_is_kept_during_a_transaction(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
         world.publish(("a", b"1"), ("b", b"1"), ("a", None), ("b", None))
@@ -179,10 +179,10 @@ async def test_the_last_record_that_readers_see_stays_whatever_comes_behind_it(a
         world.stamp_ms += TOMBSTONE_MS
         await world.compact()
         assert world.state.last_stable_offset == 4
-        assert world.pairs() == [("b", None), ("c", b"1")], "readers who wait behind it find where the log ends"
+        assert world.pairs() == [("b", None), ("c", b"1")], "readers can still reach the last stable offset"
 
 
-async def test_a_shared_subscription_passes_over_what_is_gone(autojump_clock: MockClock) -> None:
+async def test_shared_subscription_skips_compacted_records(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings())
         world.submit([Command.SUBSCRIBE, "billing", 0])
@@ -197,7 +197,7 @@ async def test_a_shared_subscription_passes_over_what_is_gone(autojump_clock: Mo
         assert (settled.records, shared.window.floor, shared.backlog_records(5)) == (3, 5, 0)
 
 
-async def test_young_records_are_left_alone(autojump_clock: MockClock) -> None:
+async def test_records_within_the_compaction_lag_are_kept(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
         world = World(nursery, settings(compact_lag_ms=10_000))
         world.publish(("a", b"1"), ("a", b"2"))
@@ -229,7 +229,7 @@ async def test_more_keys_than_fit_into_memory_take_more_passes(
         assert world.pairs() == [(f"key {at}", b"4") for at in range(20)]
 
 
-async def test_where_gaps_are_too_many_the_longest_are_made(
+async def test_gap_limit_prefers_the_longest_gaps(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cleaning, "GAPS_MAX", 2)
@@ -248,7 +248,9 @@ async def test_where_gaps_are_too_many_the_longest_are_made(
         world.publish(*old, ("a", b"2"))
         await world.compact()
         assert world.pairs() == [("a", b"1"), ("x", b"1"), ("y", b"1"), ("z", b"1"), ("a", b"2")]
-        assert world.state.compaction.until == 0, "it is not done: tombstones would bring old values back"
+        assert world.state.compaction.until == 0, (
+            "the pass is incomplete: removing tombstones would resurrect old values"
+        )
 
 
 def test_records_without_a_key_are_refused() -> None:
@@ -262,7 +264,7 @@ def test_records_without_a_key_are_refused() -> None:
 
 
 class Reader:
-    """Reads from the start, slowly, and keeps what it learns."""
+    """Reads slowly from the start and keeps the latest value of each key."""
 
     def __init__(self, world: World) -> None:
         self.since_ms = world.stamp_ms
@@ -279,7 +281,7 @@ class Reader:
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_who_reads_all_within_the_time_of_tombstones_knows_all(
+async def test_read_within_tombstone_retention_yields_the_latest_values(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     random = Random(seed)

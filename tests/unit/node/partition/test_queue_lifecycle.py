@@ -1,4 +1,4 @@
-"""When a queue goes since nobody uses it: what its leader waits for, and for how long."""
+"""Deletion of unused queues: auto-delete, expiry and the reconnect grace period."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.unit.node.partition.test_delivery_policy import Hands
 
 
 class Patient(Hands):
-    """Whoever sleeps wakes up at once."""
+    """A manual clock whose sleeps return immediately."""
 
     async def sleep_until(self, _: int) -> None:
         await trio.lowlevel.checkpoint()
@@ -36,9 +36,9 @@ class Queue:
         self.topic = Topic(1, "queue", "orders", QueueSettings(**settings), (1,), 0)
         self.now_ms = 1_000
         self.here: list[str] = []
-        """Who is attached at the leader."""
+        """Consumers attached at the leader."""
         self.asked = 0
-        """How often somebody wanted to know of its dead letters, which are out at the third time."""
+        """Number of dead-letter checks. The third finds none pending."""
         self.tasks: list[Callable[[], Awaitable[None]]] = []
         self._index = 0
         self.lead()
@@ -48,13 +48,13 @@ class Queue:
         return self.asked < 3
 
     async def let_letters_out(self) -> None:
-        """What the tenure has begun: nobody needs to wait, the clock is set by hand."""
+        """Run the tasks that the lifecycle spawned."""
         tasks, self.tasks = self.tasks, []
         for run in tasks:
             await run()
 
     def lead(self) -> None:
-        """Somebody else leads from now on."""
+        """Simulate a leader change."""
         context = SimpleNamespace(
             clock=Patient(),
             tasks=SimpleNamespace(spawn=lambda name, run, *args: self.tasks.append(partial(run, *args))),
@@ -68,7 +68,6 @@ class Queue:
         return self.state.apply(command_entry(self._index, self.now_ms, list(command)))[0]
 
     def go(self, name: str, *, cancelled: bool = False) -> None:
-        """A consumer is gone."""
         gone: Promise[None] = Promise()
         if cancelled:
             self.tenure.on_cancelled([name], gone)
@@ -76,7 +75,7 @@ class Queue:
         gone.resolve(None)
 
     def is_over_after(self, wait_ms: int) -> bool:
-        """Whether it goes when that much time has passed."""
+        """Advance the clock and return whether the queue has expired."""
         self.now_ms += wait_ms
         command = self.tenure.idle_command(self.now_ms, lambda: self.here)
         if command is not None:
@@ -85,7 +84,7 @@ class Queue:
         return self.state.usage.expired
 
 
-def test_a_queue_goes_at_once_with_a_last_consumer_that_cancels() -> None:
+def test_auto_delete_is_immediate_when_the_last_consumer_cancels() -> None:
     queue = Queue(auto_delete=True)
     queue.apply(Command.ATTACH, "1.1.1", False)
     assert not queue.is_over_after(RECONNECT_GRACE_MS)
@@ -93,7 +92,7 @@ def test_a_queue_goes_at_once_with_a_last_consumer_that_cancels() -> None:
     assert queue.is_over_after(0)
 
 
-def test_a_queue_waits_for_a_last_consumer_that_was_cut_off() -> None:
+def test_auto_delete_waits_when_the_last_consumer_disconnects() -> None:
     queue = Queue(auto_delete=True)
     queue.apply(Command.ATTACH, "1.1.1", False)
     queue.apply(Command.ATTACH, "1.1.2", False)
@@ -102,12 +101,12 @@ def test_a_queue_waits_for_a_last_consumer_that_was_cut_off() -> None:
     queue.now_ms += 1
     queue.go("1.1.2")
     assert not queue.is_over_after(RECONNECT_GRACE_MS - 1)
-    queue.go("1.1.3", cancelled=True)  # it was none of the queue's
+    queue.go("1.1.3", cancelled=True)  # not a consumer of this queue
     assert not queue.is_over_after(0)
     assert queue.is_over_after(1)
 
 
-def test_a_queue_waits_for_who_was_cut_off_before_it_was_told_that_another_one_has_cancelled() -> None:
+def test_disconnect_during_another_cancel_gets_the_grace_period() -> None:
     queue = Queue(auto_delete=True)
     queue.apply(Command.ATTACH, "1.1.1", False)
     queue.apply(Command.ATTACH, "1.1.2", False)
@@ -120,7 +119,7 @@ def test_a_queue_waits_for_who_was_cut_off_before_it_was_told_that_another_one_h
     assert queue.is_over_after(1)
 
 
-def test_a_queue_waits_for_the_consumers_of_before_a_restart_of_all_nodes() -> None:
+def test_grace_period_restarts_after_a_cluster_restart() -> None:
     queue = Queue(auto_delete=True)
     queue.apply(Command.ATTACH, "1.1.1", False)
     for life in (2, 3):
@@ -131,16 +130,16 @@ def test_a_queue_waits_for_the_consumers_of_before_a_restart_of_all_nodes() -> N
     assert queue.is_over_after(1)
 
 
-def test_a_queue_stays_while_somebody_is_there_whom_nobody_had_to_note() -> None:
+def test_consumer_attached_before_auto_delete_was_enabled_keeps_the_queue() -> None:
     queue = Queue()
-    queue.apply(Command.ATTACH, "1.1.1", True)  # the only one, as it said
+    queue.apply(Command.ATTACH, "1.1.1", True)  # exclusive
     queue.go("1.1.1")
     queue.here = ["1.1.2"]
     queue.tenure.apply_settings(QueueSettings(auto_delete=True))
     assert not any(queue.is_over_after(RECONNECT_GRACE_MS) for _ in range(3))
 
 
-def test_a_queue_stays_with_a_consumer_whose_node_was_taken_for_dead() -> None:
+def test_consumer_on_a_node_wrongly_declared_dead_keeps_the_queue() -> None:
     for settings in ({"auto_delete": True}, {"expires_ms": 500}):
         queue = Queue(**settings)
         queue.apply(Command.ATTACH, "2.1.1", False)
@@ -153,7 +152,7 @@ def test_a_queue_stays_with_a_consumer_whose_node_was_taken_for_dead() -> None:
         assert any(queue.is_over_after(RECONNECT_GRACE_MS) for _ in range(4))
 
 
-def test_a_queue_that_expires_waits_for_its_users_when_its_leader_is_new() -> None:
+def test_expiry_waits_for_the_grace_period_after_a_leader_change() -> None:
     queue = Queue(expires_ms=500)
     queue.apply(Command.TOUCH)
     assert not any(queue.is_over_after(125) for _ in range(3))
@@ -162,14 +161,14 @@ def test_a_queue_that_expires_waits_for_its_users_when_its_leader_is_new() -> No
     assert queue.is_over_after(1)
 
 
-async def test_a_queue_is_not_over_before_its_dead_letters_are_out() -> None:
+async def test_deletion_waits_for_pending_dead_letters() -> None:
     for settings in ({"auto_delete": True}, {"expires_ms": 500}):
         queue = Queue(dead_letter="failed", **settings)
         queue.apply(Command.ATTACH, "1.1.1", False)
         queue.go("1.1.1", cancelled=True)
         while not queue.state.usage.expired:
             assert not queue.is_over_after(RECONNECT_GRACE_MS)
-            assert queue.tenure.next_ms() is None, "it is being asked"
+            assert queue.tenure.next_ms() is None, "the dead-letter check is in flight"
             await queue.let_letters_out()
             assert queue.asked >= 3
             queue.is_over_after(0)
@@ -186,23 +185,23 @@ async def test_who_comes_while_dead_has_pending_dead_letters_keeps_the_queue() -
     assert not queue.is_over_after(RECONNECT_GRACE_MS)
     queue.go("1.1.2")
     assert not queue.is_over_after(RECONNECT_GRACE_MS)
-    assert queue.tasks, "its dead letters are asked for anew"
+    assert queue.tasks, "dead letters are checked again"
 
 
-async def test_who_leads_again_asks_anew_whether_dead_letters_are_out() -> None:
+async def test_reelected_leader_checks_dead_letters_again() -> None:
     queue = Queue(auto_delete=True, dead_letter="failed")
     queue.apply(Command.ATTACH, "1.1.1", False)
     queue.go("1.1.1", cancelled=True)
     assert not queue.is_over_after(1)
     await queue.let_letters_out()
-    queue.tenure.set_term(0, 0, alone=True)  # messages may expire while another one leads
+    queue.tenure.set_term(0, 0, alone=True)  # messages may expire under another leader
     queue.tenure.set_term(3, queue.now_ms, alone=True)
     assert not queue.is_over_after(RECONNECT_GRACE_MS)
     await queue.let_letters_out()
     assert queue.is_over_after(0)
 
 
-async def test_a_dead_letter_that_comes_while_the_partitions_are_asked_keeps_the_queue() -> None:
+async def test_new_dead_letter_during_the_check_delays_deletion() -> None:
     queue = Queue(auto_delete=True, dead_letter="failed")
     queue.apply(Command.ATTACH, "1.1.1", False)
     queue.go("1.1.1", cancelled=True)

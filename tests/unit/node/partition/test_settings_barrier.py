@@ -1,4 +1,4 @@
-"""Settings that change again before the replicas have heard of the last change."""
+"""Queue settings that change again before the previous change is committed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.unit.node.memory_log import MemoryLog, batch_entry, command_entry
 
 
 class SlowGroup:
-    """Commits what it is given when the test says so."""
+    """A fake Raft group that holds proposals until the test commits them."""
 
     leader_node, failure, group = 1, "", 1
 
@@ -63,7 +63,7 @@ class Queue:
 
     def __init__(self, settings: QueueSettings) -> None:
         self.version = 1
-        """Of the catalogue that the leader has."""
+        """The leader's catalogue version."""
         self._term = 0
         self.now_ms = 1
         clock = cast(
@@ -91,7 +91,7 @@ class Queue:
         return Topic(1, "queue", "orders", settings, (1,), 0)
 
     def lead(self) -> None:
-        """Its next leader begins."""
+        """Start a new term as leader."""
         self._term += 1
         self.group.term = self._term
         self.partition.role_changed(RoleChange(self._term, Role.LEADER, ready=True))
@@ -103,11 +103,11 @@ class Queue:
         self.turn()
 
     def turn(self) -> None:
-        """The partition handles what waits in its mailbox."""
+        """Drain the partition's mailbox."""
         self.partition.drain()
 
     def commit(self) -> None:
-        """Everything that was proposed, and what that leads to, is applied."""
+        """Apply proposals until none are left."""
         self.turn()
         while self.group.proposed:
             entries, self.group.proposed = self.group.proposed, []
@@ -115,7 +115,7 @@ class Queue:
             self.turn()
 
 
-def test_settings_that_are_changed_back_before_the_change_is_committed_hold() -> None:
+def test_change_reverted_before_commit_leaves_the_original_settings() -> None:
     first = QueueSettings(max_deliveries=3, dead_letter="failed")
     queue = Queue(first)
     state = queue.partition.state
@@ -128,7 +128,7 @@ def test_settings_that_are_changed_back_before_the_change_is_committed_hold() ->
     assert state.outbox.target.queue == "failed"
 
 
-def test_settings_hold_that_are_changed_while_too_much_waits_for_a_majority() -> None:
+def test_change_is_retried_after_overload() -> None:
     queue = Queue(QueueSettings(dead_letter="failed"))
     queue.group.full = True
     queue.change(QueueSettings(max_deliveries=5, dead_letter="lost"))
@@ -142,7 +142,7 @@ def test_settings_hold_that_are_changed_while_too_much_waits_for_a_majority() ->
     assert queue.partition.state.outbox.target.queue == "lost"
 
 
-def test_dead_letters_for_which_there_is_no_queue_any_more_go_little_by_little(
+def test_dead_letters_without_a_target_are_discarded_in_steps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dead_letters, "DISCARD_RUNS_MAX", 2)
@@ -162,7 +162,7 @@ def test_dead_letters_for_which_there_is_no_queue_any_more_go_little_by_little(
     assert state.backlog_records() == 15
 
 
-def test_a_leader_that_has_not_heard_of_a_change_does_not_take_it_back() -> None:
+def test_leader_with_a_stale_catalogue_does_not_revert_settings() -> None:
     before, now = QueueSettings(), QueueSettings(max_deliveries=3, dead_letter="failed")
     queue = Queue(before)
     queue.change(now)
@@ -170,12 +170,12 @@ def test_a_leader_that_has_not_heard_of_a_change_does_not_take_it_back() -> None
     state = queue.partition.state
     state.outbox.add([(0, 0, REJECTED)], 1)
     queue.partition.role_changed(RoleChange(2, Role.FOLLOWER, ready=False))
-    queue.change(before)  # as the next leader knows it
+    queue.change(before)  # the next leader's stale view
     queue.version = 1
     queue.lead()
     assert (state.outbox.records, state.outbox.target.queue) == (1, "failed")
     assert state.shared[QUEUE_SUBSCRIPTION].rules.max_deliveries == 3
     queue.change(now)
-    queue.change(before)  # now it is meant
+    queue.change(before)  # a real change this time
     queue.commit()
     assert (state.outbox.records, state.outbox.target.queue) == (0, "")

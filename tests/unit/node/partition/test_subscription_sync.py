@@ -1,4 +1,4 @@
-"""A topic's partition whose leader hears of its subscriptions later than others."""
+"""A partition leader that learns of a subscription late."""
 
 from __future__ import annotations
 
@@ -39,13 +39,14 @@ class Events(Queue):
         self.commit()
 
 
-def test_a_filter_is_gone_by_as_soon_as_the_leader_hears_of_it_though_nothing_else_happens() -> None:
+def test_filter_scan_starts_when_the_leader_learns_of_the_subscription() -> None:
     events = Events()
     builder = BatchBuilder()
     builder.append(b"1", b"eu", timestamp_ms=1)
     batch = builder.build()
     events.ask(Publish(batch, read_header(batch), "client"))
-    events.ask(Submit([Command.CREATE_SUBSCRIPTION, "eu", 5, 0, list(Rules()), True]))  # by the leader before it
+    # proposed by the previous leader
+    events.ask(Submit([Command.CREATE_SUBSCRIPTION, "eu", 5, 0, list(Rules()), True]))
     consumer = Consumer("1.1.1", "eu", 10, 1_000, lambda runs: None, lambda error: None)
     events.ask(Attach(consumer, NOTHING_DELIVERED))
     assert events.spawned == []

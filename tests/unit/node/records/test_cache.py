@@ -1,4 +1,4 @@
-"""Records by offset: from memory, from the last stretch read, from disk."""
+"""The record cache: lookup by offset from memory, read-ahead or disk."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def log_of_batches(compression: str = "none") -> MemoryLog:
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip"])
-def test_any_stretch_comes_as_one_run_a_batch(compression: str) -> None:
+def test_range_returns_one_run_per_batch(compression: str) -> None:
     source = RecordCache(cast(GroupLog, log_of_batches(compression)))
     runs, following = source.runs(1, 7)
     assert [(run.first_offset, run.count) for run in runs] == [(1, 2), (3, 3), (6, 2)]
@@ -49,7 +49,7 @@ def test_any_stretch_comes_as_one_run_a_batch(compression: str) -> None:
     assert values(source, 0, 8)[0] == [b"%d" % offset for offset in range(9)]
 
 
-async def test_what_was_read_ahead_and_cut_off_since_is_not_given_in_the_place_of_what_came_then() -> None:
+async def test_truncation_invalidates_read_ahead() -> None:
     log = log_of_batches()
     log.hot_from = 9
     source = RecordCache(cast(GroupLog, log))
@@ -61,7 +61,7 @@ async def test_what_was_read_ahead_and_cut_off_since_is_not_given_in_the_place_o
     assert values(source, 3, 5) == ([b"new", b"newer", b"newest"], 6)
 
 
-async def test_what_is_on_disk_only_is_given_after_it_was_loaded() -> None:
+async def test_uncached_records_are_available_after_load() -> None:
     log = log_of_batches()
     log.hot_from = 6
     source = RecordCache(cast(GroupLog, log))
@@ -74,7 +74,7 @@ async def test_what_is_on_disk_only_is_given_after_it_was_loaded() -> None:
     assert values(source, 6, 6) == ([b"6"], 7)
 
 
-async def test_a_record_that_is_gone_or_damaged_is_an_error_and_nothing_else_is_given_for_it() -> None:
+async def test_missing_or_corrupt_record_raises_storage_damaged() -> None:
     log = log_of_batches()
     log.hot_from = 9
     source = RecordCache(cast(GroupLog, log))
@@ -87,13 +87,13 @@ async def test_a_record_that_is_gone_or_damaged_is_an_error_and_nothing_else_is_
     assert values(source, 0, 0) == ([], 0)
 
 
-def test_opened_batches_are_few_and_small(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decoded_batches_are_limited_by_count_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(source_module, "CACHED_BATCHES_MAX", 2)
     source = RecordCache(cast(GroupLog, log_of_batches()))
     values(source, 0, 8)
     assert list(source._decoded) == [3, 6]
     values(source, 4, 4)
-    assert list(source._decoded) == [6, 3], "the one used last goes last"
+    assert list(source._decoded) == [6, 3], "the most recently used batch is evicted last"
     monkeypatch.setattr(source_module, "CACHED_BYTES_MAX", 1)
     values(source, 0, 0)
     assert list(source._decoded) == [0], "the newest stays whatever its size"
@@ -101,7 +101,7 @@ def test_opened_batches_are_few_and_small(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 class Threads:
-    """Does what threads do, at once, and counts it."""
+    """Runs offloaded work inline and counts the calls."""
 
     def __init__(self) -> None:
         self.works = 0
@@ -116,16 +116,16 @@ class Threads:
 
 
 def log_of_large_batches() -> MemoryLog:
-    """Two batches of two records, each of a few hundred bytes that would be half a megabyte."""
+    """Build two small compressed batches that expand beyond the inline limit."""
     large = b"x" * (INLINE_BYTES_MAX * 2)
     return MemoryLog([batch_entry(at + 1, 2 * at, large, b"y", compression="gzip") for at in range(2)])
 
 
-async def test_a_batch_that_becomes_large_is_opened_by_a_thread() -> None:
+async def test_large_batch_is_decoded_in_a_thread() -> None:
     log, threads = log_of_large_batches(), Threads()
     assert max(len(entry.payload) for entry in log.entries) < 4_000
     source = RecordCache(cast(GroupLog, log), threads)
-    assert values(source, 1, 3) == ([], 1), "not here: it would take long"
+    assert values(source, 1, 3) == ([], 1), "too large to decode inline"
     await source.load(1)
     assert values(source, 1, 3) == ([b"y"], 2)
     await source.load(2)
@@ -133,7 +133,7 @@ async def test_a_batch_that_becomes_large_is_opened_by_a_thread() -> None:
     assert (threads.works, log.reads) == (2, 0), "each once, and nothing was read that was in memory"
 
 
-async def test_so_is_one_with_very_many_records(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_batch_with_many_records_is_decoded_in_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(decompress, "INLINE_RECORDS_MAX", 2)
     log, threads = log_of_batches(), Threads()
     source = RecordCache(cast(GroupLog, log), threads)
@@ -143,7 +143,7 @@ async def test_so_is_one_with_very_many_records(monkeypatch: pytest.MonkeyPatch)
     assert threads.works == 1
 
 
-async def test_whoever_comes_for_a_batch_that_no_thread_could_open_is_told() -> None:
+async def test_decode_error_in_a_thread_reaches_the_caller() -> None:
     log, threads = log_of_large_batches(), Threads()
     broken = bytearray(log.entries[0].payload)
     broken[-9:] = bytes(9)

@@ -1,4 +1,4 @@
-"""What a batch's records ask for, and what that means for a queue with its settings."""
+"""Parsing delivery options from a batch and combining them with queue settings."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def specials(settings: QueueSettings, *asked: Delivery) -> list[RecordAttributes
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip", "zstd"])
-def test_equal_neighbours_are_one_but_not_those_with_an_id(compression: str) -> None:
+def test_equal_adjacent_options_merge_unless_they_have_a_dedup_id(compression: str) -> None:
     asked = [Delivery(priority=1), Delivery(priority=1), Delivery(), Delivery(dedup="a"), Delivery(dedup="a")]
     batch = batch_of(*asked, compression=compression)
     assert option_runs_of(batch, read_header(batch), PLAIN) == [
@@ -41,7 +41,7 @@ def test_equal_neighbours_are_one_but_not_those_with_an_id(compression: str) -> 
     ]
 
 
-def test_a_batch_that_asks_for_nothing_has_no_wishes() -> None:
+def test_plain_batch_has_no_options() -> None:
     batch = batch_of(Delivery(), Delivery())
     assert option_runs_of(batch, read_header(batch), PLAIN) == []
     builder = BatchBuilder()
@@ -52,13 +52,13 @@ def test_a_batch_that_asks_for_nothing_has_no_wishes() -> None:
     )
 
 
-def test_a_queue_with_times_has_them_for_all() -> None:
+def test_queue_delay_and_ttl_are_defaults() -> None:
     settings = QueueSettings(delay_ms=500, message_ttl_ms=2_000)
     assert specials(settings, Delivery(), Delivery()) == [RecordAttributes(0, 1, NOW + 500, NOW + 2_500)]
     assert specials(settings, Delivery(delay_ms=0, ttl_ms=9)) == [RecordAttributes(0, 0, 0, NOW + 9)]
     assert specials(settings, Delivery(ttl_ms=9_000)) == [RecordAttributes(0, 0, NOW + 500, NOW + 2_500)]
     at = Delivery(deliver_at_ms=NOW + 9)
-    assert specials(settings, at) == [RecordAttributes(0, 0, NOW + 9, NOW + 2_009)], "it says otherwise"
+    assert specials(settings, at) == [RecordAttributes(0, 0, NOW + 9, NOW + 2_009)], "overrides the queue delay"
 
 
 @pytest.mark.parametrize(
@@ -72,17 +72,17 @@ def test_a_queue_with_times_has_them_for_all() -> None:
         (Delivery(ttl_ms=0), (0, NOW)),
     ],
 )
-def test_spans_count_from_the_time_of_storing(asked: Delivery, meant: tuple[int, int]) -> None:
+def test_delay_and_ttl_resolve_to_absolute_times(asked: Delivery, meant: tuple[int, int]) -> None:
     assert specials(PLAIN, asked) == [RecordAttributes(0, 0, *meant)]
 
 
-def test_a_time_that_is_past_is_none_and_an_id_has_a_window() -> None:
+def test_past_delivery_time_is_ignored_and_dedup_id_gets_a_window() -> None:
     assert specials(PLAIN, Delivery(deliver_at_ms=NOW)) == []
     (special,) = specials(QueueSettings(dedup_window_ms=50), Delivery(dedup="a"))
     assert (special.dedup, special.dedup_until_ms, special.is_plain) == ("a", NOW + 50, False)
 
 
-def test_who_asks_for_nonsense_is_told_which_record_it_was() -> None:
+def test_invalid_option_error_names_the_record() -> None:
     builder = BatchBuilder()
     headers: list[Any] = [("plait.priority", b"11")]
     builder.append(b"a", timestamp_ms=1)

@@ -1,4 +1,4 @@
-"""Batches through filters: the same records that would match one by one, with their own offsets, however cut."""
+"""Batch filtering returns exactly the matching records, with their original offsets."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def matching(batches: list[bytes], first: int) -> list[Record]:
 
 
 @pytest.mark.parametrize("compression", ["none", "gzip"])
-async def test_what_is_left_of_a_batch_is_a_batch(compression: str) -> None:
+async def test_filtered_batch_is_valid(compression: str) -> None:
     batch = batch_of(10, [True, False, False, True, True, False], compression)
     matcher = matcher_of(WANTED)
     assert await unmatched_ranges(batch, matcher, ScanPacer()) == [(11, 12), (15, 15)]
@@ -49,30 +49,30 @@ async def test_what_is_left_of_a_batch_is_a_batch(compression: str) -> None:
     assert read_header(found).last_offset == 15
 
 
-async def test_a_batch_that_is_wanted_as_it_is_goes_as_it_is() -> None:
+async def test_fully_matching_batch_is_unchanged() -> None:
     batch = batch_of(10, [True, True])
     assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (batch, 12)
     assert await filter_batch(batch_of(10, [False]), matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 11)
 
 
-async def test_nothing_is_wanted_of_a_batch_that_nobody_can_open() -> None:
+async def test_undecodable_batch_matches_nothing() -> None:
     batch = bytearray(batch_of(10, [True, True], "gzip"))
     batch[70:75] = b"xxxxx"
     assert await unmatched_ranges(batch, matcher_of(WANTED), ScanPacer()) == [(10, 11)]
     assert await filter_batch(batch, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 12)
 
 
-async def test_a_batch_whose_records_claim_offsets_of_others_has_nothing_that_is_wanted() -> None:
+async def test_batch_with_forged_offsets_matches_nothing() -> None:
     apart = retain_records(batch_of(10, [True] * 100, "gzip"), [(10, 10), (109, 109)])
     assert apart is not None
     forged = claiming(apart, 2)
-    validate(forged, BatchLimits())  # topics take it: they do not open what is compressed
+    validate(forged, BatchLimits())  # topics accept compressed batches without decoding them
     assert await unmatched_ranges(forged, matcher_of(WANTED), ScanPacer()) == [(10, 11)]
     assert await filter_batch(forged, matcher_of(WANTED), 10, 1 << 20, ScanPacer()) == (None, 12)
 
 
 class Log:
-    """Batches, of which a fetch gives some."""
+    """A log that returns `at_once` batches per fetch."""
 
     def __init__(self, batches: list[bytes], at_once: int) -> None:
         self.batches = batches
@@ -96,7 +96,7 @@ class Log:
     st.sampled_from([1, 100]),
 )
 @settings(deadline=None)
-def test_reading_on_and_on_gives_what_matches_once_and_in_order(
+def test_repeated_fetches_return_each_match_once_in_order(
     wanted: list[list[bool]], first: int, room_bytes: int, at_once: int, value_bytes: int
 ) -> None:
     batches, offset = [], 0
@@ -109,7 +109,7 @@ def test_reading_on_and_on_gives_what_matches_once_and_in_order(
         found, position = list[Record](), at
         while position < log.end:
             fetched = await fetch_filtered(log.fetch, WANTED, position, room_bytes, 0, TrioClock())
-            assert fetched.next_offset > position, "it gets on"
+            assert fetched.next_offset > position, "the fetch makes progress"
             found += [one for batch in fetched.batches for one in iterate(batch) if one.offset >= position]
             position = fetched.next_offset
         return found
@@ -117,14 +117,14 @@ def test_reading_on_and_on_gives_what_matches_once_and_in_order(
     assert trio.run(read) == matching(batches, at)
 
 
-async def test_batches_larger_than_what_was_asked_for_are_given_piece_by_piece_and_whole() -> None:
+async def test_batch_over_max_bytes_is_split_between_records() -> None:
     log = Log([batch_of(0, [True, False, True, True], "gzip", 200), batch_of(4, [True], "gzip", 200)], at_once=2)
     found = await fetch_filtered(log.fetch, WANTED, 0, 550, 0, TrioClock())
     assert [each.offset for batch in found.batches for each in iterate(batch)] == [0, 2]
     assert found.next_offset == 3, "the third one is still to come"
 
 
-async def test_a_reader_gets_past_what_nobody_may_see() -> None:
+async def test_filtered_fetch_advances_past_hidden_records() -> None:
     def fetch(offset: int, wait_ms: int) -> Promise[Fetched]:
         promise: Promise[Fetched] = Promise()
         promise.resolve(Fetched(0, 8, 8, [batch_of(0, [False, False])] if offset < 2 else []))
@@ -134,7 +134,7 @@ async def test_a_reader_gets_past_what_nobody_may_see() -> None:
         assert (await fetch_filtered(fetch, WANTED, first, 1 << 20, 0, TrioClock())).next_offset == 8
 
 
-async def test_others_have_their_turns_while_many_small_batches_are_looked_at(nursery: trio.Nursery) -> None:
+async def test_scan_of_many_batches_yields_to_the_event_loop(nursery: trio.Nursery) -> None:
     turns = 0
 
     async def count() -> None:
@@ -150,7 +150,7 @@ async def test_others_have_their_turns_while_many_small_batches_are_looked_at(nu
     nursery.cancel_scope.cancel()
 
 
-async def test_what_batches_have_counts_and_not_how_well_they_were_compressed(
+async def test_scan_limit_counts_decompressed_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(filtered_fetch, "SCAN_BYTES", 50_000)
@@ -159,7 +159,7 @@ async def test_what_batches_have_counts_and_not_how_well_they_were_compressed(
 
 
 @pytest.mark.parametrize("wanted", [WANTED, Filter(headers={"h": "v"}), Filter(headers={"h": "w"})])
-async def test_a_batch_that_becomes_large_is_held_against_a_filter_by_a_thread(wanted: Filter) -> None:
+async def test_large_batch_is_filtered_in_a_thread(wanted: Filter) -> None:
     batch = batch_of(10, [True, False, True], "gzip", value_bytes=INLINE_BYTES_MAX)
     matcher, threads = matcher_of(wanted), Threads()
     assert await unmatched_ranges(batch, matcher, ScanPacer(threads)) == await unmatched_ranges(

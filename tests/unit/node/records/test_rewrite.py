@@ -1,4 +1,4 @@
-"""Of a batch entry that few of its records need, only those are kept; deliveries find them where they were."""
+"""Rewriting a batch entry to keep only its live records, at their original offsets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.node.memory_log import MemoryLog, batch_entry, claiming, command
 VALUES = [b"value %02d" % at for at in range(20)]
 
 
-def test_an_entry_keeps_its_place_and_its_live_records() -> None:
+def test_rewritten_entry_keeps_its_position_and_live_records() -> None:
     entry = batch_entry(7, 100, *VALUES, stamp_ms=9)
     left = shrink_entry(entry, [(0, 100), (103, 105), (119, 400)])
     assert (left.index, left.term, left.kind, left.base_offset, left.record_count) == (7, 1, entry.kind, 100, 20)
@@ -26,7 +26,7 @@ def test_an_entry_keeps_its_place_and_its_live_records() -> None:
     assert [record.offset for record in iterate(batch_of(left.payload))] == [100, 103, 104, 105, 119]
 
 
-def test_what_cannot_become_smaller_stays_as_it_is() -> None:
+def test_rewrite_never_grows_an_entry() -> None:
     whole = batch_entry(1, 0, b"a", b"b")
     assert shrink_entry(whole, [(0, 1)]) is whole
     commands = command_entry(2, 1, [6])
@@ -35,12 +35,12 @@ def test_what_cannot_become_smaller_stays_as_it_is() -> None:
     assert len(shrink_entry(alike, [(1, 4)]).payload) <= len(alike.payload)
 
 
-async def test_deliveries_find_what_is_left_and_are_told_of_what_is_not() -> None:
+async def test_cache_finds_kept_records_and_reports_removed_ones() -> None:
     log = MemoryLog([shrink_entry(batch_entry(1, 0, *VALUES), [(2, 3), (5, 5), (19, 19)])])
     source = RecordCache(cast(GroupLog, log))
     runs, following = source.runs(2, 5)
     assert [(run.first_offset, run.last_offset) for run in runs] == [(2, 3)]
-    assert following == 4, "it may be done by now: who holds what must be looked at again"
+    assert following == 4, "the caller must check whether offset 4 is still leased"
     runs, following = source.runs(5, 5)
     assert [record.value for run in runs for record in iterate_run(run)] == [VALUES[5]]
     assert [record.offset for run in runs for record in iterate_run(run)] == [5]
@@ -51,12 +51,12 @@ async def test_deliveries_find_what_is_left_and_are_told_of_what_is_not() -> Non
 
 
 @pytest.mark.parametrize("count", [1, 3, 9])
-async def test_a_batch_that_has_not_the_records_it_claims_is_an_error_that_is_expected(count: int) -> None:
+async def test_wrong_record_count_raises_batch_invalid(count: int) -> None:
     builder = BatchBuilder(compression="gzip")
     for value in VALUES[:2]:
         builder.append(value, timestamp_ms=1)
     entry = entry_with(1, 0, claiming(builder.build(), count))
-    validate(batch_of(entry.payload), BatchLimits())  # topics take it: they do not open what is compressed
+    validate(batch_of(entry.payload), BatchLimits())  # topics accept compressed batches without decoding them
     assert shrink_entry(entry, [(0, 0), (count - 1, 99)]) is entry
     source = RecordCache(cast(GroupLog, MemoryLog([entry])))
     with pytest.raises(BatchInvalid):

@@ -1,4 +1,4 @@
-"""What takes long is looked at by a thread, and what one client sends stays in order."""
+"""Expensive batches are validated in a thread, in order per client."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from replication.runtime.real import RealTasks
 
 
 class Looker:
-    """Has batches looked at, and notes what it is told in which order."""
+    """Submits batches for validation and records the order of the results."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.inspection = BatchValidator(RealTasks(nursery))
@@ -25,7 +25,7 @@ class Looker:
         self.allowed: dict[str, list[int]] = {}
 
     def look(self, name: str, needs_bytes: int = 0, records: int = 0, size_bytes: int = 10) -> Promise[str]:
-        """A batch of the client that its name begins with."""
+        """Validate a batch. The first letter of `name` identifies the client."""
 
         def work(open_bytes: int) -> str:
             self.allowed.setdefault(name, []).append(open_bytes)
@@ -38,13 +38,13 @@ class Looker:
         return promise
 
 
-async def test_what_takes_little_is_answered_at_once(nursery: trio.Nursery) -> None:
+async def test_small_batch_is_validated_inline(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
     assert looker.look("a1").done
     assert looker.allowed == {"a1": [INLINE_BYTES_MAX]}
 
 
-async def test_what_a_client_sends_waits_for_what_it_sent_before_and_others_do_not(nursery: trio.Nursery) -> None:
+async def test_order_is_kept_per_client_without_blocking_others(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
     large = looker.look("a1", needs_bytes=INLINE_BYTES_MAX + 1)
     many = looker.look("a2", records=INLINE_VALIDATE_RECORDS + 1)
@@ -58,7 +58,7 @@ async def test_what_a_client_sends_waits_for_what_it_sent_before_and_others_do_n
     assert looker.look("a4").done, "nothing waits any more"
 
 
-async def test_an_error_is_an_answer_and_others_go_on(nursery: trio.Nursery) -> None:
+async def test_invalid_batch_does_not_block_later_ones(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
     looker.look("a1", needs_bytes=DECODED_BYTES_MAX + 1)
     await looker.look("a2").wait()
@@ -70,7 +70,7 @@ async def test_an_error_is_an_answer_and_others_go_on(nursery: trio.Nursery) -> 
     assert isinstance(looker.inspection.validate("c", 1, 0, refuse).error, BadRequest)
 
 
-async def test_a_defect_that_a_batch_brings_to_light_ends_nothing(nursery: trio.Nursery) -> None:
+async def test_internal_error_fails_only_its_batch(nursery: trio.Nursery) -> None:
     looker = Looker(nursery)
     assert isinstance(looker.inspection.validate("a", 1, 0, lambda _: 1 // 0).error, InternalError)
     looker.look("a1", needs_bytes=INLINE_BYTES_MAX + 1)
@@ -79,7 +79,7 @@ async def test_a_defect_that_a_batch_brings_to_light_ends_nothing(nursery: trio.
     assert (await looker.look("a3").wait(), looker.told) == ("a3", ["a1", "a3"])
 
 
-async def test_nobody_waits_without_a_limit(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queued_bytes_are_limited(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validation, "QUEUED_BYTES_MAX", 100)
     looker = Looker(nursery)
     long = partial(looker.look, needs_bytes=INLINE_BYTES_MAX + 1)
@@ -90,7 +90,7 @@ async def test_nobody_waits_without_a_limit(nursery: trio.Nursery, monkeypatch: 
     await long("b2", size_bytes=200).wait()
 
 
-async def test_whoever_waits_when_the_node_ends_is_told(nursery: trio.Nursery) -> None:
+async def test_shutdown_fails_queued_batches(nursery: trio.Nursery) -> None:
     errors: list[PlaitError | Exception | None] = []
     async with trio.open_nursery() as node:
         looker = Looker(node)

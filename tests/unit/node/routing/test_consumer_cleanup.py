@@ -1,4 +1,4 @@
-"""Consumers that are gone are reported until a leader has said that it is done."""
+"""Disconnected consumers are reported to the leader until it confirms."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 
 
 class Leaders:
-    """Whoever leads: what they were told, and what they say."""
+    """Fake partition leaders that record reports."""
 
     def __init__(self) -> None:
         self.told: list[tuple[int, list[str]]] = []
@@ -42,7 +42,7 @@ async def departures() -> AsyncIterator[tuple[ConsumerCleanup, Leaders]]:
         nursery.cancel_scope.cancel()
 
 
-async def test_the_leader_is_told_once(autojump_clock: trio.testing.MockClock) -> None:
+async def test_each_consumer_is_reported_once(autojump_clock: trio.testing.MockClock) -> None:
     async with departures() as (leaving, leaders):
         leaving.enqueue(7, ["1.1.1", "1.1.2"])
         leaving.enqueue(7, ["1.1.2"])
@@ -50,7 +50,7 @@ async def test_the_leader_is_told_once(autojump_clock: trio.testing.MockClock) -
         assert leaders.told == [(7, ["1.1.1", "1.1.2"])]
 
 
-async def test_it_is_told_again_until_it_has_heard(autojump_clock: trio.testing.MockClock) -> None:
+async def test_report_is_retried_until_confirmed(autojump_clock: trio.testing.MockClock) -> None:
     async with departures() as (leaving, leaders):
         leaders.answer = Unavailable("no link")
         leaving.enqueue(7, ["1.1.1"])
@@ -62,7 +62,7 @@ async def test_it_is_told_again_until_it_has_heard(autojump_clock: trio.testing.
         assert len(leaders.told) == before + 1
 
 
-async def test_a_group_that_is_gone_is_forgotten_and_reports_are_bounded(
+async def test_deleted_groups_are_skipped_and_reports_are_limited(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with departures() as (leaving, leaders):

@@ -1,4 +1,4 @@
-"""What all lanes to one node have under way together: bounded, and whoever stands in line longest goes first."""
+"""The window of in-flight publishes to one peer is bounded and granted in FIFO order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from replication.peers.settings import PeerSettings
 
 
 class Lane:
-    """Sends what it has when there is room; looks again when it is posted."""
+    """A publish queue that sends while the window has capacity and counts its wake-ups."""
 
     def __init__(self, window: PeerWindow, *sizes: int) -> None:
         self.window = window
@@ -31,7 +31,7 @@ class Lane:
         return sent
 
 
-def test_publishes_under_way_to_a_node_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_in_flight_publishes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_PUBLISHES", 3)
     window = PeerWindow()
     one, other = Lane(window, 1, 1), Lane(window, 1, 1)
@@ -41,7 +41,7 @@ def test_publishes_under_way_to_a_node_are_limited(monkeypatch: pytest.MonkeyPat
     assert other.send() == 1
 
 
-def test_their_bytes_are_limited_and_a_large_one_goes_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_in_flight_bytes_are_limited_and_an_oversized_publish_goes_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_BYTES", 10)
     window = PeerWindow()
     one, large = Lane(window, 8), Lane(window, 50, 1)
@@ -50,7 +50,7 @@ def test_their_bytes_are_limited_and_a_large_one_goes_alone(monkeypatch: pytest.
     assert large.send() == 1
 
 
-def test_who_comes_later_does_not_overtake_who_waits_for_more_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_publish_does_not_overtake_a_waiting_large_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_BYTES", 10)
     window = PeerWindow()
     first, large, small = Lane(window, 5, 4), Lane(window, 6), Lane(window, 1)
@@ -63,7 +63,7 @@ def test_who_comes_later_does_not_overtake_who_waits_for_more_room(monkeypatch: 
     assert small.send() == 1
 
 
-def test_who_has_nothing_to_send_any_more_holds_nobody_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_queue_that_leaves_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_PUBLISHES", 1)
     window = PeerWindow()
     first, second, third = Lane(window, 1), Lane(window, 1), Lane(window, 1)
@@ -73,7 +73,7 @@ def test_who_has_nothing_to_send_any_more_holds_nobody_up(monkeypatch: pytest.Mo
     assert third.send() == 1
 
 
-def test_whoever_waits_leaves_room_for_whoever_does_not() -> None:
+def test_blocked_publishes_cannot_exhaust_the_link_or_connection() -> None:
     """The limits of different modules fit together."""
     link = PeerSettings()
     assert link.requests_max > publish_forwarder.LINK_PUBLISHES

@@ -1,4 +1,4 @@
-"""Publishes to a partition that this node leads: some of them a thread has to look at."""
+"""Publishes to a locally led partition while a batch is being validated in a thread."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 
 class SlowTasks(RealTasks):
-    """A thread that looks at something when the test says so."""
+    """Holds offloaded work until the test releases it."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         super().__init__(nursery)
@@ -54,7 +54,7 @@ class SlowTasks(RealTasks):
 
 
 class Node:
-    """It leads the one partition of a queue, and has clients."""
+    """A node that leads a queue's only partition."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.queue = Queue(QueueSettings())
@@ -71,17 +71,17 @@ class Node:
         )
 
     def publish(self, value: bytes, priority: str = "") -> Promise[Published]:
-        """One client's next message; a thread opens a large one."""
+        """Publish one message. A large one is decompressed in a thread."""
         batch = batch_of(value, priority)
         return self.lanes.publish(1, "orders/0", batch, read_header(batch), "client")
 
     def follow(self) -> None:
-        """It leads no more."""
+        """Step down as leader."""
         self.queue.group.term += 1
         self.queue.partition.role_changed(RoleChange(self.queue.group.term, Role.FOLLOWER, ready=False))
 
     async def settle(self) -> None:
-        """What can happen now has happened, also what is due a little later."""
+        """Run ready actors and timers for a few simulated seconds."""
         for _ in range(5):
             await wait_all_tasks_blocked()
             self.queue.now_ms += 1_000
@@ -100,7 +100,7 @@ def batch_of(value: bytes, priority: str = "") -> bytes:
 LARGE = b"x" * 4 * INLINE_BYTES_MAX
 
 
-async def test_nothing_overtakes_what_a_thread_looks_at_while_another_term_begins(nursery: trio.Nursery) -> None:
+async def test_local_publishes_stay_ordered_across_a_term_change(nursery: trio.Nursery) -> None:
     node = Node(nursery)
     large = node.publish(LARGE)
     node.follow()
@@ -111,7 +111,7 @@ async def test_nothing_overtakes_what_a_thread_looks_at_while_another_term_begin
     assert [promise.result().base_offset for promise in (large, small)] == [0, 1]
 
 
-async def test_nothing_of_another_node_overtakes_it_either(nursery: trio.Nursery) -> None:
+async def test_forwarded_publishes_stay_ordered_across_a_term_change(nursery: trio.Nursery) -> None:
     node = Node(nursery)
     peers = cast(Peers, SimpleNamespace(serve=lambda channel, handler: None, on_node=[]))
     door, term = RpcServer(peers, node.replicas, lambda group: False), node.queue.group.term
@@ -129,10 +129,10 @@ async def test_nothing_of_another_node_overtakes_it_either(nursery: trio.Nursery
     assert [type(answer.error) for answer in (large, small)] == [NotLeader, NotLeader], "both are sent again"
 
 
-async def test_what_may_be_stored_is_not_refused_for_want_of_room_to_look_at_it(
+async def test_retry_of_a_stored_publish_succeeds_when_the_validator_is_full(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is stored, and whoever is told otherwise publishes it twice."""
+    """The batch is already stored, so an error would make the client publish it twice."""
     node = Node(nursery)
     node.tasks.may_go_on.set()
     large = node.publish(LARGE)
@@ -151,8 +151,8 @@ async def test_what_may_be_stored_is_not_refused_for_want_of_room_to_look_at_it(
     assert node.queue.partition.state.next_offset == 1
 
 
-async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_at(nursery: trio.Nursery) -> None:
-    """It may have sent that again by way of another node, and more behind it."""
+async def test_publish_is_dropped_if_the_client_disconnects_during_validation(nursery: trio.Nursery) -> None:
+    """The client may already have resent the batch, and later ones, through another node."""
     node = Node(nursery)
     topic = node.queue.partition.topic
     catalogue = SimpleNamespace(topic=lambda name: topic, features=FEATURES)
@@ -180,7 +180,7 @@ async def test_nothing_is_stored_of_a_client_that_is_gone_before_it_was_looked_a
     assert not node.lanes._queues
 
 
-async def test_however_many_are_refused_in_a_row_each_is_told(nursery: trio.Nursery) -> None:
+async def test_long_run_of_rejected_publishes_all_get_errors(nursery: trio.Nursery) -> None:
     node = Node(nursery)
     node.follow()
     promises = [node.publish(b"x", priority="none") for _ in range(500)]

@@ -1,4 +1,4 @@
-"""What a node has of another one's consumers: none that nobody would ever take away."""
+"""The leader does not leak consumers attached through other nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from replication.runtime.environment import Clock
 
 
 class Partition:
-    """The consumers that it has, and what is in its mailbox."""
+    """A fake partition that also acts as its own dispatcher."""
 
     def __init__(self) -> None:
         self.asked: list[Attach] = []
@@ -32,7 +32,7 @@ class Partition:
             self.asked.append(message)
 
     def answer(self) -> None:
-        """It has them, after a command was committed."""
+        """Complete the pending attach requests."""
         for message in self.asked:
             self.there.append(message.consumer)
             message.promise.resolve(None)
@@ -56,7 +56,7 @@ def attach(to: Session, number: int) -> Any:
     return to.attach([1, f"2.1.{number}", "", 10, 30_000, False, -1, -1])
 
 
-def test_a_consumer_whose_node_is_gone_before_it_is_attached_does_not_stay() -> None:
+def test_consumer_is_removed_if_its_node_disconnects_during_attach() -> None:
     partition = Partition()
     hosted = session(partition)
     answer = attach(hosted, 1)
@@ -66,7 +66,7 @@ def test_a_consumer_whose_node_is_gone_before_it_is_attached_does_not_stay() -> 
     assert isinstance(answer.error, Unavailable)
 
 
-def test_consumers_that_have_left_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detached_consumers_are_pruned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote_consumers, "PRUNE_THRESHOLD", 4)
     partition = Partition()
     hosted = session(partition)

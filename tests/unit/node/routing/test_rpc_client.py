@@ -1,4 +1,4 @@
-"""What whoever asks is told when nobody is found who leads: nothing was done only where that is certain."""
+"""The error an RPC reports when no leader is found: NotLeader only if nothing can have changed."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ GROUP = 7
 
 
 class Elsewhere:
-    """The other node, which leads at first and answers as it is told; and all else that a node's routes need."""
+    """Fakes all of RpcClient's dependencies, including a peer that returns scripted errors."""
 
     node_id = 1
 
@@ -75,7 +75,7 @@ CHANGE = IdempotentCommandRpc([Command.TOUCH])
         (DescribeRpc(), OutcomeUnknown("the link broke"), NotLeader),
     ],
 )
-async def test_what_may_have_been_done_at_the_first_try_is_not_said_to_be_undone_after_the_last(
+async def test_unknown_outcome_of_a_write_is_kept_across_retries(
     question: Rpc[Any], first: PlaitError, told: type[PlaitError], autojump_clock: MockClock
 ) -> None:
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Questions to another node's replicas are what they were when they arrive."""
+"""Encoding of partition RPCs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from node.rpc.partition import CommandRpc, SettleLeasesRpc
         [Command.EXTEND, "", [(7, 0, 9)], 30_000],
     ],
 )
-def test_what_became_of_leases_travels(command: list[object]) -> None:
+def test_settle_request_round_trips(command: list[object]) -> None:
     question = SettleLeasesRpc(command)
     payload = b"".join(bytes(part) for part in question.payload())
     read = SettleLeasesRpc.decode_request(question.fields(), memoryview(payload))
@@ -25,7 +25,7 @@ def test_what_became_of_leases_travels(command: list[object]) -> None:
     assert read.command == [kind, subscription, [list(item) for item in items], *rest]
 
 
-def test_a_command_travels_and_so_does_its_result() -> None:
+def test_command_and_result_round_trip() -> None:
     question = CommandRpc([Command.TRIM, 7])
     payload = b"".join(bytes(part) for part in question.payload())
     assert CommandRpc.decode_request(question.fields(), memoryview(payload)).command == [Command.TRIM, 7]

@@ -1,4 +1,4 @@
-"""What is asked for transactions, and answered, is the same at the other end of a link."""
+"""Encoding of transaction RPCs."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ ASKED: list[tuple[Rpc[Any], Any, Any]] = [
 
 
 @pytest.mark.parametrize(("question", "result", "heard"), ASKED)
-def test_questions_and_answers_travel(question: Rpc[Any], result: Any, heard: Any) -> None:
+def test_requests_and_responses_round_trip(question: Rpc[Any], result: Any, heard: Any) -> None:
     payload = b"".join(bytes(part) for part in question.payload())
     assert type(question).decode_request(question.fields(), memoryview(payload)) == question
     words, parts = question.encode_response(result)
     assert question.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == heard
 
 
-def test_all_of_them_are_known_by_their_numbers() -> None:
+def test_every_transaction_rpc_is_registered_and_covered() -> None:
     assert {type(question) for question, _, _ in ASKED} == {
         rpc for rpc in RPC_TYPES.values() if rpc.__module__ == BeginTransactionRpc.__module__
     }

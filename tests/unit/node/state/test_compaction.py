@@ -1,4 +1,4 @@
-"""Gaps against a set of offsets, and a partition that is compacted against a dictionary."""
+"""Compaction state: gaps, compared with a set of offsets, and the record of passes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_gaps_are_a_set_of_offsets(steps: list[tuple[list[tuple[int, int]], int]
         again = CompactionState()
         again.add_gaps(normalize((offset, offset) for offset in sorted(gone)))
         assert compacted.removed_records == len(gone)
-        assert compacted.snapshot() == again.snapshot(), "what it came from does not matter"
+        assert compacted.snapshot() == again.snapshot(), "the snapshot is independent of history"
         assert CompactionState.restored(compacted.snapshot()).snapshot() == compacted.snapshot()
         assert compacted.end == max(gone, default=-1) + 1
     if first <= last and first >= start:
@@ -47,7 +47,7 @@ def test_gaps_are_a_set_of_offsets(steps: list[tuple[list[tuple[int, int]], int]
 
 
 @given(RANGES, RANGES, st.integers(0, 40), st.integers(0, 60))
-def test_what_somebody_holds_is_live_though_it_is_gone(
+def test_leased_records_stay_live_after_compaction(
     gone: list[tuple[int, int]], held: list[tuple[int, int]], first: int, more: int
 ) -> None:
     compacted, last = CompactionState(), first + more
@@ -58,8 +58,8 @@ def test_what_somebody_holds_is_live_though_it_is_gone(
     assert offsets_of(live) == set(range(first, last + 1)) - offsets_of(gone) | offsets_of(held)
 
 
-def test_what_is_leased_at_a_time_has_few_gaps() -> None:
-    """A consumer that begins at the beginning meets all that newer records have replaced."""
+def test_gaps_per_lease_are_limited() -> None:
+    """A consumer that starts at offset 0 crosses every gap."""
     state = PartitionState(is_queue=False)
     state.apply(batch_entry(1, 0, *[b"x"] * 100))
     state.apply(command_entry(2, 1, [Command.CREATE_SUBSCRIPTION, "a", 1, 0, list(Rules()), False]))
@@ -74,7 +74,7 @@ def test_what_is_leased_at_a_time_has_few_gaps() -> None:
     assert leased == shared.window.leased_count == 51
 
 
-def test_passes_are_remembered_until_their_tombstones_are_ripe() -> None:
+def test_passes_are_kept_until_their_tombstones_expire() -> None:
     compacted = CompactionState()
     for at in range(1, 6):
         compacted.finish_pass(10 * at, 100 * at, tombstones=1, cutoff_ms=0)
@@ -82,10 +82,10 @@ def test_passes_are_remembered_until_their_tombstones_are_ripe() -> None:
     compacted.finish_pass(60, 600, tombstones=1, cutoff_ms=350)
     assert compacted.passes == [(30, 300), (40, 400), (50, 500), (60, 600)]
     compacted.finish_pass(60, 700, tombstones=0, cutoff_ms=350)
-    assert compacted.compacted_by(650) == 60, "a pass that only took tombstones makes none younger"
+    assert compacted.compacted_by(650) == 60, "a tombstone-only pass does not reset tombstone age"
 
 
-def test_however_many_passes_there_are_tombstones_become_ripe() -> None:
+def test_tombstones_expire_despite_the_limit_on_recorded_passes() -> None:
     compacted = CompactionState()
     for now in range(1, 2_000):
         compacted.finish_pass(now, now, tombstones=1, cutoff_ms=now - 100)

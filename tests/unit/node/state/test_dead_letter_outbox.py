@@ -1,4 +1,4 @@
-"""The outbox: in order, in batches that follow from the log alone, and idempotent."""
+"""The dead-letter outbox moves records in order, in deterministic and idempotent batches."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def never_delivered(offset: int) -> RecordState:
     return UNDELIVERED
 
 
-def test_what_was_given_up_first_is_moved_first() -> None:
+def test_outbox_is_fifo() -> None:
     outbox = Outbox()
     put(outbox, [(5, 6), (2, 2)])
     assert (head(outbox), outbox.records) == ((5, 6), 3)
@@ -67,7 +67,7 @@ def test_what_was_given_up_first_is_moved_first() -> None:
     assert (outbox.moved, outbox.records) == (3, 0)
 
 
-def test_a_long_range_is_moved_piece_by_piece() -> None:
+def test_long_range_is_moved_in_chunks() -> None:
     outbox = Outbox()
     put(outbox, [(0, 2 * MOVE_RECORDS)])
     assert head(outbox) == (0, MOVE_RECORDS - 1)
@@ -75,11 +75,11 @@ def test_a_long_range_is_moved_piece_by_piece() -> None:
     assert head(outbox) == (10, MOVE_RECORDS + 9)
 
 
-def test_the_first_range_stays_what_it_is_and_the_others_grow() -> None:
+def test_head_range_is_fixed_while_later_ranges_merge() -> None:
     outbox = Outbox()
     for offset in range(10):
         put(outbox, [(offset, offset)])
-    assert head(outbox) == (0, 0), "it may be under way already"
+    assert head(outbox) == (0, 0), "the head may already be in flight"
     outbox.complete(0, 0)
     assert head(outbox) == (1, 9)
     put(outbox, [(10, 10)])
@@ -87,7 +87,7 @@ def test_the_first_range_stays_what_it_is_and_the_others_grow() -> None:
 
 
 @pytest.mark.parametrize("moved", [(0, 0), (3, 3), (2, 9), (2, 1)])
-def test_word_of_a_move_that_is_not_of_the_head_changes_nothing(moved: Range) -> None:
+def test_completion_that_does_not_match_the_head_is_ignored(moved: Range) -> None:
     outbox = Outbox()
     put(outbox, [(2, 4)])
     before = outbox.snapshot()
@@ -100,9 +100,7 @@ RANGES = st.lists(st.tuples(st.integers(0, 30), st.integers(0, 3)).map(lambda pa
 
 
 @given(RANGES, st.integers(0, 10), RANGES)
-def test_a_restored_outbox_goes_on_like_the_one_that_was_kept(
-    before: list[Range], moves: int, after: list[Range]
-) -> None:
+def test_restored_outbox_behaves_identically(before: list[Range], moves: int, after: list[Range]) -> None:
     outbox = Outbox()
     put(outbox, before)
     for _ in range(min(moves, len(before))):
@@ -124,7 +122,7 @@ def source_of(*values: bytes) -> tuple[MemoryLog, RecordCache]:
     return log, RecordCache(cast(GroupLog, log))
 
 
-async def test_a_packed_batch_says_where_each_record_comes_from_and_continues_the_sequence() -> None:
+async def test_batch_has_origin_headers_and_continues_the_sequence() -> None:
     _, source = source_of(b"a", b"b", b"c")
     outbox = Outbox()
     put(outbox, [(0, 2)])
@@ -144,7 +142,7 @@ async def test_a_packed_batch_says_where_each_record_comes_from_and_continues_th
     }
 
 
-async def test_a_dead_letter_says_why_and_asks_for_nothing_that_held_in_its_queue_only() -> None:
+async def test_dead_letter_has_a_reason_and_drops_queue_specific_options() -> None:
     asked = Delivery(delay_ms=5, ttl_ms=6, priority=7, group="g", dedup="d", deliver_at_ms=8, expires_at_ms=9)
     entry = batch_entry(1, 0, b"a", headers=[("mine", b"1"), *asked.headers()])
     outbox = Outbox()
@@ -162,8 +160,8 @@ async def test_a_dead_letter_says_why_and_asks_for_nothing_that_held_in_its_queu
 
 
 FORGED = {
-    "a time before all times": lambda batch: pack_into(">q", batch, 27, 5),
-    "a header whose name is no text": lambda batch: forge(batch, b"name", b"n\xffme"),
+    "negative timestamp": lambda batch: pack_into(">q", batch, 27, 5),
+    "header name is not UTF-8": lambda batch: forge(batch, b"name", b"n\xffme"),
     "a value that is longer than its record": lambda batch: forge(batch, b"\x0afirst", b"\x7efirst"),
 }
 
@@ -173,8 +171,8 @@ def forge(batch: bytearray, old: bytes, new: bytes) -> None:
 
 
 @pytest.mark.parametrize("damage", FORGED)
-async def test_whatever_a_topic_has_taken_unopened_becomes_a_dead_letter(damage: str) -> None:
-    """One that could not be packed would hold up all behind it, and an exception would end the node."""
+async def test_malformed_record_can_be_dead_lettered(damage: str) -> None:
+    """A record that cannot be packed would block the outbox, and an exception would stop the node."""
     builder = BatchBuilder(base_timestamp_ms=1_000)
     builder.append(b"first", headers=[("name", b"1")], timestamp_ms=0)
     builder.append(b"second", timestamp_ms=1_000)
@@ -193,7 +191,7 @@ async def test_whatever_a_topic_has_taken_unopened_becomes_a_dead_letter(damage:
     check_records(decompress_body(letters, read_header(letters)), read_header(letters))
 
 
-async def test_letters_from_both_ends_of_time_are_sent_together() -> None:
+async def test_extreme_timestamps_fit_in_one_batch() -> None:
     entries = []
     for offset, timestamp_ms in enumerate((-1, TIMESTAMP_MS_MAX, 0)):
         builder = BatchBuilder()
@@ -207,8 +205,8 @@ async def test_letters_from_both_ends_of_time_are_sent_together() -> None:
     assert [record.timestamp_ms for record in iterate(letters)] == [-1, TIMESTAMP_MS_MAX, 0]
 
 
-async def test_of_a_batch_that_nobody_can_open_there_are_dead_letters_too() -> None:
-    """Its consumer was gone, or its leader, before anybody knew that it is to be passed over."""
+async def test_undecodable_batch_yields_empty_dead_letters() -> None:
+    """The consumer or leader failed before the batch was found to be undecodable."""
     broken = bytearray(batch_entry(1, 0, b"first", b"second", compression="gzip").payload[ENVELOPE_BYTES:])
     broken[HEADER_BYTES:] = bytes(len(broken) - HEADER_BYTES)
     entries = [entry_with(1, 0, bytes(broken)), batch_entry(2, 2, b"third")]
@@ -221,7 +219,7 @@ async def test_of_a_batch_that_nobody_can_open_there_are_dead_letters_too() -> N
 
 
 class Threads:
-    """Does at once what threads do."""
+    """Runs offloaded work inline."""
 
     def spawn(self, name: str, run: Callable[..., Awaitable[Any]], *args: Any) -> None:
         raise AssertionError("nothing is spawned")
@@ -230,8 +228,8 @@ class Threads:
         return work()
 
 
-async def test_a_batch_that_takes_long_to_open_is_sent_with_many_others_behind_it() -> None:
-    """So many that it is open no more when its records are packed; an exception would end the node."""
+async def test_large_batch_evicted_from_the_cache_is_still_packed() -> None:
+    """The later batches evict the large one from the cache before it is packed."""
     large = [b"x" * INLINE_BYTES_MAX] * 2
     entries = [batch_entry(1, 0, *large, compression="gzip")]
     entries += [batch_entry(offset, offset, b"small") for offset in range(2, 2 + CACHED_BATCHES_MAX)]
@@ -244,7 +242,7 @@ async def test_a_batch_that_takes_long_to_open_is_sent_with_many_others_behind_i
 
 
 def letter_of(offset: int, deaths: list[Death], producer_id: int = OUTBOX_PRODUCERS + 9) -> Entry:
-    """A message that died so before, the first time first, as an outbox brings it to the next queue."""
+    """Build an entry as an outbox would send it, with these dead-letter events, oldest first."""
     headers: list[tuple[str, bytes | None]] = []
     for death in deaths:
         headers = died(headers, death, len(unseen_deaths(headers)) if not death.deliveries else 0)
@@ -270,9 +268,7 @@ SEEN = Death("rejected", "B", 0, 1, 5)
         ([A, SEEN, C], "C", False),
     ],
 )
-async def test_what_died_where_it_is_to_go_and_nobody_had_since_goes_no_further(
-    deaths: list[Death], to: str, goes: bool
-) -> None:
+async def test_dead_letter_cycle_without_a_delivery_is_dropped(deaths: list[Death], to: str, goes: bool) -> None:
     log = MemoryLog([letter_of(0, deaths), letter_of(1, deaths), letter_of(2, [])])
     outbox = Outbox()
     outbox.set_target(to)
@@ -287,8 +283,8 @@ async def test_what_died_where_it_is_to_go_and_nobody_had_since_goes_no_further(
 
 
 @pytest.mark.parametrize("sender", [-1, 5, OUTBOX_PRODUCERS + (1 << 32) + 9])
-async def test_a_message_that_somebody_has_sent_on_its_way_again_has_it_all_before_it(sender: int) -> None:
-    """A client, with the headers of another message, or a redrive."""
+async def test_republishing_resets_cycle_detection(sender: int) -> None:
+    """The sender is a client that copied the headers, or a redrive."""
     outbox = Outbox()
     outbox.set_target("A")
     put(outbox, [(0, 0)], EXPIRED)
@@ -299,13 +295,13 @@ async def test_a_message_that_somebody_has_sent_on_its_way_again_has_it_all_befo
     assert [death.queue for death in read_deaths(record.headers)] == ["jobs", "B", "A"]
 
 
-async def test_who_follows_lost_letters_is_not_taken_for_them() -> None:
+async def test_dropping_the_head_starts_a_new_producer_epoch() -> None:
     _, source = source_of(*([b"x"] * 9))
     outbox = Outbox()
     put(outbox, [(2, 3), (0, 1), (5, 8)])
     outbox.complete(2, 2)
     outbox.drop_before(3)
-    assert ([*outbox.ranges()], outbox.records) == ([(3, 3), (5, 8)], 5), "the head may be on its way"
+    assert ([*outbox.ranges()], outbox.records) == ([(3, 3), (5, 8)], 5), "the head may be in flight"
     assert (outbox.epoch, outbox.moved) == (0, 1)
     outbox.drop_before(7)
     assert ([*outbox.ranges()], outbox.records) == ([(7, 8)], 2)
@@ -317,14 +313,14 @@ async def test_who_follows_lost_letters_is_not_taken_for_them() -> None:
     assert (bool(outbox), outbox.records, outbox.epoch) == (False, 0, 2)
 
 
-def test_what_goes_nowhere_leaves_no_gap_in_the_numbers() -> None:
+def test_unsent_records_leave_no_sequence_gap() -> None:
     outbox = Outbox()
     put(outbox, [(0, 5)])
     assert outbox.complete(0, 2, sent=False)
     assert (outbox.moved, outbox.records, head(outbox)) == (0, 3, (3, 5))
 
 
-def test_what_is_given_up_for_another_reason_or_at_another_time_is_not_moved_together() -> None:
+def test_ranges_merge_only_with_equal_reason_and_time() -> None:
     outbox = Outbox()
     outbox.add([(0, 0, OVERFLOW), (1, 1, OVERFLOW), (2, 2, OVERFLOW), (3, 3, EXPIRED)], 5)
     outbox.add([(4, 4, EXPIRED)], 6)
@@ -335,15 +331,13 @@ def test_what_is_given_up_for_another_reason_or_at_another_time_is_not_moved_tog
     assert found == [(0, 0, OVERFLOW, 5), (1, 2, OVERFLOW, 5), (3, 3, EXPIRED, 5), (4, 4, EXPIRED, 6)]
 
 
-def test_an_outbox_of_before_there_were_reasons_is_read() -> None:
+def test_old_snapshot_without_reasons_is_restored() -> None:
     outbox = Outbox.restored([7, [[1, 2], [5, 5]]])
     assert (outbox.moved, outbox.records, tuple(outbox.head())) == (7, 3, (1, 2, OVERFLOW, 0))
 
 
 @pytest.mark.parametrize("cold", [0, 2, 10])
-async def test_a_batch_ends_where_it_is_large_enough_wherever_its_records_lie(
-    cold: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_batch_boundaries_do_not_depend_on_the_cache(cold: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outbox_module, "MOVE_BYTES", 1_000)
     log, source = source_of(*([b"x" * 400] * 10))
     log.hot_from = cold
@@ -360,8 +354,8 @@ async def test_a_batch_ends_where_it_is_large_enough_wherever_its_records_lie(
     assert moves == [(0, 1), (2, 3), (4, 5), (6, 7), (8, 9)]
 
 
-def test_at_each_new_queue_the_outbox_is_another_producer() -> None:
-    """Else one that comes back to a queue would leave a gap in its numbers there, and be refused for ever."""
+def test_each_target_change_uses_a_new_producer_id() -> None:
+    """Otherwise, returning to an earlier target would leave a sequence gap there and be rejected forever."""
     outbox = Outbox()
     put(outbox, [(0, 5)])
     seen = []
@@ -370,11 +364,11 @@ def test_at_each_new_queue_the_outbox_is_another_producer() -> None:
         seen.append(producer_of(7, outbox.target))
         outbox.complete(*outbox.head()[:2])
         put(outbox, [(6 + len(seen), 6 + len(seen))])
-    assert seen[0] == OUTBOX_PRODUCERS + 7, "as it was before directions were written down"
+    assert seen[0] == OUTBOX_PRODUCERS + 7, "the first target keeps the original producer id"
     assert len(set(seen)) == 3
 
 
-def test_an_outbox_that_goes_nowhere_is_emptied_and_begins_anew() -> None:
+def test_outbox_without_a_target_is_drained_and_changes_producer_id() -> None:
     outbox = Outbox()
     put(outbox, [(0, 1), (4, 4)])
     before = producer_of(7, outbox.target)
@@ -382,10 +376,10 @@ def test_an_outbox_that_goes_nowhere_is_emptied_and_begins_anew() -> None:
     assert [outbox.pop(), outbox.pop()] == [(0, 1), (4, 4)]
     assert (bool(outbox), outbox.records) == (False, 0)
     outbox.set_target("a")
-    assert producer_of(7, outbox.target) != before, "what was on its way may have arrived there"
+    assert producer_of(7, outbox.target) != before, "an in-flight batch may have been stored"
 
 
-def test_what_was_not_sent_can_be_taken_back_the_last_ones_first() -> None:
+def test_cancel_removes_unsent_records_newest_first() -> None:
     outbox = Outbox()
     outbox.add([(0, MOVE_RECORDS + 9, 1)], 5)
     outbox.add([(2_000, 2_004, 1), (3_000, 3_000, 1)], 6)

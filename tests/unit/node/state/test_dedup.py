@@ -1,4 +1,4 @@
-"""Ids are remembered as long as their windows last, the same on every replica."""
+"""Deduplication ids are kept for their window, identically on every replica."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from replication.machine.interface import run_steps
 from replication.machine.snapshot_rows import unpack_rows
 
 
-def test_an_id_is_known_until_its_window_is_over() -> None:
+def test_id_is_a_duplicate_until_its_window_ends() -> None:
     table = DedupTable()
     assert table.record("a", 3, 1_000, 1_500) is None
     assert table.record("a", 4, 1_499, 2_000) == 3
@@ -18,7 +18,7 @@ def test_an_id_is_known_until_its_window_is_over() -> None:
     assert table.record("a", 6, 1_501, 2_001) == 5
 
 
-def test_what_is_over_is_forgotten_and_the_rest_is_restored_in_order() -> None:
+def test_expired_ids_are_removed_and_the_rest_restored_in_order() -> None:
     table = DedupTable()
     for number in range(5):
         table.record(f"id {number}", number, 100 + number, 110 + number)
@@ -30,7 +30,7 @@ def test_what_is_over_is_forgotten_and_the_rest_is_restored_in_order() -> None:
     assert len(again) == 1
 
 
-def test_a_longer_window_in_front_keeps_others_and_none_is_known_too_long() -> None:
+def test_short_window_expires_behind_a_longer_one() -> None:
     table = DedupTable()
     table.record("long", 0, 100, 1_000)
     table.record("short", 1, 100, 110)
@@ -38,13 +38,13 @@ def test_a_longer_window_in_front_keeps_others_and_none_is_known_too_long() -> N
     assert table.record("long", 3, 999, 2_000) == 0
 
 
-def test_after_a_pause_few_are_forgotten_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Half a million at once would hold up everybody."""
+def test_expiry_is_incremental(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Expiring half a million ids at once would block the event loop."""
     monkeypatch.setattr(dedup, "EXPIRE_IDS_MAX", 3)
     table = DedupTable()
     for number in range(9):
         table.record(f"id {number}", number, 100, 110)
-    assert table.record("id 5", 20, 200, 300) is None, "it is remembered still, and means nothing any more"
+    assert table.record("id 5", 20, 200, 300) is None, "the id is still stored but has expired"
     again = run_steps(DedupTable.restored(run_steps(table.snapshot())))
     for each in (table, again):
         assert [len(each), each.record("other", 21, 201, 301), len(each)] == [6, None, 4]

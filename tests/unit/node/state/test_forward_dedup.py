@@ -1,4 +1,4 @@
-"""What was sent once is stored once, and what is too old to tell is called unknown."""
+"""Deduplication of forwarded publishes within a bounded window."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_a_request_is_found_until_it_falls_out_of_the_window() -> None:
         assert table.find((7, request)) == Stored(request * 2, 1_000)
     assert table.find((7, 10)) is FORGOTTEN
     assert table.find((7, 11)) == Stored(22, 1_000)
-    assert table.find((8, 1)) is None, "another life of a node counts by itself"
+    assert table.find((8, 1)) is None, "each incarnation has its own window"
 
 
 def test_requests_may_be_applied_out_of_order_and_with_gaps() -> None:
@@ -36,13 +36,13 @@ def test_requests_may_be_applied_out_of_order_and_with_gaps() -> None:
     table.record((7, 40), 0, 1_000)
     table.record((7, 20), 1, 1_000)
     assert table.find((7, 20)) == Stored(1, 1_000)
-    assert table.find((7, 30)) is None, "never applied: it may be taken"
+    assert table.find((7, 30)) is None, "never applied, so it is accepted"
     table.record((7, 10 * FORWARD_WINDOW), 2, 1_000)
     assert table.find((7, 30)) is FORGOTTEN
     assert table.find((7, 40)) is FORGOTTEN
 
 
-def test_those_that_were_quiet_for_longest_are_forgotten() -> None:
+def test_least_recently_active_senders_are_evicted() -> None:
     table = ForwardDedupTable()
     for life in range(1, SENDERS_MAX + 2):
         table.record((life, 1), life, 1_000)
@@ -53,7 +53,7 @@ def test_those_that_were_quiet_for_longest_are_forgotten() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 3 * FORWARD_WINDOW)), max_size=60))
-def test_a_snapshot_brings_back_the_same_table(origins: list[tuple[int, int]]) -> None:
+def test_snapshot_round_trips(origins: list[tuple[int, int]]) -> None:
     table = ForwardDedupTable()
     for number, origin in enumerate(origins):
         table.record(origin, number, 1_000 + number)
@@ -64,7 +64,7 @@ def test_a_snapshot_brings_back_the_same_table(origins: list[tuple[int, int]]) -
         assert back.find(origin) == table.find(origin)
 
 
-def test_the_state_of_a_partition_has_it_and_one_of_the_version_before_has_none() -> None:
+def test_partition_snapshot_includes_the_table_except_in_version_1() -> None:
     state = PartitionState(is_queue=False)
     entry = batch_entry(1, 0, b"a")
     envelope = bytearray(entry.payload)
@@ -79,5 +79,5 @@ def test_the_state_of_a_partition_has_it_and_one_of_the_version_before_has_none(
     assert (back.next_offset, len(back.forward_dedup)) == (1, 0)
 
 
-def test_no_two_lives_of_any_nodes_have_one_number() -> None:
+def test_incarnation_ids_are_unique() -> None:
     assert len({incarnation_of(node, start) for node in range(1, 9) for start in range(1, 9)}) == 64

@@ -1,4 +1,4 @@
-"""What clients and operators do with the messages of a queue, as entries of its log."""
+"""Purge and redrive commands applied to a queue's state."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.node.memory_log import batch_entry, command_entry
 
 
 class Log:
-    """A queue with some messages, and what happens to them."""
+    """A queue's state with some messages."""
 
     def __init__(self, records: int = 10) -> None:
         self.state = PartitionState(is_queue=True)
@@ -36,7 +36,7 @@ class Log:
         self.apply(Command.RETURN, "", [[lease, first, last]], 0)
 
     def purge(self, before: int, *, leased: bool = False) -> int:
-        """How many are gone, in all steps together."""
+        """Run a purge to completion and return the number of records removed."""
         gone, at, over = 0, 0, False
         while not over:
             some, at, over = self.apply(Command.PURGE, "", at, before, leased)
@@ -48,7 +48,7 @@ class Log:
         return [offset for first, last in self.state.live_entries() for offset in range(first, last + 1)]
 
 
-def test_a_purge_spares_what_somebody_holds_and_what_came_later() -> None:
+def test_purge_skips_leased_and_later_records() -> None:
     log = Log()
     lease = log.lease("1.1.1", 2, 3)
     assert log.purge(8) == 6
@@ -59,7 +59,7 @@ def test_a_purge_spares_what_somebody_holds_and_what_came_later() -> None:
     assert log.apply(Command.ACK, "", [[lease, 2, 2]]) == Settled(0, [(2, 2)])
 
 
-def test_a_purge_leaves_dead_letters_on_their_way() -> None:
+def test_purge_keeps_pending_dead_letters() -> None:
     log = Log()
     log.apply(Command.DEAD_LETTER, "", 2, 10)
     assert log.purge(10, leased=True) == 8
@@ -71,7 +71,7 @@ def test_a_purge_leaves_dead_letters_on_their_way() -> None:
 ORDER = ["token", "", "", "", 1 << 60]
 
 
-def test_a_redrive_takes_what_nobody_holds_and_is_over_when_it_has_arrived() -> None:
+def test_redrive_skips_leased_records_and_finishes_when_all_are_moved() -> None:
     log = Log()
     log.lease("1.1.1", 1, 1)
     assert log.apply(Command.REDRIVE, "", ORDER) == 10
@@ -80,7 +80,7 @@ def test_a_redrive_takes_what_nobody_holds_and_is_over_when_it_has_arrived() -> 
     assert (redrive.scan_offset, redrive.remaining, redrive.waiting, redrive.stayed) == (4, 8, 2, {"why": 1})
     assert log.state.backlog_records() == 8
     log.apply(Command.REDRIVE_STEP, "", 1, 0, 4, [["a", [[3, 3]]]], [])
-    assert redrive.waiting == 2, "a step that was taken already is not taken again"
+    assert redrive.waiting == 2, "a repeated step is ignored"
     log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
     log.apply(Command.REDRIVEN, "", 1, "b", 2, 2)
     log.apply(Command.REDRIVE_STEP, "", 1, 4, 10, [["a", [[4, 9]]]], [])
@@ -91,7 +91,7 @@ def test_a_redrive_takes_what_nobody_holds_and_is_over_when_it_has_arrived() -> 
     assert log.live == [1, 3]
 
 
-def test_the_same_order_begins_once_and_another_one_waits_for_its_end() -> None:
+def test_redrive_start_is_idempotent_and_exclusive() -> None:
     log = Log()
     assert log.apply(Command.REDRIVE, "", [*ORDER[:4], 3]) == 3
     assert log.apply(Command.REDRIVE, "", [*ORDER[:4], 3]) == 3
@@ -104,7 +104,7 @@ def test_the_same_order_begins_once_and_another_one_waits_for_its_end() -> None:
     assert log.state.redrive.producer_id(5) != Redrive(1).producer_id(5)
 
 
-def test_a_redrive_that_is_stopped_takes_no_more_and_gives_back_what_was_not_sent() -> None:
+def test_stopped_redrive_requeues_unsent_records() -> None:
     log = Log()
     log.apply(Command.REDRIVE, "", ORDER)
     log.apply(Command.REDRIVE_STEP, "", 1, 0, 6, [["a", [[0, 1], [4, 5]]], ["b", [[2, 2]]]], [])
@@ -118,7 +118,7 @@ def test_a_redrive_that_is_stopped_takes_no_more_and_gives_back_what_was_not_sen
     assert (log.state.redrive.moved, log.live) == (3, [3, 4, 5, 6, 7, 8, 9])
 
 
-def test_what_was_to_go_to_a_target_that_is_deleted_stays() -> None:
+def test_records_stay_when_the_redrive_target_is_deleted() -> None:
     log = Log()
     log.return_(log.lease("1.1.1", 0, 1), 0, 1)
     log.apply(Command.REDRIVE, "", ORDER)
@@ -139,7 +139,7 @@ def test_what_was_to_go_to_a_target_that_is_deleted_stays() -> None:
     assert log.apply(Command.LEASE, "", "1.1.1", 60_000, [[0, 9]])[1] == [(1, 1, 2), (2, 4, 1)]
 
 
-def test_a_purge_of_many_exceptions_takes_many_steps() -> None:
+def test_purge_of_a_fragmented_window_takes_several_steps() -> None:
     log = Log(4 * PURGE_RUNS_MAX + SWEEP_RUNS_MAX)
     records = log.state.next_offset
     for offset in range(0, records, 2):
@@ -152,7 +152,7 @@ def test_a_purge_of_many_exceptions_takes_many_steps() -> None:
     assert (log.live, log.state.start_offset) == ([], records)
 
 
-def test_a_redrive_takes_what_is_to_come_later_and_gives_it_back_to_come_when_it_was_to() -> None:
+def test_records_returned_by_a_redrive_keep_their_delay() -> None:
     log = Log(4)
     shared = log.state.shared[""]
     log.apply(Command.RETURN, "", [[log.lease("1.1.1", 0, 1), 0, 1]], 50)
@@ -171,7 +171,7 @@ def test_a_redrive_takes_what_is_to_come_later_and_gives_it_back_to_come_when_it
         assert shared.summary().delayed == delayed
 
 
-def test_a_redrive_goes_on_from_a_snapshot_and_costs_nothing_where_there_was_none() -> None:
+def test_redrive_survives_a_snapshot_and_changes_its_version_only_when_used() -> None:
     log = Log()
     assert cbor2.loads(log.state.snapshot())[0] == SNAPSHOT_VERSION - 1
     log.apply(Command.REDRIVE, "", ORDER)

@@ -1,4 +1,4 @@
-"""A partition's replicated state: equal entries make equal states, whoever restores whatever in between."""
+"""The partition state machine is deterministic, including across snapshot restores."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.unit.node.memory_log import batch_entry, command_entry, entry_with
 
 
 def entry_of(state: PartitionState, index: int, producer: int, count: int, stamp_ms: int) -> Entry:
-    """A batch of that producer that follows what the state has of it."""
+    """Build the producer's next batch in sequence."""
     known = state.producers.get(producer)
     sequence = known.batches[-1][1] + 1 if known is not None else 0
     builder = BatchBuilder(producer_id=producer, producer_epoch=0, base_sequence=sequence)
@@ -28,7 +28,7 @@ def entry_of(state: PartitionState, index: int, producer: int, count: int, stamp
 
 
 class Leader:
-    """Makes plausible entries from drawn numbers: what they mean depends on the state alone."""
+    """Builds plausible entries from random numbers and the current state."""
 
     def __init__(self) -> None:
         self.state = PartitionState(is_queue=True)
@@ -75,7 +75,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 @settings(deadline=None)
-def test_a_replica_that_was_restored_at_any_point_goes_on_equally(
+def test_restored_replica_matches_the_leader(
     steps: list[tuple[int, int, int, int, bool]],
 ) -> None:
     leader = Leader()
@@ -102,7 +102,7 @@ def test_time_never_goes_back() -> None:
     assert state.shared[""].next_deadline_ms() == 600
 
 
-def test_lease_ids_follow_from_the_place_in_the_log() -> None:
+def test_lease_ids_derive_from_the_log_position() -> None:
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, b"a", b"b"))
     leases = [[Command.LEASE, "", "1.1.1", 100, [[offset, offset]]] for offset in (0, 1)]
@@ -113,7 +113,7 @@ def test_lease_ids_follow_from_the_place_in_the_log() -> None:
     )
 
 
-def test_a_queue_begins_where_its_first_unacknowledged_record_lies() -> None:
+def test_queue_starts_at_the_first_unacked_record() -> None:
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, b"a", b"b", b"c"))
     state.apply(command_entry(2, 1, [Command.LEASE, "", "1.1.1", 100, [[0, 2]]]))
@@ -124,17 +124,17 @@ def test_a_queue_begins_where_its_first_unacknowledged_record_lies() -> None:
     assert (state.start_offset, state.live_entries()) == (2, [(2, 2)])
 
 
-def test_a_dead_letter_is_live_until_it_is_known_to_be_moved_and_no_longer_backlog() -> None:
+def test_pending_dead_letter_is_live_but_not_backlog() -> None:
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, b"a", b"b"))
     state.apply(command_entry(2, 1, [Command.DEAD_LETTER, "", 1, 2]))
     assert (state.live_entries(), state.backlog_records()) == ([(0, 1)], 1)
-    for index in (3, 4):  # the second one is word of the same move, from a leader that did not hear of the first
+    for index in (3, 4):  # a new leader reports the same move again
         state.apply(command_entry(index, 1, [Command.DEAD_LETTERED, "", 0, 0]))
         assert (state.live_entries(), state.backlog_records()) == ([(1, 1)], 1)
 
 
-def test_what_is_dropped_lies_before_the_offset_that_the_leader_named() -> None:
+def test_drop_stops_at_the_given_offset() -> None:
     state = PartitionState(is_queue=True)
     state.apply(batch_entry(1, 0, b"a", b"b", b"c"))
     state.apply(command_entry(2, 1, [Command.LEASE, "", "1.1.1", 100, [[0, 0]]]))
@@ -142,7 +142,7 @@ def test_what_is_dropped_lies_before_the_offset_that_the_leader_named() -> None:
     assert state.live_entries() == [(0, 0), (2, 2)]
 
 
-def test_a_topic_is_trimmed_and_its_retention_looks_at_stamps() -> None:
+def test_topic_retention_uses_log_time() -> None:
     state = PartitionState(is_queue=False)
     state.apply(batch_entry(1, 0, b"a", stamp_ms=1_000))
     state.apply(batch_entry(2, 1, b"b", stamp_ms=2_000))
@@ -156,13 +156,13 @@ def test_a_topic_is_trimmed_and_its_retention_looks_at_stamps() -> None:
     assert (state.start_offset, state.live_entries(), state.retention_due_ms(settings_)) == (2, [], None)
 
 
-def test_settling_in_a_subscription_that_is_not_there_loses_everything() -> None:
+def test_ack_on_a_missing_subscription_is_reported_lost() -> None:
     state = PartitionState(is_queue=False)
     (settled,) = state.apply(command_entry(1, 1, [Command.ACK, "gone", [[1, 0, 4]]]))
     assert (settled.records, settled.lost) == (0, [(0, 4)])
 
 
-def test_what_a_newer_version_wrote_is_not_applied() -> None:
+def test_newer_entry_and_snapshot_versions_are_rejected() -> None:
     state = PartitionState(is_queue=True)
     newer = bytearray(batch_entry(1, 0, b"a").payload)
     newer[0] = VERSION_ATTRIBUTES + 1
@@ -180,7 +180,7 @@ def test_what_a_newer_version_wrote_is_not_applied() -> None:
     assert state.next_offset == 0
 
 
-def test_a_snapshot_replaces_whatever_was_there() -> None:
+def test_restore_replaces_existing_state() -> None:
     ahead, behind = Leader(), Leader()
     for number in range(200):
         ahead.state.apply(ahead.entry(number % 5, number, number * 7, number))

@@ -1,4 +1,4 @@
-"""An idempotent producer's batch is stored once, in order, whatever is sent again."""
+"""Idempotent producers: each batch is stored once and in order, despite retries."""
 
 from __future__ import annotations
 
@@ -45,14 +45,14 @@ def test_batches_in_order_are_new() -> None:
     assert table.check(7, 0, 15, 3) is NEW
 
 
-def test_a_repetition_of_one_of_the_last_five_gets_its_first_offset() -> None:
+def test_retry_of_a_recent_batch_gets_its_original_offset() -> None:
     table = table_of(*((10 * n, 10) for n in range(6)))
     assert [table.check(7, 0, 10 * n, 10) for n in range(1, 6)] == [Duplicate(100 + 10 * n) for n in range(1, 6)]
     with pytest.raises(SequenceOutOfOrder):
         table.check(7, 0, 0, 10)
 
 
-def test_a_gap_and_a_batch_cut_otherwise_are_out_of_order() -> None:
+def test_sequence_gap_or_overlap_is_out_of_order() -> None:
     table = table_of((0, 10))
     for first, count in ((11, 10), (0, 9), (5, 10), (9, 1)):
         with pytest.raises(SequenceOutOfOrder) as caught:
@@ -60,12 +60,12 @@ def test_a_gap_and_a_batch_cut_otherwise_are_out_of_order() -> None:
         assert caught.value.details["expected"] == 10
 
 
-def test_sequences_begin_again_behind_the_highest() -> None:
+def test_sequences_wrap_around() -> None:
     table = ProducerTable()
     table.record(7, 0, SEQUENCES - 4, 4, 0, 0)
     assert table.check(7, 0, 0, 1) is NEW
     table = ProducerTable()
-    table.record(7, 0, SEQUENCES - 4, 10, 0, 0)  # crosses it
+    table.record(7, 0, SEQUENCES - 4, 10, 0, 0)  # wraps around
     assert table.check(7, 0, 6, 1) is NEW
     assert table.check(7, 0, SEQUENCES - 4, 10) == Duplicate(0)
 
@@ -74,7 +74,7 @@ def test_a_new_epoch_begins_with_zero_and_fences_the_old_one() -> None:
     table = table_of((0, 10))
     with pytest.raises(SequenceOutOfOrder):
         table.check(7, 1, 10, 1)
-    assert table.check(7, 1, 0, 10) is NEW  # and is no repetition of epoch 0's first batch
+    assert table.check(7, 1, 0, 10) is NEW  # not a duplicate of epoch 0's first batch
     table.record(7, 1, 0, 10, 110, 1_000)
     with pytest.raises(ProducerFenced):
         table.check(7, 0, 10, 1)
@@ -82,11 +82,11 @@ def test_a_new_epoch_begins_with_zero_and_fences_the_old_one() -> None:
         table.check(7, 0, 0, 10)
 
 
-def test_a_producer_that_is_not_known_may_begin_anywhere() -> None:
+def test_unknown_producer_may_start_at_any_sequence() -> None:
     assert ProducerTable().check(7, 3, 12_345, 1) is NEW
 
 
-def test_producers_that_say_nothing_for_long_are_forgotten() -> None:
+def test_idle_producers_expire() -> None:
     table = ProducerTable()
     table.record(1, 0, 0, 1, 0, 0)
     table.record(2, 0, 0, 1, 1, 5)
@@ -111,7 +111,7 @@ def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch, known: int, kept:
 @given(
     st.lists(st.tuples(st.integers(1, 4), st.integers(0, 2), st.integers(1, 5), st.integers(0, 50)), max_size=40)
 )
-def test_a_restored_table_goes_on_as_the_first_one(steps: list[tuple[int, int, int, int]]) -> None:
+def test_restored_table_behaves_identically(steps: list[tuple[int, int, int, int]]) -> None:
     table = ProducerTable()
     reborn = ProducerTable()
     offset = stamp = 0
@@ -136,7 +136,7 @@ def test_a_table_of_a_newer_format_is_refused() -> None:
         run_steps(ProducerTable.restored([3, []]))
 
 
-def test_batches_under_way_are_followed_before_they_are_applied() -> None:
+def test_in_flight_batches_advance_the_sequence() -> None:
     table = table_of((0, 10))
     leader = SpeculativeProducers(table)
     leader.begin(Header(10), 110)
@@ -149,7 +149,7 @@ def test_batches_under_way_are_followed_before_they_are_applied() -> None:
     assert leader.check(Header(30)) is NEW
 
 
-def test_an_applied_batch_is_no_longer_under_way() -> None:
+def test_applied_batch_is_no_longer_in_flight() -> None:
     table = ProducerTable()
     leader = SpeculativeProducers(table)
     leader.begin(Header(0), 0)
@@ -163,7 +163,7 @@ def test_an_applied_batch_is_no_longer_under_way() -> None:
     assert leader.check(Header(20)) is NEW
 
 
-def test_a_repetition_is_never_proposed() -> None:
+def test_duplicate_is_never_proposed() -> None:
     table = table_of((0, 10))
     leader = SpeculativeProducers(table)
     leader.begin(Header(10), 110)
@@ -173,7 +173,7 @@ def test_a_repetition_is_never_proposed() -> None:
     assert len(leader) == 1
 
 
-def test_an_epoch_under_way_fences_too() -> None:
+def test_in_flight_epoch_fences_the_old_one() -> None:
     leader = SpeculativeProducers(table_of((0, 10)))
     leader.begin(Header(0, producer_epoch=1), 110)
     with pytest.raises(ProducerFenced):
@@ -181,7 +181,7 @@ def test_an_epoch_under_way_fences_too() -> None:
     leader.begin(Header(10, producer_epoch=1), 120)
 
 
-def test_a_new_term_knows_only_what_was_applied() -> None:
+def test_new_term_discards_in_flight_batches() -> None:
     leader = SpeculativeProducers(table_of((0, 10)))
     leader.begin(Header(10), 110)
     leader.reset()
@@ -189,7 +189,7 @@ def test_a_new_term_knows_only_what_was_applied() -> None:
     leader.begin(Header(10), 110)
 
 
-def test_a_batch_that_is_not_proposed_after_all_leaves_no_trace() -> None:
+def test_withdrawn_batch_is_forgotten() -> None:
     speculative = SpeculativeProducers(table_of((0, 10)))
     speculative.begin(Header(10), 110)
     speculative.begin(Header(20), 120)

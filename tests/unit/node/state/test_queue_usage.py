@@ -1,4 +1,4 @@
-"""Who uses a queue, against a model that keeps everything that ever happened to it."""
+"""Queue usage tracking, compared with a model that keeps the full history."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LIMIT_MS = 100
 
 
 class History:
-    """The obvious way: everything that was said, read again from the beginning for every question."""
+    """Reference model that replays all events for each query."""
 
     def __init__(self) -> None:
         self.said: list[tuple[int, str, str, bool]] = []
@@ -25,7 +25,7 @@ class History:
 
     @property
     def consumers(self) -> dict[str, bool]:
-        """Who is there, and whether as the only one."""
+        """Map each attached consumer to whether it is exclusive."""
         there: dict[str, bool] = {}
         for _, what, name, exclusive in self.said:
             if what == "come":
@@ -43,7 +43,7 @@ class History:
         return HAS_OTHERS if exclusive and others else ATTACHED
 
     def unused_ms(self, now_ms: int, served: list[tuple[int, int]]) -> int:
-        """Since somebody was there last or used it, without the times that nobody served it."""
+        """Return the time since the last use, excluding periods without a leader."""
         used_ms = max((when_ms for when_ms, *_ in self.said), default=0)
         return sum(max(0, min(end, now_ms) - max(begin, used_ms)) for begin, end in served)
 
@@ -60,7 +60,7 @@ EVENTS = st.lists(
 
 
 @given(EVENTS)
-def test_a_queue_is_over_when_nobody_has_used_it_for_so_long_while_it_was_served(
+def test_queue_expires_after_enough_idle_time_with_a_leader(
     events: list[tuple[int, str, str, bool]],
 ) -> None:
     state, history, index = PartitionState(is_queue=True), History(), 0
@@ -74,7 +74,7 @@ def test_a_queue_is_over_when_nobody_has_used_it_for_so_long_while_it_was_served
 
     for pause_ms, what, name, flag in events:
         now_ms += pause_ms
-        if what == "lead":  # whoever led has counted up to then, and nobody did for a while
+        if what == "lead":  # the time since the previous leader's last count is excluded
             served.append((led_ms, counted_ms))
             led_ms = counted_ms = now_ms
             state.restore(state.snapshot())
@@ -98,7 +98,7 @@ def test_a_queue_is_over_when_nobody_has_used_it_for_so_long_while_it_was_served
         assert sorted(state.usage.consumers) == sorted(history.consumers)
 
 
-def test_consumers_of_a_nodes_earlier_lives_are_gone_with_them() -> None:
+def test_node_restart_removes_consumers_of_earlier_incarnations() -> None:
     state = PartitionState(is_queue=True)
     for index, name in enumerate(("1.1.5", "1.2.6", "2.1.7"), 1):
         state.apply(command_entry(index, 5, [Command.ATTACH, name, False]))
@@ -106,7 +106,7 @@ def test_consumers_of_a_nodes_earlier_lives_are_gone_with_them() -> None:
     assert list(state.usage.consumers) == ["1.2.6", "2.1.7"]
 
 
-def test_a_queue_that_keeps_nothing_of_this_has_a_snapshot_that_older_nodes_read() -> None:
+def test_snapshot_without_usage_keeps_the_older_version() -> None:
     assert QueueUsage().snapshot() == []
     state = PartitionState(is_queue=True)
     state.apply(command_entry(1, 5, [Command.CONSUMER_GONE, "1.1.1"]))

@@ -1,4 +1,4 @@
-"""A topic's subscription that begins where there are transactions: as if it had been there from the beginning."""
+"""A subscription that starts amid transactions sees only committed records."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RULES = list(Rules())
 
 
 def log_with_transactions(pieces: int) -> Log:
-    """Of three records the first was given up, the second is nobody's, the third one's transaction is open."""
+    """Build `pieces` triples of records: aborted, non-transactional, and in an open transaction."""
     log = Log(is_queue=False)
     log.begin(1, producer_id=8)
     for number in range(pieces):
@@ -30,7 +30,7 @@ def log_with_transactions(pieces: int) -> Log:
 
 
 class Consumer:
-    """Consumes a subscription as its leader has it done: chosen, leased, acknowledged."""
+    """Selects, leases and acknowledges records as a leader would."""
 
     def __init__(self, log: Log, name: str) -> None:
         self.log, self.name = log, name
@@ -49,7 +49,7 @@ class Consumer:
 
 
 @pytest.mark.parametrize("how", ["begins", "is sought"])
-def test_it_begins_without_a_look_at_what_transactions_have(how: str) -> None:
+def test_start_does_not_copy_transaction_ranges(how: str) -> None:
     log = log_with_transactions(pieces=20)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     if how == "is sought":
@@ -58,7 +58,7 @@ def test_it_begins_without_a_look_at_what_transactions_have(how: str) -> None:
     assert log.state.shared["eu"].window.range_count == 0
 
 
-def test_what_is_leased_at_a_time_has_few_pieces_of_transactions() -> None:
+def test_transaction_ranges_per_lease_are_limited() -> None:
     log = log_with_transactions(pieces=20)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     consumer = Consumer(log, "eu")
@@ -69,8 +69,8 @@ def test_what_is_leased_at_a_time_has_few_pieces_of_transactions() -> None:
     assert log.state.shared["eu"].window.leased_count == 20
 
 
-def test_nobody_is_given_more_than_he_may_hold_since_transactions_lie_there() -> None:
-    """What matches a filter begins within what a transaction has published that was given up."""
+def test_selection_does_not_grow_across_an_aborted_range() -> None:
+    """A range that matches the filter starts inside an aborted transaction."""
     log = Log(is_queue=False)
     log.publish(1, count=2)
     log.begin(1, producer_id=8)
@@ -83,7 +83,7 @@ def test_nobody_is_given_more_than_he_may_hold_since_transactions_lie_there() ->
     assert chooser.choose(100, log.state.next_offset, 2) == [(0, 3), (90, 101)]
 
 
-def test_nobody_is_shown_what_is_not_committed() -> None:
+def test_trace_shows_aborted_and_uncommitted_records() -> None:
     log = log_with_transactions(pieces=1)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     shared = log.state.shared["eu"]
@@ -95,8 +95,7 @@ STEPS = st.lists(st.tuples(st.integers(0, 9), st.integers(0, 3), st.integers(1, 
 
 @given(STEPS)
 @settings(deadline=None)
-def test_everybody_gets_what_is_committed_once_and_nothing_else(steps: list[tuple[int, int, int]]) -> None:
-    """The slow model: who has published what, and what was decided."""
+def test_each_subscription_gets_exactly_the_committed_records(steps: list[tuple[int, int, int]]) -> None:
     log = Log(is_queue=False)
     model = Model(log)
     for what, a, b in steps:
@@ -111,7 +110,7 @@ def test_everybody_gets_what_is_committed_once_and_nothing_else(steps: list[tupl
 
 
 class Model:
-    """What was committed, and who began to consume where."""
+    """Tracks the committed offsets and where each subscription started."""
 
     def __init__(self, log: Log) -> None:
         self.log = log
@@ -167,7 +166,7 @@ class Model:
             assert set(consumer.got) <= self.committed
 
 
-def test_a_restored_partition_knows_what_nobody_may_see() -> None:
+def test_restored_partition_hides_uncommitted_records() -> None:
     log = log_with_transactions(pieces=3)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     state = PartitionState(is_queue=False)

@@ -1,4 +1,4 @@
-"""Shared subscriptions of a topic's partition: each has a state of its own, and all replicas the same one."""
+"""Shared subscriptions on a topic partition are independent, and identical on all replicas."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Topic:
         return self.state.shared[name].live_ranges(self.state.next_offset)
 
 
-def test_each_subscription_has_every_record_and_a_position_of_its_own() -> None:
+def test_subscriptions_have_independent_positions() -> None:
     topic = Topic()
     assert topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     assert topic.do(Command.CREATE_SUBSCRIPTION, "b", 6, 7, PLAIN, False)
@@ -59,10 +59,10 @@ def test_each_subscription_has_every_record_and_a_position_of_its_own() -> None:
     assert (topic.left("a"), topic.left("b")) == ([(3, 9)], [(7, 9)])
     topic.publish(2)
     assert (topic.left("a"), topic.left("b")) == ([(3, 11)], [(7, 11)])
-    assert topic.state.live_entries() == [(0, 11)], "a topic keeps its records whoever has acknowledged them"
+    assert topic.state.live_entries() == [(0, 11)], "a topic keeps acknowledged records"
 
 
-def test_a_subscription_begins_within_what_there_is() -> None:
+def test_start_offset_is_clamped_to_the_log() -> None:
     topic = Topic()
     topic.do(Command.TRIM, 4)
     topic.do(Command.CREATE_SUBSCRIPTION, "first", 5, 0, PLAIN, False)
@@ -70,10 +70,10 @@ def test_a_subscription_begins_within_what_there_is() -> None:
     assert (topic.left("first"), topic.left("last")) == ([(4, 9)], [])
 
 
-def test_what_is_said_of_an_earlier_subscription_does_nothing_to_a_later_one_of_its_name() -> None:
+def test_stale_commands_do_not_affect_a_recreated_subscription() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, STRICT, False)
-    assert not topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 9, PLAIN, False), "it is sent again"
+    assert not topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 9, PLAIN, False), "a retry is ignored"
     lease = topic.lease("a", 0, 0)
     assert topic.do(Command.CREATE_SUBSCRIPTION, "a", 8, 2, STRICT, False)
     assert topic.left("a") == [(2, 9)]
@@ -88,7 +88,7 @@ def test_what_is_said_of_an_earlier_subscription_does_nothing_to_a_later_one_of_
     assert topic.state.shared == {}
 
 
-def test_who_is_sought_back_gets_all_again_and_leases_are_lost() -> None:
+def test_seek_back_redelivers_and_invalidates_leases() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     topic.do(Command.ACK, "a", [[topic.lease("a", 0, 4), 0, 3]])
@@ -97,12 +97,12 @@ def test_who_is_sought_back_gets_all_again_and_leases_are_lost() -> None:
     assert topic.left("a") == [(2, 9)]
     assert topic.do(Command.ACK, "a", [[held, 5, 6]]).lost == [(5, 6)]
     _, runs = topic.do(Command.LEASE, "a", "1.1.2", 100, [[2, 9]])
-    assert runs == [(2, 9, 1)], "they come as for the first time"
+    assert runs == [(2, 9, 1)], "delivery counts are reset"
     assert topic.do(Command.SEEK, "a", 5, 1 << 62) == 10
     assert topic.left("a") == []
 
 
-def test_each_subscription_gives_up_by_its_own_rules_and_has_dead_letters_of_its_own() -> None:
+def test_dead_letter_rules_and_outboxes_are_per_subscription() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "strict", 5, 0, STRICT, False)
     topic.do(Command.CREATE_SUBSCRIPTION, "patient", 6, 0, PLAIN, False)
@@ -120,7 +120,7 @@ def test_each_subscription_gives_up_by_its_own_rules_and_has_dead_letters_of_its
     assert topic.state.start_offset == 5
 
 
-def test_retention_goes_through_few_exceptions_at_a_time() -> None:
+def test_retention_trims_in_flight_records_in_steps() -> None:
     topic = Topic(records=0)
     for _ in range(10):
         topic.publish(100)
@@ -139,7 +139,7 @@ def test_retention_goes_through_few_exceptions_at_a_time() -> None:
     assert trim_commands(there, topic.state, log_time_ms=100) == []
 
 
-def test_dead_letters_that_nobody_takes_hold_up_retention_up_to_a_point() -> None:
+def test_pending_dead_letters_delay_retention_up_to_a_limit() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "strict", 5, 0, STRICT, False)
     topic.do(Command.REJECT, "strict", [[topic.lease("strict", 1, 1), 1, 1]])
@@ -155,7 +155,7 @@ def test_dead_letters_that_nobody_takes_hold_up_retention_up_to_a_point() -> Non
     assert restored.topic_subscriptions["strict"].outbox.epoch == outbox.epoch == 1
 
 
-def test_retention_says_what_it_took() -> None:
+def test_retention_counts_trimmed_unacked_records() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     topic.do(Command.ACK, "a", [[topic.lease("a", 0, 4), 0, 3]])
@@ -166,8 +166,8 @@ def test_retention_says_what_it_took() -> None:
     assert topic.left("a") == [(7, 9)]
 
 
-def test_what_does_not_match_is_done_though_it_was_leased_for_the_former_subscription_of_the_name() -> None:
-    """Its leader had chosen it before it heard of the new one."""
+def test_filter_removes_non_matching_records_even_if_leased() -> None:
+    """The leader selected the records before it learned of the new subscription."""
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, True)
     lease = topic.lease("a", 4, 5)
@@ -176,21 +176,21 @@ def test_what_does_not_match_is_done_though_it_was_leased_for_the_former_subscri
     assert topic.left("a") == [(5, 5)]
 
 
-def test_what_does_not_match_a_filter_is_done_and_the_rest_waits_in_its_place() -> None:
+def test_filter_removes_only_non_matching_records() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 2, PLAIN, True)
     assert topic.do(Command.FILTER, "a", 5, 2, 8, [[2, 3], [5, 5]])
     assert topic.state.topic_subscriptions["a"].filtered_until == 8
     assert topic.left("a") == [(4, 4), (6, 9)]
-    assert not topic.do(Command.FILTER, "a", 5, 2, 8, [[4, 4]]), "it is known already"
+    assert not topic.do(Command.FILTER, "a", 5, 2, 8, [[4, 4]]), "a repeated step is ignored"
     topic.do(Command.SEEK, "a", 5, 0)
-    assert not topic.do(Command.FILTER, "a", 5, 8, 10, [[8, 9]]), "it was sought since"
+    assert not topic.do(Command.FILTER, "a", 5, 8, 10, [[8, 9]]), "the step predates the seek"
     assert topic.left("a") == [(0, 9)]
     topic.do(Command.TRIM, 6)
     assert topic.state.topic_subscriptions["a"].filtered_until == 6
 
 
-def test_older_nodes_can_read_a_partition_without_any() -> None:
+def test_snapshot_without_subscriptions_keeps_the_older_version() -> None:
     topic = Topic()
     assert cbor2.loads(topic.state.snapshot())[0] == SNAPSHOT_VERSION - 1
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
@@ -206,7 +206,7 @@ STEPS = st.lists(
 
 @given(STEPS)
 @settings(deadline=None)
-def test_it_has_what_nobody_acknowledged_whatever_happens_and_a_restored_replica_agrees(
+def test_backlog_matches_the_model_across_restores(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
     """The model: a set of offsets for each subscription."""
@@ -260,9 +260,9 @@ def test_it_has_what_nobody_acknowledged_whatever_happens_and_a_restored_replica
         }
 
 
-@pytest.mark.parametrize("how", ["sought", "made anew"])
+@pytest.mark.parametrize("how", ["sought", "recreated"])
 @pytest.mark.parametrize("committed", [True, False])
-def test_a_transaction_has_nothing_of_a_subscription_that_began_anew_since(how: str, committed: bool) -> None:
+def test_seek_or_recreation_invalidates_transactional_acks(how: str, committed: bool) -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     for producer_id in (7, 8):
@@ -283,7 +283,7 @@ def test_a_transaction_has_nothing_of_a_subscription_that_began_anew_since(how: 
     assert topic.left("a") == ([(0, 9)] if committed else [(0, 1), (4, 9)])
 
 
-def test_what_is_held_or_becomes_a_dead_letter_stays_on_the_disk_when_compaction_takes_it() -> None:
+def test_compaction_keeps_leased_records_and_pending_dead_letters() -> None:
     topic = Topic()
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, STRICT, False)
     topic.do(Command.REJECT, "a", [[topic.lease("a", 1, 1), 1, 1]])
@@ -292,10 +292,12 @@ def test_what_is_held_or_becomes_a_dead_letter_stays_on_the_disk_when_compaction
     assert list(topic.state.live_entries()) == [(0, 1), (3, 5), (7, 9)]
     topic.do(Command.ACK, "a", [[lease, 4, 4]])
     topic.do(Command.REJECT, "a", [[lease, 5, 5]])
-    assert list(topic.state.live_entries()) == [(0, 1), (3, 3), (5, 5), (7, 9)], "its last consumer gave it up"
+    assert list(topic.state.live_entries()) == [(0, 1), (3, 3), (5, 5), (7, 9)], (
+        "offset 5 is a pending dead letter"
+    )
     topic.do(Command.SEEK, "a", 5, 7)
     assert list(topic.state.live_entries()) == [(0, 1), (3, 3), (5, 5), (7, 9)], (
-        "they are on their way all the same"
+        "pending dead letters survive a seek"
     )
     for offset in (1, 5):
         assert topic.do(Command.TOPIC_DEAD_LETTERED, "a", 5, offset, offset)
@@ -303,7 +305,7 @@ def test_what_is_held_or_becomes_a_dead_letter_stays_on_the_disk_when_compaction
     assert topic.state.backlog_records() == 5
 
 
-def test_a_long_gap_is_passed_over_in_one_go() -> None:
+def test_lease_skips_a_whole_compaction_gap() -> None:
     topic = Topic(1_000)
     topic.do(Command.CREATE_SUBSCRIPTION, "a", 5, 0, PLAIN, False)
     topic.do(Command.COMPACT, pack_ranges([(1, 500), (600, 700)]))

@@ -1,4 +1,4 @@
-"""Milestones against a list of all batches: bounded, and never wrong on the dangerous side."""
+"""The sparse time index, compared with a list of all batches: bounded in size and conservative."""
 
 from __future__ import annotations
 
@@ -15,8 +15,6 @@ from node.state.time_index import POINTS_MAX, TimeIndex
 
 @dataclass(frozen=True)
 class Batch:
-    """One batch as it was noted."""
-
     offset: int
     count: int
     size_bytes: int
@@ -56,7 +54,7 @@ def noted(steps: list[tuple[int, int, int, int]]) -> tuple[TimeIndex, list[Batch
 
 @given(STEPS, st.integers(0, 20_000), st.sampled_from([None, 0, 100, 5_000]), st.sampled_from([None, 0, 7_000]))
 @settings(deadline=None)
-def test_retention_never_cuts_what_is_young_or_needed(
+def test_retention_never_trims_too_much(
     steps: list[tuple[int, int, int, int]], after_ms: int, retention_ms: int | None, retention_bytes: int | None
 ) -> None:
     points, log = noted(steps)
@@ -71,7 +69,7 @@ def test_retention_never_cuts_what_is_young_or_needed(
 
 
 @given(STEPS, st.integers(0, 40_000))
-def test_looking_for_a_timestamp_begins_before_the_first_that_fits(
+def test_timestamp_lookup_starts_at_or_before_the_first_match(
     steps: list[tuple[int, int, int, int]], ahead_ms: int
 ) -> None:
     points, log = noted(steps)
@@ -82,7 +80,7 @@ def test_looking_for_a_timestamp_begins_before_the_first_that_fits(
 
 
 @given(STEPS)
-def test_bytes_between_batches_are_near_the_truth(steps: list[tuple[int, int, int, int]]) -> None:
+def test_byte_estimate_has_bounded_error(steps: list[tuple[int, int, int, int]]) -> None:
     points, log = noted(steps)
     total = sum(batch.size_bytes for batch in log)
     assert points.live_bytes == total
@@ -97,9 +95,7 @@ def test_bytes_between_batches_are_near_the_truth(steps: list[tuple[int, int, in
 
 @given(STEPS, st.lists(st.integers(0, 3_000), max_size=5))
 @settings(deadline=None)
-def test_restored_milestones_go_on_as_the_first_ones(
-    steps: list[tuple[int, int, int, int]], trims: list[int]
-) -> None:
+def test_restored_index_behaves_identically(steps: list[tuple[int, int, int, int]], trims: list[int]) -> None:
     points, _ = noted(steps)
     reborn = TimeIndex.restored(cbor2.loads(cbor2.dumps(points.snapshot())))
     for each in (points, reborn):
@@ -112,7 +108,7 @@ def test_restored_milestones_go_on_as_the_first_ones(
 
 
 @given(STEPS, st.integers(0, 3_000))
-def test_after_a_trim_only_what_is_left_counts(steps: list[tuple[int, int, int, int]], cut: int) -> None:
+def test_trim_updates_start_offset_and_live_bytes(steps: list[tuple[int, int, int, int]], cut: int) -> None:
     points, _ = noted(steps)
     start = min(cut, points.next_offset)
     behind = bytes_between(points, start, points.next_offset - 1)
@@ -127,7 +123,7 @@ def test_after_a_trim_only_what_is_left_counts(steps: list[tuple[int, int, int, 
 
 @given(STEPS, st.sampled_from([None, 0, 100, 5_000]), st.sampled_from([None, 0, 7_000]), st.integers(0, 3_000))
 @settings(deadline=None)
-def test_the_stamp_of_the_next_trim_is_exact(
+def test_next_trim_time_is_exact(
     steps: list[tuple[int, int, int, int]], retention_ms: int | None, retention_bytes: int | None, cut: int
 ) -> None:
     points, _ = noted(steps)
@@ -147,7 +143,7 @@ def test_a_log_without_limits_is_never_trimmed() -> None:
     assert points.trim_due_ms(None, None) is None
 
 
-def test_points_stay_few_and_cover_the_whole_log_whatever_its_rhythm(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_index_stays_small_and_accurate_under_bursts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
     points = TimeIndex()
     offset = stamp_ms = 0
@@ -157,10 +153,10 @@ def test_points_stay_few_and_cover_the_whole_log_whatever_its_rhythm(monkeypatch
         offset += 10
     assert POINTS_MAX // 4 < len(points) <= POINTS_MAX
     half = points.trim_point(stamp_ms, stamp_ms // 2, None)
-    assert abs(half - 100_000) <= 12_000  # a burst, and the thinning's one percent
+    assert abs(half - 100_000) <= 12_000  # one burst, plus one percent from downsampling
     assert abs(bytes_between(points, 0, 99_999) - 10_000_000) <= 20_000_000 // 100
 
 
-def test_milestones_of_a_newer_format_are_refused() -> None:
+def test_newer_snapshot_format_is_rejected() -> None:
     with pytest.raises(ValueError, match="format 2"):
         TimeIndex.restored([2, 0, [0], [0], [0], [0]])

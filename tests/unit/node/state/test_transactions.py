@@ -1,4 +1,4 @@
-"""Transactions of one partition, where they meet what else happens to its records."""
+"""How transactions interact with expiry, seeks and retention in one partition."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RULES = [0, False, False]
 
 
 class Log:
-    """A partition, and what is written into its log; a second replica is restored from a snapshot each time."""
+    """A partition's state. Each entry is also applied to a freshly restored replica and compared."""
 
     def __init__(self, is_queue: bool) -> None:
         self.state = PartitionState(is_queue)
@@ -71,7 +71,7 @@ class Log:
         self.command(stamp_ms, Command.END_TRANSACTION, producer_id, 0, committed, UNTIL_MS)
 
 
-def test_a_message_that_expires_before_its_time_expires_though_it_was_held_then() -> None:
+def test_delayed_message_expires_while_locked_by_a_transaction() -> None:
     log = Log(is_queue=True)
     log.begin(1, producer_id=7)
     log.publish(1, producer_id=7, specials=(RecordAttributes(0, 0, deliver_at_ms=100, expires_at_ms=50),))
@@ -81,8 +81,8 @@ def test_a_message_that_expires_before_its_time_expires_though_it_was_held_then(
     assert log.state.backlog_records() == 0
 
 
-def test_what_was_taken_before_a_seek_is_no_more_of_its_transaction() -> None:
-    """The same record, taken twice: the first transaction must not end what the second one holds."""
+def test_seek_releases_transactional_acks() -> None:
+    """Two transactions ack the same record. Ending the first must not release the second's lock."""
     log = Log(is_queue=False)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     log.publish(1)
@@ -94,14 +94,14 @@ def test_what_was_taken_before_a_seek_is_no_more_of_its_transaction() -> None:
         assert log.command(2, *take) == (1, [])
         if producer_id == 7:
             log.command(3, Command.SEEK, "eu", 1, 0)
-            assert log.command(3, *take) == (0, [(0, 0)]), "its lease went with the seek"
+            assert log.command(3, *take) == (0, [(0, 0)]), "the seek invalidated the lease"
     log.end(4, 7, committed=True)
     log.end(5, 8, committed=False)
     assert log.state.shared["eu"].window.returned_within() == [(0, 0)]
 
 
-def test_messages_that_ask_for_something_of_their_own_are_pieces_of_their_own() -> None:
-    """Ending a transaction touches each, while everybody else waits."""
+def test_record_attributes_count_toward_the_range_limit() -> None:
+    """Ending the transaction visits each range on the event loop."""
     log = Log(is_queue=True)
     log.begin(1, producer_id=7)
     specials = tuple(RecordAttributes(at, at, dedup=f"{at}", dedup_until_ms=50) for at in range(3))
@@ -115,21 +115,21 @@ def test_messages_that_ask_for_something_of_their_own_are_pieces_of_their_own() 
         log.state.transactions.check("orders/0", header, TRANSACTION_RANGES_MAX - 3)
 
 
-def test_what_is_acknowledged_again_needs_no_room_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retried_ack_does_not_count_toward_the_range_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "TRANSACTION_RANGES_MAX", 3)
     log = Log(is_queue=True)
     log.publish(1, 8)
     log.begin(1, producer_id=7)
     lease_id, _ = log.command(1, Command.LEASE, "", "1.1.1", 10_000, [[0, 7]])
     take = (Command.ACK_IN_TRANSACTION, 7, 0, "", [[lease_id, 0, 0], [lease_id, 2, 2]])
-    for _ in range(2):  # the first answer was lost
+    for _ in range(2):  # the first response was lost
         assert log.command(1, *take) == (2, [])
     more = log.command(1, *take[:-1], [[lease_id, 4, 4], [lease_id, 6, 6]])
     assert isinstance(more, BadRequest)
 
 
-def test_a_record_that_is_acknowledged_twice_in_one_request_is_so_once() -> None:
-    """Whatever a client names: an entry that cannot be applied stops the partition on all replicas."""
+def test_overlapping_ack_ranges_are_applied_once() -> None:
+    """No client input may produce an entry that fails to apply, which would stop every replica."""
     log = Log(is_queue=True)
     log.publish(1, 8)
     log.begin(1, producer_id=7)
@@ -140,12 +140,12 @@ def test_a_record_that_is_acknowledged_twice_in_one_request_is_so_once() -> None
     assert log.state.backlog_records() == 0
 
 
-def test_a_subscription_that_begins_anew_says_of_what_was_given_up_that_it_was() -> None:
+def test_new_subscription_traces_aborted_records() -> None:
     log = Log(is_queue=False)
     log.begin(1, producer_id=7)
     log.publish(1, producer_id=7)
     log.end(1, 7, committed=False)
-    log.publish(1, producer_id=7, sequence=1)  # its leader had taken it before it knew of the end
+    log.publish(1, producer_id=7, sequence=1)  # accepted before the leader saw the abort
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     assert [trace_record(log.state.shared["eu"], offset, 1)["state"] for offset in (0, 1)] == [
         "aborted",
@@ -154,7 +154,7 @@ def test_a_subscription_that_begins_anew_says_of_what_was_given_up_that_it_was()
 
 
 def in_pieces(pieces: int, is_queue: bool = True) -> Log:
-    """A transaction has published as many pieces, and acknowledged as many of the records between them."""
+    """Build a transaction with `pieces` published ranges and as many acknowledged ranges."""
     log = Log(is_queue)
     log.publish(1, 2 * pieces)
     if not is_queue:
@@ -173,7 +173,7 @@ def in_pieces(pieces: int, is_queue: bool = True) -> Log:
 
 @pytest.mark.parametrize("is_queue", [True, False])
 @pytest.mark.parametrize("committed", [True, False])
-def test_a_transaction_in_many_pieces_ends_a_few_at_a_time(is_queue: bool, committed: bool) -> None:
+def test_fragmented_transaction_ends_in_steps(is_queue: bool, committed: bool) -> None:
     log, other = in_pieces(60, is_queue), in_pieces(60, is_queue)
     name = "" if is_queue else "eu"
     steps = 0
@@ -185,24 +185,24 @@ def test_a_transaction_in_many_pieces_ends_a_few_at_a_time(is_queue: bool, commi
         steps += 1
     assert steps > 12
     assert not other.command(2, Command.END_TRANSACTION, 7, 0, committed, UNTIL_MS)
-    assert log.state.snapshot() == other.state.snapshot(), "it comes to the same as at once"
+    assert log.state.snapshot() == other.state.snapshot(), "same result as a single step"
     assert not log.state.transactions.held_records
 
 
-def test_nothing_comes_to_a_transaction_whose_end_has_begun() -> None:
+def test_ending_transaction_accepts_no_more_work() -> None:
     log = in_pieces(5, is_queue=False)
     assert log.command(2, Command.END_TRANSACTION, 7, 0, True, UNTIL_MS, 1)
     assert isinstance(log.command(2, Command.BEGIN_TRANSACTION, 7, 0, UNTIL_MS), TransactionAborted)
     assert isinstance(log.command(2, Command.ACK_IN_TRANSACTION, 7, 0, "eu", []), TransactionAborted)
     late = log.state.next_offset
-    log.publish(2, producer_id=7, sequence=5)  # its leader had taken it before
+    log.publish(2, producer_id=7, sequence=5)  # accepted before the end began
     while log.command(2, Command.END_TRANSACTION, 7, 0, False, UNTIL_MS, 1):
-        pass  # what was decided first counts
+        pass  # the first decision wins
     assert list(log.state.transactions.aborted) == [(late, late)]
     assert log.state.last_stable_offset == late + 1
 
 
-def test_retention_does_not_take_what_nobody_could_read_yet() -> None:
+def test_retention_stops_at_the_last_stable_offset() -> None:
     log = Log(is_queue=False)
     log.publish(1_000)
     log.begin(1_000, producer_id=7)
@@ -215,7 +215,7 @@ def test_retention_does_not_take_what_nobody_could_read_yet() -> None:
 
 
 @pytest.mark.parametrize("how", ["begins", "is sought"])
-def test_what_is_committed_later_comes_behind_the_end_at_which_a_subscription_begins(how: str) -> None:
+def test_subscription_at_the_end_gets_records_committed_later(how: str) -> None:
     log = Log(is_queue=False)
     log.publish(1)
     log.begin(1, producer_id=7)

@@ -1,7 +1,7 @@
-"""Transactions over partitions that are real, and a network that loses, repeats and delays whatever it likes.
+"""Model test of transactions over a network that drops, duplicates and delays commands.
 
-The coordinator's table and the partitions' states are the real ones; each may be restored from its snapshot at any
-moment. The slow model knows only what clients were told: which records each transaction has published and taken.
+The coordinator table and partition states are real, and may be restored from a snapshot at any time. The model
+knows only which records each transaction published and acknowledged.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ NAMES = ["ann", "ben"]
 
 @dataclass
 class Client:
-    """One transaction as its program knows it."""
+    """A client's view of one transaction."""
 
     name: str
     producer_id: int
@@ -48,12 +48,12 @@ class Client:
     taken: set[tuple[int, int]] = field(default_factory=set)
     sequences: dict[int, int] = field(default_factory=dict)
     told: set[int] = field(default_factory=set)
-    """Partitions that know its end."""
+    """Partitions that have applied the end marker."""
     outcome: bool | None = None
 
 
 class World(RuleBasedStateMachine):
-    """Programs, a coordinator, a topic's partition and two queues'."""
+    """Clients, a coordinator, one topic partition and two queue partitions."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -61,19 +61,19 @@ class World(RuleBasedStateMachine):
         self.partitions = {TOPIC: PartitionState(False), **{queue: PartitionState(True) for queue in QUEUES}}
         self.clients: list[Client] = []
         self.late: list[tuple[int, list[Any]]] = []
-        """Everything that was ever sent to a partition, and may arrive (again)."""
+        """Commands sent to partitions, which may arrive late or again."""
         self.plain: set[tuple[int, int]] = set()
         self.lost: set[tuple[int, int]] = set()
-        """Stored behind the end of their transaction."""
+        """Records stored after their transaction ended."""
         self.purged: set[tuple[int, int]] = set()
         self.index = 0
         self.now_ms = 1_000
         self.producers = 0
 
-    # what the parts do
+    # helpers
 
     def decide(self, command: Any) -> Any:
-        """The coordinator's table, by way of its log."""
+        """Apply a command to the coordinator table through its log encoding."""
         return self.table.apply(decode_transaction_command(encode_transaction_command(command)))
 
     def apply(self, number: int, command: list[Any]) -> Any:
@@ -107,7 +107,7 @@ class World(RuleBasedStateMachine):
     def newest(self, name: str) -> Client | None:
         return next((client for client in reversed(self.clients) if client.name == name), None)
 
-    # programs
+    # clients
 
     @rule(name=st.sampled_from(NAMES))
     def begin(self, name: str) -> None:
@@ -139,7 +139,7 @@ class World(RuleBasedStateMachine):
     @precondition(lambda self: self.clients)
     @rule(which=st.integers(0, 3), number=st.integers(0, 2), count=st.integers(1, 3), races=st.booleans())
     def publish(self, which: int, number: int, count: int, races: bool) -> None:
-        """`races`: the leader took it before it knew of the end."""
+        """With `races`, the leader accepts the batch before it sees the end marker."""
         client = self.clients[-1 - which % len(self.clients)]
         if number not in client.joined:
             self.join(which, number, True)
@@ -153,7 +153,7 @@ class World(RuleBasedStateMachine):
         if is_open:
             client.published |= offsets
         else:
-            assert client.outcome is not None, "the partition has forgotten a transaction that goes on"
+            assert client.outcome is not None, "the partition lost an open transaction"
             self.lost |= offsets
 
     @rule(number=st.integers(0, 2), count=st.integers(1, 3))
@@ -169,7 +169,7 @@ class World(RuleBasedStateMachine):
         lost=st.booleans(),
     )
     def take(self, which: int, number: int, first: int, again: bool, lost: bool) -> None:
-        """Lease a few records, and acknowledge them in a transaction; `lost`: and one whose lease is over."""
+        """Lease records and ack them in a transaction. With `lost`, include an invalid lease."""
         client = self.clients[-1 - which % len(self.clients)]
         end = self.partitions[number].next_offset
         if end < 2:
@@ -182,7 +182,7 @@ class World(RuleBasedStateMachine):
         if not items:
             return
         leased = {(number, offset) for _, low, high in items for offset in range(low, high + 1)}
-        assert leased <= self.available(), "a record was leased that nobody may see"
+        assert leased <= self.available(), "an invisible record was leased"
         asked = [*items, [lease_id + 1, end + 5, end + 5]] if lost else items
         command = [Command.ACK_IN_TRANSACTION, client.producer_id, client.epoch, "", asked]
         settled = self.send(number, command)
@@ -198,7 +198,7 @@ class World(RuleBasedStateMachine):
 
     @rule(number=st.sampled_from(QUEUES), leased=st.booleans())
     def purge(self, number: int, leased: bool) -> None:
-        """What a transaction has is not there for others to remove."""
+        """A purge must skip records locked by a transaction."""
         self.purged |= {place for place in self.available() if place[0] == number}
         at, over = 0, False
         while not over:
@@ -219,7 +219,7 @@ class World(RuleBasedStateMachine):
         assert isinstance(decision, Decision)
         assert before in (None, decision.committed), "a decision was changed"
 
-    # the coordinator's leader, whoever that is
+    # the coordinator
 
     @precondition(lambda self: self.clients)
     @rule(name=st.sampled_from(NAMES), number=st.integers(0, 2), pieces=st.sampled_from([1, 2, 100]))
@@ -239,7 +239,7 @@ class World(RuleBasedStateMachine):
         if transaction.groups <= client.told:
             self.decide(FinishTransaction(name, client.producer_id, client.epoch, self.now_ms))
 
-    # what goes wrong
+    # faults
 
     @precondition(lambda self: self.late)
     @rule(which=st.integers(0, 50))
@@ -270,10 +270,10 @@ class World(RuleBasedStateMachine):
         for number in QUEUES:
             self.apply(number, [Command.DUE])
 
-    # what must be so
+    # invariants
 
     def available(self) -> set[tuple[int, int]]:
-        """What may be seen now, and was not acknowledged for good."""
+        """Return the records that are visible and not acknowledged."""
         seen, gone = set(self.plain), set()
         for client in self.clients:
             for place in client.published:
@@ -317,7 +317,7 @@ class World(RuleBasedStateMachine):
         assert seen == {offset for offset in available if offset < state.last_stable_offset}
 
     def teardown(self) -> None:
-        """Whatever has happened: once all is decided and told, nothing is held any more."""
+        """End every transaction and check that no record stays locked."""
         for name in NAMES:
             client = self.newest(name)
             if client is None:

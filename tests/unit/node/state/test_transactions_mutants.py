@@ -1,4 +1,4 @@
-"""Deliberate bugs in transactions: the model of test_transactions_model.py must catch each of them."""
+"""Mutation tests: the model in test_transactions_model.py must detect each injected bug."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from tests.unit.node.state.test_transactions_model import World
 
 MUTANTS = (
     Mutant(
-        "readers see what is not decided",
+        "readers see uncommitted records",
         (),
         "The last stable offset is the end of the log.",
         (edit(Transactions.last_stable_offset, ("if first is None", "if True")),),
     ),
     Mutant(
-        "what was late opens a transaction for good",
+        "a late begin reopens a transaction",
         (),
         "A partition does not remember that a transaction has ended.",
         (edit(Fences.check_open, ("if epoch <= self._ended.get(producer_id, (-1, 0))[0]:", "if False:")),),
@@ -30,19 +30,19 @@ MUTANTS = (
     Mutant(
         "a decision is changed",
         (),
-        "Whoever asks last decides, as long as not all partitions know.",
+        "The last request decides until every partition has the marker.",
         (edit(TransactionTable._end, ("if transaction.state == ONGOING:", "if not transaction.has_ended:")),),
     ),
     Mutant(
         "acknowledgements are half done",
         (),
-        "What is still on lease is taken, though other leases were lost.",
+        "Leased records are locked even though other leases were lost.",
         (edit(transaction_locks.lock_acked, ("return [], lost", "pass")),),
     ),
     Mutant(
-        "acknowledged messages are gone though the transaction was given up",
+        "abort removes acknowledged messages",
         (),
-        "What a transaction took does not come back.",
+        "Records acknowledged in an aborted transaction are not requeued.",
         (
             edit(
                 Transactions._release_acked,
@@ -55,7 +55,7 @@ MUTANTS = (
 
 @pytest.mark.verify
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
-def test_the_model_catches(mutant: Mutant) -> None:
+def test_model_detects_the_mutant(mutant: Mutant) -> None:
     tries = settings(
         max_examples=400,
         stateful_step_count=50,

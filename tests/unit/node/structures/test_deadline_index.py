@@ -1,4 +1,4 @@
-"""A time per record: asked by offset and by time, whatever was added, removed and restored."""
+"""The deadline index: per-record deadlines, queried by offset and by time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def tight(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @given(STEPS)
 @settings(max_examples=300, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
+def test_deadline_index_matches_a_dict(steps: list[tuple[str, int, int]]) -> None:
     table, slow = DeadlineIndex(), dict[int, int]()
     following = 0
     for step, a, b in steps:
@@ -50,7 +50,7 @@ def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
         else:
             told = {offset for first, last in table.pop_due(a) for offset in range(first, last + 1)}
             late = {offset for offset, when in slow.items() if when <= a}
-            assert told == late, "nothing was told before, as what is told is removed at once"
+            assert told == late, "every due record is returned"
             for offset in late:
                 table.remove(offset, offset)
                 del slow[offset]
@@ -61,7 +61,7 @@ def test_it_is_the_slow_one(steps: list[tuple[str, int, int]]) -> None:
         assert table.next_ms() == min(slow.values(), default=None)
 
 
-def test_all_that_is_due_is_told_by_time_and_offset_and_once() -> None:
+def test_due_ranges_pop_once_in_deadline_and_offset_order() -> None:
     table = DeadlineIndex()
     for first, last, when in ((0, 4, 9), (5, 5, 3), (6, 7, 9), (9, 9, 20)):
         table.add(first, last, when)
@@ -73,7 +73,7 @@ def test_all_that_is_due_is_told_by_time_and_offset_and_once() -> None:
     assert list(table.pop_due(9)) == [(6, 7)]
 
 
-def test_what_is_left_of_a_cut_run_is_still_due() -> None:
+def test_remainder_of_a_split_run_stays_due() -> None:
     table = DeadlineIndex()
     table.add(0, 9, 5)
     table.remove(0, 3)
@@ -82,7 +82,7 @@ def test_what_is_left_of_a_cut_run_is_still_due() -> None:
     assert found == [(4, 5), (7, 9)]
 
 
-def test_what_is_hidden_is_not_told_and_keeps_its_time() -> None:
+def test_suspended_range_keeps_its_deadline_but_is_not_due() -> None:
     table = DeadlineIndex()
     table.add(0, 9, 5)
     table.add(10, 10, 7)
@@ -97,6 +97,6 @@ def test_what_is_hidden_is_not_told_and_keeps_its_time() -> None:
 
 
 @pytest.mark.parametrize("data", [b"123", (1).to_bytes(8, "little")])
-def test_what_is_no_snapshot_is_refused(data: bytes) -> None:
+def test_invalid_snapshot_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - whatever it says
         run_steps(DeadlineIndex.restored(data))

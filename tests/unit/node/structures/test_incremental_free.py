@@ -1,4 +1,4 @@
-"""What is not used any more is forgotten in pieces, however much it is."""
+"""Large containers are freed in chunks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import deque
 from node.structures.incremental_free import CHUNK_INTS, Garbage, free_chunk
 
 
-def test_everything_goes_and_never_too_much_at_a_time() -> None:
+def test_containers_are_freed_in_bounded_chunks() -> None:
     flat = list(range(3 * CHUNK_INTS))
     blocks = [list(range(500)) for _ in range(100)]
     groups = {"small": deque([1]), "large": deque(range(CHUNK_INTS))}

@@ -12,7 +12,7 @@ from tests.unit.node.structures.test_ranges import OFFSETS, RANGES, offsets_of, 
 
 
 @given(st.lists(st.tuples(st.booleans(), RANGES), max_size=30), RANGES, st.integers(1, 4))
-def test_it_holds_what_a_set_holds(operations: list[tuple[bool, Range]], asked: Range, most: int) -> None:
+def test_packed_ranges_match_a_set(operations: list[tuple[bool, Range]], asked: Range, most: int) -> None:
     fast, slow = PackedRanges(), set[int]()
     for adds, (first, last) in operations:
         span = set(range(first, last + 1))
@@ -37,7 +37,7 @@ def test_it_holds_what_a_set_holds(operations: list[tuple[bool, Range]], asked: 
 
 
 @given(st.sets(OFFSETS))
-def test_ranges_that_touch_become_one(offsets: set[int]) -> None:
+def test_adjacent_ranges_merge(offsets: set[int]) -> None:
     fast = PackedRanges()
     for offset in offsets:
         fast.add(offset, offset)

@@ -18,7 +18,7 @@ OPERATIONS = st.lists(st.tuples(st.sampled_from(["add", "remove", "take"]), RANG
 
 @pytest.fixture(scope="module", autouse=True, params=[4, ranges.BLOCK_EDGES_MAX])
 def _blocks(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Also with so few edges in a block that there are many."""
+    """Also run with tiny blocks, so that sets span many of them."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ranges, "BLOCK_EDGES_MAX", request.param)
         yield
@@ -29,7 +29,7 @@ def offsets_of(pieces: list[Range]) -> set[int]:
 
 
 def tidy_of(offsets: set[int]) -> list[Range]:
-    """The slow way to a tidy list."""
+    """Reference implementation of range normalization."""
     result: list[Range] = []
     for offset in sorted(offsets):
         if result and result[-1][1] == offset - 1:
@@ -40,7 +40,7 @@ def tidy_of(offsets: set[int]) -> list[Range]:
 
 
 @given(OPERATIONS)
-def test_a_range_set_holds_what_a_set_holds(operations: list[tuple[str, Range]]) -> None:
+def test_range_set_matches_a_set(operations: list[tuple[str, Range]]) -> None:
     fast = RangeSet()
     slow: set[int] = set()
     for name, (first, last) in operations:
@@ -65,7 +65,7 @@ def test_a_range_set_holds_what_a_set_holds(operations: list[tuple[str, Range]])
 
 
 @given(st.sets(OFFSETS), RANGES)
-def test_questions_about_a_range_are_answered_as_by_a_set(offsets: set[int], asked: Range) -> None:
+def test_range_queries_match_a_set(offsets: set[int], asked: Range) -> None:
     fast = RangeSet(tidy_of(offsets))
     first, last = asked
     span = set(range(first, last + 1))
@@ -77,7 +77,7 @@ def test_questions_about_a_range_are_answered_as_by_a_set(offsets: set[int], ask
 
 
 @given(st.lists(RANGES), st.lists(RANGES))
-def test_lists_are_combined_as_sets_are(some: list[Range], others: list[Range]) -> None:
+def test_range_list_operations_match_set_operations(some: list[Range], others: list[Range]) -> None:
     left, right = ranges.normalize(some), ranges.normalize(others)
     assert left == tidy_of(offsets_of(some))
     assert ranges.intersect(left, right) == tidy_of(offsets_of(some) & offsets_of(others))
@@ -86,20 +86,20 @@ def test_lists_are_combined_as_sets_are(some: list[Range], others: list[Range]) 
 
 
 @given(st.sets(OFFSETS))
-def test_a_filled_set_is_the_set_that_was_added_to(offsets: set[int]) -> None:
+def test_fill_equals_repeated_add(offsets: set[int]) -> None:
     filled = RangeSet([(3, 7)])
     filled.fill(tidy_of(offsets))
     assert filled == RangeSet((offset, offset) for offset in offsets)
     assert filled.count == len(offsets)
 
 
-def test_ranges_that_touch_become_one() -> None:
+def test_adjacent_ranges_merge() -> None:
     both = RangeSet([(0, 4), (5, 9)])
     assert list(both) == [(0, 9)]
     assert len(both) == 1
 
 
-def test_a_change_among_many_ranges_moves_few_of_them() -> None:
+def test_update_changes_few_blocks() -> None:
     many = RangeSet((2 * at, 2 * at) for at in range(10_000))
     before = list(map(list, many._blocks))
     many.remove(10_000, 10_000)
@@ -107,13 +107,13 @@ def test_a_change_among_many_ranges_moves_few_of_them() -> None:
     assert sum(block not in before for block in many._blocks) <= 4
 
 
-def test_extending_joins_only_what_touches() -> None:
+def test_extend_merges_only_adjacent_ranges() -> None:
     pieces = [(0, 4)]
     ranges.extend(pieces, 5, 6)
     ranges.extend(pieces, 8, 9)
     assert pieces == [(0, 6), (8, 9)]
 
 
-def test_a_range_set_cannot_be_a_key() -> None:
+def test_range_set_is_unhashable() -> None:
     with pytest.raises(TypeError):
         hash(RangeSet())

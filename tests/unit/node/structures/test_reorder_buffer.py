@@ -1,4 +1,4 @@
-"""Pieces that overtook each other are taken in the order in which they were sent."""
+"""The reorder buffer releases items in the order they were sent."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from node.structures.reorder_buffer import BUFFERED_MAX, ReorderBuffer
 
 
 @given(st.permutations(range(30)))
-def test_whatever_comes_first_all_are_taken_in_order(places: list[int]) -> None:
+def test_items_are_released_in_order(places: list[int]) -> None:
     stream: ReorderBuffer[int] = ReorderBuffer()
     taken: list[int] = []
     stream.begin((1, 1))
@@ -19,15 +19,15 @@ def test_whatever_comes_first_all_are_taken_in_order(places: list[int]) -> None:
     assert taken == list(range(30))
 
 
-def test_behind_a_refused_one_nothing_is_taken() -> None:
+def test_aborted_stream_accepts_nothing() -> None:
     stream: ReorderBuffer[str] = ReorderBuffer()
     stream.begin((1, 1))
     assert stream.push(1, "b") == []
-    assert stream.abort() == ["b"], "it is to be refused as well"
+    assert stream.abort() == ["b"], "buffered items are returned for rejection"
     assert not stream.accepts((1, 1), 0)
 
 
-def test_a_new_stream_ends_the_old_one_which_never_comes_back() -> None:
+def test_new_stream_supersedes_the_old_one() -> None:
     stream: ReorderBuffer[str] = ReorderBuffer()
     stream.begin((1, 1))
     stream.push(1, "b")
@@ -36,11 +36,11 @@ def test_a_new_stream_ends_the_old_one_which_never_comes_back() -> None:
     assert stream.begin((1, 1)) == []
     assert not stream.accepts((1, 1), 0)
     assert stream.push(0, "a") == ["a"]
-    assert stream.begin((2, 1)) == [], "the sender was started anew"
+    assert stream.begin((2, 1)) == [], "the sender restarted"
     assert stream.accepts((2, 1), 0)
 
 
-def test_what_waits_is_bounded_and_no_place_is_taken_twice() -> None:
+def test_distant_and_duplicate_positions_are_rejected() -> None:
     stream: ReorderBuffer[str] = ReorderBuffer()
     stream.begin((1, 1))
     assert not stream.accepts((1, 1), BUFFERED_MAX)

@@ -1,4 +1,4 @@
-"""A run map behaves as a dict of offsets does, whatever its blocks are."""
+"""A run map behaves like a dict keyed by offset, across block boundaries."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def runs_of(values: dict[int, str]) -> list[tuple[int, int, str]]:
-    """The slow way to the runs."""
+    """Reference implementation of run grouping."""
     result: list[tuple[int, int, str]] = []
     for offset in sorted(values):
         if result and result[-1][1] == offset - 1 and result[-1][2] == values[offset]:
@@ -36,7 +36,7 @@ def runs_of(values: dict[int, str]) -> list[tuple[int, int, str]]:
 
 
 @given(ASSIGNMENTS)
-def test_a_run_map_holds_what_a_dict_holds(assignments: list[tuple[int, int, str | None]]) -> None:
+def test_run_map_matches_a_dict(assignments: list[tuple[int, int, str | None]]) -> None:
     fast: RunMap[str] = RunMap()
     slow: dict[int, str] = {}
     for first, length, value in assignments:
@@ -74,7 +74,7 @@ def test_filling_gives_the_same_map(assignments: list[tuple[int, int, str | None
     filled.fill(list(made))
     assert list(filled) == list(made)
     assert len(filled) == len(made)
-    for first, length, value in assignments[::-1]:  # and it goes on in the same way
+    for first, length, value in assignments[::-1]:  # later updates agree too
         made.assign(first, first + length, value)
         filled.assign(first, first + length, value)
         assert list(filled) == list(made)
@@ -96,7 +96,7 @@ def test_offsets_go_up_to_the_highest() -> None:
 
 
 @given(ASSIGNMENTS, st.integers(0, LAST + 12), st.integers(1, 9))
-def test_a_stretch_has_as_many_runs_as_it_may_and_not_many_fewer(
+def test_chunk_size_is_close_to_the_limit(
     assignments: list[tuple[int, int, str | None]], first: int, most: int
 ) -> None:
     fast: RunMap[str] = RunMap()
@@ -110,7 +110,7 @@ def test_a_stretch_has_as_many_runs_as_it_may_and_not_many_fewer(
 
 
 @given(ASSIGNMENTS)
-def test_packed_runs_are_gap_length_and_number_of_each(assignments: list[tuple[int, int, str | None]]) -> None:
+def test_runs_are_packed_as_gap_length_and_value(assignments: list[tuple[int, int, str | None]]) -> None:
     made: RunMap[str] = RunMap()
     for first, length, value in assignments:
         made.assign(first, first + length, value)
@@ -123,10 +123,10 @@ def test_packed_runs_are_gap_length_and_number_of_each(assignments: list[tuple[i
 
 
 @given(ASSIGNMENTS, ASSIGNMENTS)
-def test_a_frozen_map_is_what_it_was(
+def test_frozen_map_ignores_later_updates(
     before: list[tuple[int, int, str | None]], after: list[tuple[int, int, str | None]]
 ) -> None:
-    """Steps are taken in turn with changes."""
+    """Packing steps are interleaved with updates."""
     fast: RunMap[str] = RunMap()
     slow: RunMap[str] = RunMap()
     for first, length, value in before:

@@ -1,4 +1,4 @@
-"""Sorted numbers are what a plain set is, whatever their blocks are."""
+"""SortedInts behaves like a set, across block boundaries."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @given(st.sets(st.integers(0, 60)), STEPS)
-def test_they_are_what_a_set_is(slow: set[int], steps: list[tuple[bool, int, int]]) -> None:
+def test_sorted_ints_match_a_set(slow: set[int], steps: list[tuple[bool, int, int]]) -> None:
     fast = run_steps(SortedInts.build(sorted(slow, reverse=True)))
     for is_new, number, span in steps:
         if is_new:
