@@ -28,10 +28,10 @@ def batch_entry(
 
 
 def entry_with(
-    index: int, offset: int, batch: bytes, stamp_ms: int = 1, specials: Sequence[RecordAttributes] = ()
+    index: int, offset: int, batch: bytes, stamp_ms: int = 1, attributes: Sequence[RecordAttributes] = ()
 ) -> Entry:
     """Build an entry from a batch and its record attributes."""
-    payload = encode_batch(stamp_ms, (0, 0), assigned(batch, offset, 0), specials)
+    payload = encode_batch(stamp_ms, (0, 0), assigned(batch, offset, 0), attributes)
     return Entry(index, 1, KIND_BATCH, offset, read_header(batch).count, payload)
 
 

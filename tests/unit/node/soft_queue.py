@@ -45,7 +45,7 @@ COMMITS = 200
 """Upper bound on the commits before a partition stops proposing."""
 
 
-class Hands:
+class ManualClock:
     def __init__(self) -> None:
         self.now_ms = 1_000
 
@@ -56,7 +56,7 @@ class Hands:
         return self.now_ms
 
 
-class AskedGroup(SlowGroup):
+class ReadIndexGroup(SlowGroup):
     """Completes ReadIndex requests immediately, unless `silent` is set."""
 
     def __init__(self) -> None:
@@ -68,10 +68,10 @@ class AskedGroup(SlowGroup):
         promise: Promise[int] = Promise()
         self.asked.append(promise)
         if not self.silent:
-            self.speak()
+            self.confirm_reads()
         return promise
 
-    def speak(self, *, leads: bool = True) -> None:
+    def confirm_reads(self, *, leads: bool = True) -> None:
         """Complete the pending ReadIndex requests and clear `silent`."""
         self.silent = False
         asked, self.asked = self.asked, []
@@ -107,9 +107,9 @@ class Queue:
     """A queue's partition, a follower replica, and the deliveries made so far."""
 
     leases: Leases = "soft"
-    clock: Hands = field(default_factory=Hands)
+    clock: ManualClock = field(default_factory=ManualClock)
     log: MemoryLog = field(default_factory=lambda: MemoryLog([]))
-    group: AskedGroup = field(default_factory=AskedGroup)
+    group: ReadIndexGroup = field(default_factory=ReadIndexGroup)
     follower: PartitionState = field(default_factory=lambda: PartitionState(is_queue=True))
     clients: dict[str, Client] = field(default_factory=dict)
     holds: dict[int, Hold] = field(default_factory=dict)
@@ -117,7 +117,7 @@ class Queue:
     """Offsets whose ack was confirmed."""
     doubtful: dict[int, None] = field(default_factory=dict)
     """Offsets that may have been acknowledged, expired or purged."""
-    wishes: list[Delivery] = field(default_factory=list)
+    options: list[Delivery] = field(default_factory=list)
     """By offset."""
     wrong: list[str] = field(default_factory=list)
     """Invariant violations. They are collected because the partition catches exceptions from callbacks."""
@@ -200,7 +200,7 @@ class Queue:
     def change_leader(self, survive: int = 0) -> None:
         """Replace the leader, keeping the first `survive` uncommitted entries."""
         self.partition.role_changed(RoleChange(self.term, Role.FOLLOWER, ready=False))
-        self.group.speak(leads=False)
+        self.group.confirm_reads(leads=False)
         del self.group.proposed[survive:]
         self.commit(survive)
         self.group.last = self.applied  # the new leader reuses the indexes of lost entries
@@ -223,22 +223,22 @@ class Queue:
         self.turn()
         return message.promise
 
-    def publish(self, *wishes: Delivery) -> None:
+    def publish(self, *options: Delivery) -> None:
         builder = BatchBuilder()
-        for wish in wishes:
-            builder.append(b"x", headers=wish.headers(), timestamp_ms=1_000)
+        for option in options:
+            builder.append(b"x", headers=option.headers(), timestamp_ms=1_000)
         batch = builder.build()
         self.partition.post(Publish(batch, read_header(batch), "client"))
         self.turn()
 
     def _stored(self, entry: Entry) -> None:
         for record in iterate(batch_of(entry.payload)):
-            wish = read_delivery(record.headers) or Delivery()
-            if wish.ttl_ms:
-                self.doubtful[len(self.wishes)] = None
-            self.wishes.append(wish)
+            option = read_delivery(record.headers) or Delivery()
+            if option.ttl_ms:
+                self.doubtful[len(self.options)] = None
+            self.options.append(option)
 
-    def come(self, lease_ms: int = LEASES_MS[1]) -> str:
+    def add_consumer(self, lease_ms: int = LEASES_MS[1]) -> str:
         self.came += 1
         name = f"1.1.{self.came}"
         self.attach(name, lease_ms, NOTHING_DELIVERED)
@@ -257,7 +257,7 @@ class Queue:
         self.partition.post(Detach([name]))
         self.turn()
 
-    def go(self, name: str) -> None:
+    def disconnect(self, name: str) -> None:
         """Disconnect a consumer and requeue its leases."""
         del self.clients[name]
         for hold in self.held_by(name).values():
@@ -338,8 +338,8 @@ class Queue:
                 former is None or former.deliveries < hold.deliveries,
                 f"the delivery count of {offset} did not increase",
             )
-        group = self.wishes[offset].group
-        others = [at for at in self.holds if at != offset and group and self.wishes[at].group == group]
+        group = self.options[offset].group
+        others = [at for at in self.holds if at != offset and group and self.options[at].group == group]
         self._must(not any(self._is_held(at) for at in others), "two records of one message group are leased")
         known = [
             state for _, _, state in self.shared.window.runs(offset, offset) if state.lease_id == hold.lease_id
@@ -355,10 +355,10 @@ class Queue:
     def drain(self) -> None:
         """Replace all consumers with one that acks everything, then check that nothing was lost."""
         for name in list(self.clients):
-            self.go(name)
+            self.disconnect(name)
         self.commit()
-        self.come()
-        for _ in range(2 * len(self.wishes) + 20):
+        self.add_consumer()
+        for _ in range(2 * len(self.options) + 20):
             if not self.partition.state.backlog_records():
                 break
             for offset in [at for at, hold in self.held_by(f"1.1.{self.came}").items() if not hold.over]:
@@ -368,7 +368,7 @@ class Queue:
             self.turn()
         assert self.partition.state.backlog_records() == 0
         gone = {**self.done, **self.doubtful}
-        assert [at for at in range(len(self.wishes)) if at not in gone] == [], "lost"
+        assert [at for at in range(len(self.options)) if at not in gone] == [], "lost"
         assert (self.shared.window.reserved.count, self.soft.records(QUEUE_SUBSCRIPTION)) == (0, 0)
         assert [client.consumer.reserved for client in self.clients.values()] == [0]
 
@@ -382,7 +382,7 @@ def commands_of(queue: Queue) -> list[int]:
 def soft_queue(records: int = 3) -> tuple[Queue, str]:
     """Build a queue with one consumer that holds only soft leases."""
     queue = Queue()
-    name = queue.come()
+    name = queue.add_consumer()
     queue.publish(Delivery())
     queue.commit()
     queue.ack(0)  # the first lease is durable and gives the leader ids for soft leases

@@ -61,12 +61,12 @@ class Served:
         return Client(await self._network.connect("broker", self._port))
 
 
-async def figures() -> bytes:
+async def metrics() -> bytes:
     return b"plait_up 1\n"
 
 
 @asynccontextmanager
-async def served(scrape: Any = figures, **limits: Any) -> AsyncIterator[Served]:
+async def served(scrape: Any = metrics, **limits: Any) -> AsyncIterator[Served]:
     internet = Internet(Random(1))
     async with trio.open_nursery() as nursery:
         world = sim_environment(nursery, 1, SimDisk(Random(1)), network=internet.network("broker"))
@@ -79,8 +79,8 @@ async def served(scrape: Any = figures, **limits: Any) -> AsyncIterator[Served]:
 
 
 async def test_routes_are_served_on_one_keep_alive_connection(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        client = await house.connect()
+    async with served() as server:
+        client = await server.connect()
         status, body = await client.ask("/")
         assert (status, json.loads(body)["pages"]) == (200, ["/healthz", "/readyz", "/metrics"])
         assert await client.ask("/metrics") == (200, b"plait_up 1\n")
@@ -88,31 +88,31 @@ async def test_routes_are_served_on_one_keep_alive_connection(autojump_clock: Mo
         assert (await client.ask("/nothing"))[0] == 404
         assert (await client.ask("/healthz", "DELETE"))[0] == 405
         assert await client.ask("/healthz", "HEAD") == (200, b"")
-        assert house.gateway.connections == 1
+        assert server.gateway.connections == 1
 
 
 async def test_starting_node_is_healthy_but_not_ready(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        client = await house.connect()
+    async with served() as server:
+        client = await server.connect()
         status, body = await client.ask("/readyz")
         assert status == 503
         assert json.loads(body)["reasons"] == ["this node is recovering what is in the data directory"]
-        house.health.stage = SERVING
+        server.health.stage = SERVING
         status, body = await client.ask("/readyz")
         assert (status, json.loads(body)["reasons"]) == (503, ["the catalogue is not open yet"])
 
 
 async def test_pipelined_requests_are_answered_in_order(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        client = await house.connect()
+    async with served() as server:
+        client = await server.connect()
         wanted = ["/metrics", "/nothing", "/healthz"] * 3
         await client.stream.send_all(b"".join(b"GET %s HTTP/1.1\r\nHost: x\r\n\r\n" % p.encode() for p in wanted))
         assert [(await client.hear())[0] for _ in wanted] == [200, 404, 200] * 3
 
 
 async def test_non_http_client_gets_400_without_affecting_others(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        polite, rude = await house.connect(), await house.connect()
+    async with served() as server:
+        polite, rude = await server.connect(), await server.connect()
         await rude.stream.send_all(b"\x16\x03\x01\x02\x00\x01")
         assert (await rude.hear())[0] == 400
         assert await rude.hear() == (0, b"")
@@ -120,8 +120,8 @@ async def test_non_http_client_gets_400_without_affecting_others(autojump_clock:
 
 
 async def test_slow_request_times_out(autojump_clock: MockClock) -> None:
-    async with served(request_s=5) as house:
-        client = await house.connect()
+    async with served(request_s=5) as server:
+        client = await server.connect()
         begun = trio.current_time()
         for byte in b"GET":
             await trio.sleep(1)
@@ -132,29 +132,29 @@ async def test_slow_request_times_out(autojump_clock: MockClock) -> None:
 
 
 async def test_idle_connection_is_closed_after_the_timeout(autojump_clock: MockClock) -> None:
-    async with served(idle_s=60) as house:
-        client = await house.connect()
+    async with served(idle_s=60) as server:
+        client = await server.connect()
         await trio.sleep(59)
         assert (await client.ask("/healthz"))[0] == 200
         await trio.sleep(59)
         assert (await client.ask("/healthz"))[0] == 200
         await trio.sleep(61)
         assert await client.hear() == (0, b"")
-        assert house.gateway.connections == 0
+        assert server.gateway.connections == 0
 
 
 async def test_health_check_succeeds_at_the_connection_limit(autojump_clock: MockClock) -> None:
-    async with served(connections_max=4) as house:
-        crowd = [await house.connect() for _ in range(10)]
-        check = await house.connect()
+    async with served(connections_max=4) as server:
+        crowd = [await server.connect() for _ in range(10)]
+        check = await server.connect()
         assert (await check.ask("/healthz"))[0] == 200
-        assert house.gateway.connections == 4
+        assert server.gateway.connections == 4
         assert (await crowd[-1].ask("/healthz"))[0] == 200
 
 
 async def test_slow_handler_returns_503(autojump_clock: MockClock) -> None:
-    async with served(scrape=trio.sleep_forever, answer_s=10) as house:
-        client = await house.connect()
+    async with served(scrape=trio.sleep_forever, answer_s=10) as server:
+        client = await server.connect()
         assert (await client.ask("/metrics"))[0] == 503
         assert (await client.ask("/healthz"))[0] == 200
 
@@ -165,8 +165,8 @@ async def test_failing_handler_returns_500_and_keeps_the_connection(
     async def broken() -> bytes:
         raise RuntimeError("a defect")
 
-    async with served(scrape=broken) as house:
-        client = await house.connect()
+    async with served(scrape=broken) as server:
+        client = await server.connect()
         assert (await client.ask("/metrics"))[0] == 500
         assert (await client.ask("/healthz"))[0] == 200
 
@@ -175,8 +175,8 @@ async def test_client_that_does_not_read_is_disconnected(autojump_clock: MockClo
     async def large() -> bytes:
         return b"#" * 10_000_000
 
-    async with served(scrape=large, answer_s=10) as house:
-        client = await house.connect()
+    async with served(scrape=large, answer_s=10) as server:
+        client = await server.connect()
         await client.stream.send_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
         await trio.sleep(15)
-        assert house.gateway.connections == 0
+        assert server.gateway.connections == 0

@@ -35,7 +35,7 @@ def asked(talk: Talk, since: int = 0) -> list[tuple[int, int, int]]:
     ]
 
 
-def question(talk: Talk, partition: int, max_bytes: int) -> Asked:
+def last_fetch(talk: Talk, partition: int, max_bytes: int) -> Asked:
     """Return the last matching broker fetch."""
     calls = talk.broker.calls("fetch")
     return next(each for each in reversed(calls) if each.arguments[1::2][:2] == (partition, max_bytes))
@@ -50,14 +50,14 @@ def test_fetches_over_the_read_limit_probe_and_queue() -> None:
     assert talk.say(*fetches(2, 4)) == []
     assert asked(talk) == [(2, 10, 50), (3, 0, 50), (4, 0, 50), (5, 0, 50)]
     for partition in (4, 3, 5):
-        give(question(talk, partition, 0).promise, SOMETHING)
+        give(last_fetch(talk, partition, 0).promise, SOMETHING)
     assert asked(talk, 4) == [(4, 10, 0)]  # the pending long poll does not block it
-    give(question(talk, 4, 10).promise, FOUND)
+    give(last_fetch(talk, 4, 10).promise, FOUND)
     assert asked(talk, 5) == [(3, 10, 0)]
-    give(question(talk, 3, 10).promise, FOUND)
-    give(question(talk, 5, 10).promise, FOUND)
+    give(last_fetch(talk, 3, 10).promise, FOUND)
+    give(last_fetch(talk, 5, 10).promise, FOUND)
     assert numbers(talk.heard()) == [4, 3, 5]
-    give(question(talk, 2, 10).promise, NOTHING)
+    give(last_fetch(talk, 2, 10).promise, NOTHING)
     assert numbers(talk.say(*fetches(6, 1))) == [2]
     assert asked(talk, 7) == [(6, 10, 50)]
 
@@ -65,14 +65,14 @@ def test_fetches_over_the_read_limit_probe_and_queue() -> None:
 def test_reads_pause_while_the_write_buffer_is_full() -> None:
     talk = talking(reads=2, outbox_bytes_high=500, outbox_bytes_low=400)
     talk.say(*fetches(2, 3))
-    give(question(talk, 2, 10).promise, FOUND)
+    give(last_fetch(talk, 2, 10).promise, FOUND)
     for partition in (3, 4):
-        give(question(talk, partition, 0).promise, SOMETHING)
+        give(last_fetch(talk, partition, 0).promise, SOMETHING)
     assert talk.session.write_buffer.full
     assert len(asked(talk)) == 3
     assert numbers(talk.heard()) == [2]
     assert asked(talk, 3) == [(3, 10, 0)]
-    give(question(talk, 3, 10).promise, FOUND)
+    give(last_fetch(talk, 3, 10).promise, FOUND)
     assert len(asked(talk)) == 4
     assert numbers(talk.heard()) == [3]
     assert asked(talk, 4) == [(4, 10, 0)]
@@ -83,7 +83,7 @@ def test_final_probe_result_is_returned_without_another_read(found: Fetched) -> 
     """A probe returns nothing on timeout, or a batch if an older node serves it."""
     talk = talking()
     talk.say(*fetches(2, 2))
-    give(question(talk, 3, 0).promise, found)
+    give(last_fetch(talk, 3, 0).promise, found)
     assert numbers(talk.heard()) == [3]
     assert len(asked(talk)) == 2
 
@@ -95,7 +95,7 @@ def test_failed_fetches_do_not_block_the_queue() -> None:
     for each in waiting:
         give(each.promise, SOMETHING)
     talk.broker.answers = {"fetch": NotFound("deleted")}
-    give(question(talk, 3, 10).promise, NotFound("deleted"))
+    give(last_fetch(talk, 3, 10).promise, NotFound("deleted"))
     assert errors(talk.heard()) == [(number, "not_found") for number in range(3, 252)]
     assert talk.session.fetch_budget.queued_reads == 0
 
@@ -106,13 +106,13 @@ def test_filtered_fetch_holds_its_read_slot_until_its_next_read() -> None:
     fetch = talk.broker.calls("subscriptions.fetch")[0].arguments[0]
     first: Promise[Fetched] = fetch(0, 50)
     assert asked(talk) == [(3, 10, 50), (2, 0, 50)]
-    give(question(talk, 2, 0).promise, SOMETHING)
-    give(question(talk, 2, 10).promise, FOUND)
+    give(last_fetch(talk, 2, 0).promise, SOMETHING)
+    give(last_fetch(talk, 2, 10).promise, FOUND)
     assert first.value is FOUND
     assert talk.session.fetch_budget.queued_reads == 1
     fetch(1, 50)
     assert talk.session.fetch_budget.queued_reads == 0
-    give(question(talk, 2, 0).promise, SOMETHING)
+    give(last_fetch(talk, 2, 0).promise, SOMETHING)
     assert talk.session.fetch_budget.queued_reads == 1
     give(talk.broker.calls("subscriptions.fetch")[0].promise, FOUND)
     assert talk.session.fetch_budget.queued_reads == 0
@@ -123,11 +123,11 @@ def test_disconnect_cancels_queued_fetches() -> None:
     talk = talking()
     talk.say(*fetches(2, 4))
     for partition in (3, 4):
-        give(question(talk, partition, 0).promise, SOMETHING)
+        give(last_fetch(talk, partition, 0).promise, SOMETHING)
     talk.session.close()
-    assert question(talk, 3, 10).promise.abandoned
-    assert question(talk, 5, 0).promise.abandoned
-    give(question(talk, 3, 10).promise, FOUND)
-    give(question(talk, 5, 0).promise, SOMETHING)
+    assert last_fetch(talk, 3, 10).promise.abandoned
+    assert last_fetch(talk, 5, 0).promise.abandoned
+    give(last_fetch(talk, 3, 10).promise, FOUND)
+    give(last_fetch(talk, 5, 0).promise, SOMETHING)
     assert len(asked(talk)) == 5
     assert talk.heard() == []

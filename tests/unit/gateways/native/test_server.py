@@ -92,22 +92,22 @@ async def served(
 
 
 async def test_clients_are_served(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        house.broker.answers = {"publish": Published(0, 41)}
-        one, two = await house.client(), await house.client()
+    async with served() as server:
+        server.broker.answers = {"publish": Published(0, 41)}
+        one, two = await server.client(), await server.client()
         answer = await one.ask(messages.Publish(2, "orders", 0), batch())
         assert answer == Ok(2, [0, 41, 1_700_000_000_000, 0, False], memoryview(b""))
         assert await two.is_served()
-        assert house.broker.asked[0].arguments[3] == "native/1"
-        assert house.counters.connections_now == 2
-        assert house.counters.bytes_received > 0
-        assert house.counters.bytes_sent > 0
+        assert server.broker.asked[0].arguments[3] == "native/1"
+        assert server.counters.connections_now == 2
+        assert server.counters.bytes_received > 0
+        assert server.counters.bytes_sent > 0
 
 
 async def test_a_whole_pipeline_is_answered_though_reading_pauses(autojump_clock: MockClock) -> None:
-    async with served(requests_pending_max=4, outbox_bytes_high=2_000, outbox_bytes_low=500) as house:
-        house.broker.answers = {"describe": queue_info("x" * 500)}
-        client = await house.client()
+    async with served(requests_pending_max=4, outbox_bytes_high=2_000, outbox_bytes_low=500) as server:
+        server.broker.answers = {"describe": queue_info("x" * 500)}
+        client = await server.client()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.send, *(messages.Describe(number, "a") for number in range(2, 2_002)))
             for number in range(2, 2_002):
@@ -120,21 +120,21 @@ async def test_a_whole_pipeline_is_answered_though_reading_pauses(autojump_clock
 
 
 async def test_silent_connections_time_out_before_the_handshake(autojump_clock: MockClock) -> None:
-    async with served(handshake_timeout_s=10) as house:
-        clients = [await house.connect() for _ in range(50)]
-        polite = await house.client()
+    async with served(handshake_timeout_s=10) as server:
+        clients = [await server.connect() for _ in range(50)]
+        polite = await server.client()
         for client in clients:
             assert await client.fails() == (0, "timed_out")
             assert await client.hear() is None
-        assert house.counters.handshakes_late == 50
-        assert house.counters.connections_now == 1
+        assert server.counters.handshakes_late == 50
+        assert server.counters.connections_now == 1
         await trio.sleep(1_000)
         assert await polite.is_served()
 
 
 async def test_slow_handshake_times_out(autojump_clock: MockClock) -> None:
-    async with served(handshake_timeout_s=10) as house:
-        client = await house.connect()
+    async with served(handshake_timeout_s=10) as server:
+        client = await server.connect()
         begun = trio.current_time()
         for byte in b"\0\0\1\0":
             await client.stream.send_all(bytes([byte]))
@@ -145,16 +145,16 @@ async def test_slow_handshake_times_out(autojump_clock: MockClock) -> None:
 
 
 async def test_wrong_protocol_gets_an_error_and_is_closed(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        client = await house.connect()
+    async with served() as server:
+        client = await server.connect()
         await client.stream.send_all(b"GET / HTTP/1.1\r\nHost: broker\r\n\r\n")
         assert await client.fails() == (0, "bad_request")
         assert await client.hear() is None
 
 
 async def test_requests_pipelined_after_hello_are_served(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        client = await house.connect()
+    async with served() as server:
+        client = await server.connect()
         await client.send(messages.Hello(1), messages.Ping(2), messages.Ping(3))
         heard = [await client.hear() for _ in range(3)]
         assert [each.correlation for each in heard if isinstance(each, Ok | messages.Welcome)] == [1, 2, 3]
@@ -166,37 +166,37 @@ async def test_requests_pipelined_after_hello_are_served(autojump_clock: MockClo
 async def test_connections_over_the_limit_are_refused(
     autojump_clock: MockClock,
 ) -> None:
-    async with served(connections_max=2) as house:
-        one, two = await house.client(), await house.client()
+    async with served(connections_max=2) as server:
+        one, two = await server.client(), await server.client()
         for _ in range(3):
-            third = await house.connect()
+            third = await server.connect()
             assert await third.fails() == (0, "limit_reached")
             assert await third.hear() is None
-        assert house.counters.connections_refused == 3
+        assert server.counters.connections_refused == 3
         assert await one.is_served()
         await two.stream.aclose()
         await trio.sleep(1)
-        assert await (await house.client()).is_served()
+        assert await (await server.client()).is_served()
 
 
 async def test_connection_flood_does_not_affect_existing_clients(autojump_clock: MockClock) -> None:
-    async with served(connections_max=1) as house:
-        one = await house.client()
-        many = [await house.connect() for _ in range(200)]
+    async with served(connections_max=1) as server:
+        one = await server.client()
+        many = [await server.connect() for _ in range(200)]
         told = [await client.fails() for client in many]
         assert set(told) == {(0, "limit_reached"), None} or set(told) == {(0, "limit_reached")}
         assert await one.is_served()
 
 
 async def test_server_survives_accept_errors(autojump_clock: MockClock) -> None:
-    async with served(network=Failing) as house:
-        assert await (await house.client()).is_served()
-        assert house.counters.accept_errors == 5
+    async with served(network=Failing) as server:
+        assert await (await server.client()).is_served()
+        assert server.counters.accept_errors == 5
 
 
 async def test_oversized_frame_error_reaches_a_client_that_is_still_sending(autojump_clock: MockClock) -> None:
-    async with served(ScriptedBroker(BatchLimits(1_000, 2_000))) as house:
-        client = await house.client()
+    async with served(ScriptedBroker(BatchLimits(1_000, 2_000))) as server:
+        client = await server.client()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(client.stream.send_all, (600_000).to_bytes(4, "big") + bytes(600_000))
             answer = await client.hear()
@@ -207,24 +207,24 @@ async def test_oversized_frame_error_reaches_a_client_that_is_still_sending(auto
 
 
 async def test_stalled_frame_times_out(autojump_clock: MockClock) -> None:
-    async with served(frame_stall_s=30) as house:
-        client = await house.client()
+    async with served(frame_stall_s=30) as server:
+        client = await server.client()
         await client.stream.send_all(b"\0\0\1\0\0")
         begun = trio.current_time()
         assert await client.fails() == (0, "timed_out")
         assert 29 < trio.current_time() - begun < 31
         assert await client.hear() is None
-        assert house.counters.connections_stalled == 1
+        assert server.counters.connections_stalled == 1
 
 
 async def test_total_buffered_input_is_limited(autojump_clock: MockClock) -> None:
-    async with served(input_bytes_max=100_000) as house:
-        clients = [await house.client() for _ in range(8)]
+    async with served(input_bytes_max=100_000) as server:
+        clients = [await server.client() for _ in range(8)]
         for client in clients:
             await client.stream.send_all((40_000).to_bytes(4, "big") + bytes(20_000))
         await trio.sleep(3)
-        assert house.counters.input_bytes_now <= 100_000
-        left = house.counters.connections_now
+        assert server.counters.input_bytes_now <= 100_000
+        left = server.counters.connections_now
         assert left == 4
         told = 0
         for client in clients:
@@ -232,7 +232,7 @@ async def test_total_buffered_input_is_limited(autojump_clock: MockClock) -> Non
                 assert await client.fails() == (0, "limit_reached")
                 told += 1
         assert told == 8 - left
-        assert await (await house.client()).is_served()
+        assert await (await server.client()).is_served()
 
 
 # clients that do not read
@@ -241,13 +241,13 @@ async def test_total_buffered_input_is_limited(autojump_clock: MockClock) -> Non
 async def test_stalled_reader_is_disconnected_and_detached(
     autojump_clock: MockClock,
 ) -> None:
-    async with served(outbox_bytes_high=100_000, outbox_bytes_low=50_000, send_stall_s=30) as house:
-        slow, good = await house.client(), await house.client()
-        attachment = ScriptedAttachment(house.broker)
-        house.broker.answers["attach"] = attachment
-        house.broker.answers["detach"] = None
+    async with served(outbox_bytes_high=100_000, outbox_bytes_low=50_000, send_stall_s=30) as server:
+        slow, good = await server.client(), await server.client()
+        attachment = ScriptedAttachment(server.broker)
+        server.broker.answers["attach"] = attachment
+        server.broker.answers["detach"] = None
         assert isinstance(await slow.ask(messages.Consume(2, 1, "jobs", "", 10, 0)), Ok)
-        deliver = house.broker.calls("attach")[0].arguments[3]
+        deliver = server.broker.calls("attach")[0].arguments[3]
         for _ in range(20):
             deliver(0, [leased(bytes(50_000))])
         assert attachment.paused
@@ -255,17 +255,17 @@ async def test_stalled_reader_is_disconnected_and_detached(
         assert attachment.detached == 0
         await trio.sleep(5)
         assert attachment.detached == 1
-        assert house.counters.connections_stalled == 1
-        assert house.counters.connections_now == 1
+        assert server.counters.connections_stalled == 1
+        assert server.counters.connections_now == 1
         assert await good.is_served()
 
 
 async def test_a_client_that_reads_slowly_gets_everything(autojump_clock: MockClock) -> None:
-    async with served(outbox_bytes_high=100_000, outbox_bytes_low=50_000, send_stall_s=30) as house:
-        house.broker.answers = {"attach": ScriptedAttachment(house.broker), "detach": None}
-        client = await house.client()
+    async with served(outbox_bytes_high=100_000, outbox_bytes_low=50_000, send_stall_s=30) as server:
+        server.broker.answers = {"attach": ScriptedAttachment(server.broker), "detach": None}
+        client = await server.client()
         await client.ask(messages.Consume(2, 1, "jobs", "", 10, 0))
-        deliver = house.broker.calls("attach")[0].arguments[3]
+        deliver = server.broker.calls("attach")[0].arguments[3]
         for number in range(30):
             deliver(0, [leased(bytes([number]) * 50_000)])
         for number in range(30):
@@ -276,9 +276,9 @@ async def test_a_client_that_reads_slowly_gets_everything(autojump_clock: MockCl
 
 
 async def test_a_throttled_client_is_not_read_for_that_time(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        client, other = await house.client(), await house.client()
-        house.broker.answers = {"publish": Published(throttle_ms=5_000)}
+    async with served() as server:
+        client, other = await server.client(), await server.client()
+        server.broker.answers = {"publish": Published(throttle_ms=5_000)}
         await client.ask(messages.Publish(2, "orders", 0), batch())
         begun = trio.current_time()
         assert await other.is_served()
@@ -293,10 +293,10 @@ async def test_a_throttled_client_is_not_read_for_that_time(autojump_clock: Mock
 
 
 async def test_disconnect_detaches_consumers_and_abandons_requests(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        attachment = ScriptedAttachment(house.broker)
-        house.broker.answers = {"attach": attachment, "detach": None}
-        client = await house.client()
+    async with served() as server:
+        attachment = ScriptedAttachment(server.broker)
+        server.broker.answers = {"attach": attachment, "detach": None}
+        client = await server.client()
         await client.send(messages.Consume(2, 1, "jobs", "", 10, 0), messages.Fetch(3, "t", 0, 0, 1, 60_000))
         await client.hear()
         await client.send(messages.Publish(4, "t", 0), payload=batch())
@@ -305,51 +305,51 @@ async def test_disconnect_detaches_consumers_and_abandons_requests(autojump_cloc
         await client.stream.aclose()
         await trio.sleep(1)
         assert attachment.detached == 1
-        assert house.broker.calls("fetch")[0].promise.abandoned
-        assert house.broker.calls("publish")[0].promise.abandoned
-        assert house.broker.gone_clients == ["native/1"]
-        assert house.counters.connections_now == 0
+        assert server.broker.calls("fetch")[0].promise.abandoned
+        assert server.broker.calls("publish")[0].promise.abandoned
+        assert server.broker.gone_clients == ["native/1"]
+        assert server.counters.connections_now == 0
 
 
 async def test_internal_error_affects_only_its_session(autojump_clock: MockClock) -> None:
-    async with served() as house:
-        one, two = await house.client(), await house.client()
-        house.broker.answers = {"describe": lambda _: 1 // 0}
+    async with served() as server:
+        one, two = await server.client(), await server.client()
+        server.broker.answers = {"describe": lambda _: 1 // 0}
         await one.send(messages.Describe(2, "a"))
         assert await one.fails() == (0, "internal")
         assert await one.hear() is None
         assert await two.is_served()
-        assert house.counters.internal_errors == 1
+        assert server.counters.internal_errors == 1
 
 
 async def test_shutdown_completes_in_flight_requests_and_notifies_clients(
     autojump_clock: MockClock,
 ) -> None:
-    async with served(shutdown_flush_s=5) as house:
-        idle, busy, silent = await house.client(), await house.client(), await house.connect()
+    async with served(shutdown_flush_s=5) as server:
+        idle, busy, silent = await server.client(), await server.client(), await server.connect()
         await busy.send(messages.Publish(2, "orders", 0), payload=batch())
         await trio.sleep(1)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(house.gateway.stop)
+            nursery.start_soon(server.gateway.stop)
             assert await idle.fails() == (0, "unavailable")
             assert await idle.hear() is None
             assert await silent.fails() == (0, "unavailable")
             with pytest.raises(OSError, match="refused"):
-                await house.connect()
-            give(house.broker.asked[0].promise, Published())
+                await server.connect()
+            give(server.broker.asked[0].promise, Published())
             answer = await busy.hear()
             assert isinstance(answer, Ok)
             assert await busy.fails() == (0, "unavailable")
-        assert house.counters.connections_now == 0
+        assert server.counters.connections_now == 0
 
 
 async def test_shutdown_has_a_timeout(autojump_clock: MockClock) -> None:
-    async with served(shutdown_flush_s=5) as house:
-        client = await house.client()
+    async with served(shutdown_flush_s=5) as server:
+        client = await server.client()
         await client.send(messages.Publish(2, "orders", 0), payload=batch())
         await trio.sleep(1)
         begun = trio.current_time()
-        await house.gateway.stop()
+        await server.gateway.stop()
         assert trio.current_time() - begun < 6
         assert await client.hear() is None
 
@@ -365,7 +365,7 @@ async def test_stop_before_run_releases_the_port(autojump_clock: MockClock) -> N
 
 
 async def test_cancellation_releases_consumers_and_listeners(autojump_clock: MockClock) -> None:
-    async with served() as house:
+    async with served() as server:
         pass
     internet = Internet(Random(1))
     broker = ScriptedBroker()
@@ -381,4 +381,4 @@ async def test_cancellation_releases_consumers_and_listeners(autojump_clock: Moc
         nursery.cancel_scope.cancel()
     assert attachment.detached == 1
     assert not internet.listeners
-    assert house.counters.connections_now == 0
+    assert server.counters.connections_now == 0

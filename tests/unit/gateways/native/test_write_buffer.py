@@ -21,49 +21,49 @@ class Watched(WriteBuffer):
 
 
 def test_small_frames_are_coalesced() -> None:
-    outbox = Watched()
+    buffer = Watched()
     for number in range(10):
-        outbox.append([b"head%d" % number, b"body"])
-    assert outbox.take() == b"".join(b"head%dbody" % number for number in range(10))
-    assert outbox.take() == b""
-    assert outbox.size_bytes == 0
+        buffer.append([b"head%d" % number, b"body"])
+    assert buffer.take() == b"".join(b"head%dbody" % number for number in range(10))
+    assert buffer.take() == b""
+    assert buffer.size_bytes == 0
 
 
 def test_notifies_only_on_becoming_non_empty() -> None:
-    outbox = Watched()
-    outbox.append([b"a"])
-    outbox.append([b"b"])
-    outbox.take()
-    outbox.append([b"c"])
-    assert outbox.events == ["first", "first"]
+    buffer = Watched()
+    buffer.append([b"a"])
+    buffer.append([b"b"])
+    buffer.take()
+    buffer.append([b"c"])
+    assert buffer.events == ["first", "first"]
 
 
 def test_large_buffer_is_sliced_without_copying() -> None:
-    outbox = Watched()
+    buffer = Watched()
     large = bytes(SEND_BYTES + 10)
-    outbox.append([b"head", large])
-    assert outbox.take() == b"head"
-    first = outbox.take()
+    buffer.append([b"head", large])
+    assert buffer.take() == b"head"
+    first = buffer.take()
     assert isinstance(first, memoryview)
     assert first.obj is large
     assert len(first) == SEND_BYTES
-    assert len(outbox.take()) == 10
+    assert len(buffer.take()) == 10
 
 
 def test_full_from_high_watermark_until_low_watermark() -> None:
-    outbox = Watched(high_bytes=JOIN_BYTES_MAX * 3, low_bytes=JOIN_BYTES_MAX)
+    buffer = Watched(high_bytes=JOIN_BYTES_MAX * 3, low_bytes=JOIN_BYTES_MAX)
     piece = bytes(JOIN_BYTES_MAX + 1)
     for _ in range(2):
-        outbox.append([piece])
-    assert not outbox.full
-    outbox.append([piece])
-    assert outbox.full
-    outbox.take()
-    outbox.take()
-    assert outbox.full
-    outbox.take()
-    assert not outbox.full
-    assert outbox.events == ["first", "crowded", "relieved"]
+        buffer.append([piece])
+    assert not buffer.full
+    buffer.append([piece])
+    assert buffer.full
+    buffer.take()
+    buffer.take()
+    assert buffer.full
+    buffer.take()
+    assert not buffer.full
+    assert buffer.events == ["first", "crowded", "relieved"]
 
 
 @given(
@@ -73,18 +73,18 @@ def test_full_from_high_watermark_until_low_watermark() -> None:
     st.data(),
 )
 def test_bytes_come_out_in_order_and_are_counted(frames: list[list[int]], data: st.DataObject) -> None:
-    outbox = Watched(high_bytes=100_000, low_bytes=50_000)
+    buffer = Watched(high_bytes=100_000, low_bytes=50_000)
     put, got = bytearray(), bytearray()
     for number, sizes in enumerate(frames):
         buffers = [bytes([number]) * size for size in sizes]
-        outbox.append(buffers)
+        buffer.append(buffers)
         put += b"".join(buffers)
         if data.draw(st.booleans()):
-            got += outbox.take()
-        assert outbox.size_bytes == len(put) - len(got)
-    while piece := outbox.take():
+            got += buffer.take()
+        assert buffer.size_bytes == len(put) - len(got)
+    while piece := buffer.take():
         assert len(piece) <= SEND_BYTES
         got += piece
     assert got == put
-    assert outbox.size_bytes == 0
-    assert not outbox.full
+    assert buffer.size_bytes == 0
+    assert not buffer.full

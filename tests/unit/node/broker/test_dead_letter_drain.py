@@ -25,25 +25,25 @@ def answered(value: Any) -> Promise[Any]:
 async def test_subscription_is_kept_if_another_consumer_may_have_left_dead_letters(
     leased: int, attached: int, stays: bool
 ) -> None:
-    house = modern()
-    house.value(CreateTopic("topic", "events", {}, 3))
-    house.value(Subscribe("events", "passing", {"durable": False, "dead_letter": "failed"}, 4))
-    number = house.catalogue.version
+    state = modern()
+    state.value(CreateTopic("topic", "events", {}, 3))
+    state.value(Subscribe("events", "passing", {"durable": False, "dead_letter": "failed"}, 4))
+    number = state.catalogue.version
     for consumer in ("1.1.1", "1.1.2"):
-        house.value(RegisterConsumer(number, consumer, 5))
+        state.value(RegisterConsumer(number, consumer, 5))
 
     def overtaken(command: UnregisterConsumer) -> Promise[Any]:
         """Unregister the other consumer after the partition has reported its stats."""
-        house.value(UnregisterConsumer(number, "1.1.2", False, 6))
-        return answered(house.value(command))
+        state.value(UnregisterConsumer(number, "1.1.2", False, 6))
+        return answered(state.value(command))
 
-    figures = PartitionStats({}, {"passing": (1, leased, attached)})
+    stats = PartitionStats({}, {"passing": (1, leased, attached)})
     metadata: Any = SimpleNamespace(
-        catalogue=house.catalogue, submit_nowait=overtaken, read_barrier=answered(None).wait
+        catalogue=state.catalogue, submit_nowait=overtaken, read_barrier=answered(None).wait
     )
-    routes: Any = SimpleNamespace(stopped=False, call=lambda group, question: answered(figures))
+    routes: Any = SimpleNamespace(stopped=False, call=lambda group, question: answered(stats))
     unused: Any = None
     await TopicSubscriptions(metadata, unused, routes, unused, unused)._submit_with_retry(
         UnregisterConsumer(number, "1.1.1", True, 6)
     )
-    assert (house.catalogue.subscriptions.by_id(number) is not None) == stays
+    assert (state.catalogue.subscriptions.by_id(number) is not None) == stays

@@ -24,31 +24,31 @@ class Cluster:
     """A catalogue that this node leads, with a subscription that is not durable."""
 
     def __init__(self, host: Host) -> None:
-        self.house: House = modern()
-        self.house.value(CreateTopic("topic", "events", {}, 3))
-        self.house.value(Subscribe("events", "passing", {"durable": False}, 4))
-        self.house.value(Subscribe("events", "lasting", {}, 4))
-        self.number = self.house.catalogue.version - 1
-        self.letters_wait = False
-        self.vanishing = EphemeralSubscriptions(host, self.house.catalogue, self.submit)
+        self.metadata: House = modern()
+        self.metadata.value(CreateTopic("topic", "events", {}, 3))
+        self.metadata.value(Subscribe("events", "passing", {"durable": False}, 4))
+        self.metadata.value(Subscribe("events", "lasting", {}, 4))
+        self.number = self.metadata.catalogue.version - 1
+        self.dead_letters_pending = False
+        self.ephemeral = EphemeralSubscriptions(host, self.metadata.catalogue, self.submit)
 
     def submit(self, command: Command) -> Promise[Any]:
-        if self.letters_wait:
+        if self.dead_letters_pending:
             return rejected(Unavailable("dead letters wait"))
         promise: Promise[Any] = Promise()
         promise.resolve(self.do(command))
         return promise
 
     def do(self, command: Command) -> Any:
-        value = self.house.value(command)
-        self.vanishing.reconcile()
+        value = self.metadata.value(command)
+        self.ephemeral.reconcile()
         return value
 
     @property
     def names(self) -> list[str]:
-        topic = self.house.catalogue.topic("events")
+        topic = self.metadata.catalogue.topic("events")
         assert topic is not None
-        return list(self.house.catalogue.subscriptions.of_topic(topic.topic_id))
+        return list(self.metadata.catalogue.subscriptions.of_topic(topic.topic_id))
 
 
 @asynccontextmanager
@@ -62,17 +62,17 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 async def test_only_ephemeral_subscriptions_are_deleted_when_idle(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.vanishing.on_leadership(True)
+        it.ephemeral.on_leadership(True)
         await trio.sleep(ALMOST_S)
         assert it.names == ["passing", "lasting"]
         await trio.sleep(5)
         assert it.names == ["lasting"]
-        assert it.vanishing.alarm_ns is None, "no timer remains"
+        assert it.ephemeral.alarm_ns is None, "no timer remains"
 
 
 async def test_consumer_resets_the_grace_period(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.vanishing.on_leadership(True)
+        it.ephemeral.on_leadership(True)
         await trio.sleep(ALMOST_S)
         it.do(RegisterConsumer(it.number, "1.1.1", 5))
         it.do(UnregisterConsumer(it.number, "1.1.1", False, 6))
@@ -85,11 +85,11 @@ async def test_consumer_resets_the_grace_period(autojump_clock: MockClock) -> No
 
 async def test_leader_change_resets_the_grace_period(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.vanishing.on_leadership(True)
+        it.ephemeral.on_leadership(True)
         await trio.sleep(ALMOST_S)
-        it.vanishing.on_leadership(False)
+        it.ephemeral.on_leadership(False)
         await trio.sleep(ALMOST_S)
-        it.vanishing.on_leadership(True)
+        it.ephemeral.on_leadership(True)
         await trio.sleep(ALMOST_S)
         assert it.names == ["passing", "lasting"]
         await trio.sleep(5)
@@ -98,10 +98,10 @@ async def test_leader_change_resets_the_grace_period(autojump_clock: MockClock) 
 
 async def test_deletion_waits_for_pending_dead_letters(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        it.letters_wait = True
-        it.vanishing.on_leadership(True)
+        it.dead_letters_pending = True
+        it.ephemeral.on_leadership(True)
         await trio.sleep(10 * ALMOST_S)
         assert it.names == ["passing", "lasting"]
-        it.letters_wait = False
+        it.dead_letters_pending = False
         await trio.sleep(5)
         assert it.names == ["lasting"]

@@ -12,7 +12,7 @@ from replication.runtime.actor import Host, Promise, rejected
 from tests.unit.cluster.logged_catalogue import modern
 
 
-class Hands:
+class ManualClock:
     def __init__(self) -> None:
         self.now_ns = 0
 
@@ -24,20 +24,20 @@ class Node:
     """A node with a catalogue. Deletions succeed unless the test makes them fail."""
 
     def __init__(self, node_id: int = 1, leads: bool = True) -> None:
-        self.house = modern()
+        self.metadata = modern()
         self.leads = leads
         self.refuses = False
-        self.letters_wait = False
-        self.clock = Hands()
+        self.dead_letters_pending = False
+        self.clock = ManualClock()
         self.host = Host(self.clock, lambda actor, error: None)  # type: ignore[arg-type]  # all that it needs of a clock
         self.exclusives = ExclusiveQueues(
             self.host,
-            self.house.catalogue,
+            self.metadata.catalogue,
             lambda: (node_id, 1),
-            LeaderHints(self.house.catalogue).min_live_incarnation,
+            LeaderHints(self.metadata.catalogue).min_live_incarnation,
             lambda: self.leads,
             self.submit,
-            self.part,
+            self.drain_and_delete,
         )
 
     def submit(self, command: Command) -> Promise[Any]:
@@ -45,20 +45,20 @@ class Node:
             return rejected(Unavailable("nobody leads"))
         assert isinstance(command, DeleteTopic)
         promise: Promise[Any] = Promise()
-        promise.resolve(self.house.value(command))
+        promise.resolve(self.metadata.value(command))
         return promise
 
-    def part(self, command: DeleteTopic) -> Promise[Any]:
-        return rejected(Unavailable("dead letters wait")) if self.letters_wait else self.submit(command)
+    def drain_and_delete(self, command: DeleteTopic) -> Promise[Any]:
+        return rejected(Unavailable("dead letters wait")) if self.dead_letters_pending else self.submit(command)
 
     def create(self, queue: str, connection: str) -> None:
-        made = self.house.value(CreateTopic("queue", queue, {"exclusive": connection}, 5))
+        made = self.metadata.value(CreateTopic("queue", queue, {"exclusive": connection}, 5))
         self.exclusives.created(made.settings)
 
     def turn(self) -> list[str]:
         """Run the actor and return the remaining queues."""
         self.exclusives.drain()
-        return [topic.name for topic in self.house.catalogue.topics("queue")]
+        return [topic.name for topic in self.metadata.catalogue.topics("queue")]
 
 
 def test_disconnect_deletes_only_that_connections_queues() -> None:
@@ -96,10 +96,10 @@ def test_deletion_waits_for_dead_letters_until_the_timeout() -> None:
     for queue in ("a", "b"):
         node.create(queue, node.exclusives.begin(f"native/{queue}"))
         node.exclusives.end(f"native/{queue}")
-        node.letters_wait = True
+        node.dead_letters_pending = True
         assert node.turn() == [queue]
         if queue == "a":
-            node.letters_wait = False
+            node.dead_letters_pending = False
             assert node.turn() == []
     node.clock.now_ns += DRAIN_TIMEOUT_MS * 1_000_000 - 1
     assert node.turn() == ["b"]
@@ -114,7 +114,7 @@ class SlowNode(Node):
         super().__init__()
         self.asked: list[Promise[Any]] = []
 
-    def part(self, command: DeleteTopic) -> Promise[Any]:
+    def drain_and_delete(self, command: DeleteTopic) -> Promise[Any]:
         if command.name == "free":
             return self.submit(command)
         self.asked.append(Promise())
@@ -144,7 +144,7 @@ def test_metadata_leader_deletes_queues_of_dead_nodes() -> None:
     node.create("a", "1.1.native/1")
     node.exclusives.reconcile()
     assert node.turn() == ["a"], "node 1 lives"
-    node.house.value(SetLiveness(1, 1, True, 9))
+    node.metadata.value(SetLiveness(1, 1, True, 9))
     node.exclusives.reconcile()
     assert node.turn() == ["a"], "only the metadata leader deletes it"
     node.leads = True

@@ -73,9 +73,9 @@ def test_offset_store_matches_a_dict(commands: list[OffsetCommand]) -> None:
             for partition, offset in stored.items()
         }
         assert found == slow
-    reborn = run_steps(OffsetStore.from_snapshot(run_steps(positions.snapshot())))
-    assert run_steps(reborn.snapshot()) == run_steps(positions.snapshot())
-    assert len(reborn) == len(positions)
+    restored = run_steps(OffsetStore.from_snapshot(run_steps(positions.snapshot())))
+    assert run_steps(restored.snapshot()) == run_steps(positions.snapshot())
+    assert len(restored) == len(positions)
 
 
 def test_committed_offset_may_decrease() -> None:

@@ -19,7 +19,7 @@ from node.delivery.record_state import (
 )
 
 NEW, DONE, SCHEDULED = -1, 0, -2
-HELD_BY_NOBODY = (NEW, RETURNED, DELAYED, SCHEDULED)
+UNLEASED = (NEW, RETURNED, DELAYED, SCHEDULED)
 
 
 @dataclass(frozen=True)
@@ -46,16 +46,16 @@ class Model:
     given_up: list[tuple[int, int]] = field(default_factory=list)
     """(offset, reason) of each dead-lettered record, in order."""
 
-    def store(self, special: RecordAttributes, stamp: int) -> None:
-        later = special.deliver_at_ms > stamp
+    def store(self, attributes: RecordAttributes, stamp: int) -> None:
+        later = attributes.deliver_at_ms > stamp
         cell = Cell(
             SCHEDULED if later else NEW,
-            until_ms=special.deliver_at_ms if later else NEVER_MS,
-            priority=special.priority,
-            group=special.group,
-            expires_ms=special.expires_at_ms,
+            until_ms=attributes.deliver_at_ms if later else NEVER_MS,
+            priority=attributes.priority,
+            group=attributes.group,
+            expires_ms=attributes.expires_at_ms,
         )
-        self.cells += [cell] * (special.last - special.first + 1)
+        self.cells += [cell] * (attributes.last - attributes.first + 1)
 
     def of(self, *kinds: int) -> list[int]:
         return [offset for offset, cell in enumerate(self.cells) if cell.kind in kinds]
@@ -112,7 +112,7 @@ class Model:
         cell = self.cells[offset]
         most = self.rules.max_deliveries
         if most and counts and cell.kind == LEASED and cell.deliveries >= most:
-            self.give_up(offset, DELIVERIES)
+            self.dead_letter(offset, DELIVERIES)
             return
         deliveries = cell.deliveries if counts else cell.deliveries - 1
         kind = DELAYED if delay_ms else RETURNED if deliveries else NEW
@@ -121,7 +121,7 @@ class Model:
             cell, kind=kind, deliveries=deliveries, until_ms=until, lease_id=-1, consumer=""
         )
 
-    def give_up(self, offset: int, why: int) -> None:
+    def dead_letter(self, offset: int, why: int) -> None:
         to_letters = self.rules.expired_dead_letters if why == EXPIRED else self.rules.dead_letters
         self.finish(offset, DEAD_LETTER_PENDING if to_letters or why == OVERFLOW else DONE, why)
 
@@ -130,12 +130,12 @@ class Model:
             self.given_up.append((offset, why))
         self.cells[offset] = Cell(kind, self.cells[offset].deliveries)
 
-    def take_out(self, offsets: list[int]) -> None:
+    def lock_for_redrive(self, offsets: list[int]) -> None:
         """Lock records for a redrive. They keep their message group and TTL."""
         for offset in offsets:
             self.cells[offset] = replace(self.cells[offset], kind=DEAD_LETTER_PENDING)
 
-    def take_back(self, offsets: list[int]) -> None:
+    def unlock_from_redrive(self, offsets: list[int]) -> None:
         for offset in offsets:
             cell = self.cells[offset]
             kind = DELAYED if cell.until_ms < NEVER_MS else RETURNED if cell.deliveries else NEW
@@ -143,7 +143,7 @@ class Model:
 
     def reject(self, offsets: list[int]) -> None:
         for offset in offsets:
-            self.give_up(offset, REJECTED)
+            self.dead_letter(offset, REJECTED)
 
     def due(self, stamp: int) -> None:
         late = [
@@ -156,7 +156,7 @@ class Model:
         for offset in self.of(SCHEDULED):
             if self.cells[offset].until_ms <= stamp:
                 self.cells[offset] = replace(self.cells[offset], kind=NEW, until_ms=NEVER_MS)
-        expired = [(self.cells[o].expires_ms, o) for o in self.of(*HELD_BY_NOBODY)]
+        expired = [(self.cells[o].expires_ms, o) for o in self.of(*UNLEASED)]
         for expires, offset in sorted(expired):
             if 0 < expires <= stamp:
-                self.give_up(offset, EXPIRED)
+                self.dead_letter(offset, EXPIRED)

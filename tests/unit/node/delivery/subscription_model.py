@@ -220,7 +220,7 @@ class Model:
         self._remove(gone)
         return len(gone)
 
-    def give_up_oldest(self, limit: int) -> list[Range]:
+    def dead_letter_oldest(self, limit: int) -> list[Range]:
         chosen = self.of(NEW, RETURNED, DELAYED)[:limit]
         for offset in chosen:
             old = self.cells[offset]

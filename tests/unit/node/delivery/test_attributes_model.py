@@ -33,7 +33,7 @@ from node.structures import sorted_ints
 from node.structures.ranges import intersect, normalize
 from replication.machine.interface import run_steps
 from tests.unit.node.delivery import attributes_model
-from tests.unit.node.delivery.attributes_model import DONE, HELD_BY_NOBODY, NEW, Model
+from tests.unit.node.delivery.attributes_model import DONE, NEW, UNLEASED, Model
 
 RECORDS_MAX = 60
 CONSUMERS = ("1.1.1", "1.1.2")
@@ -45,14 +45,14 @@ class History:
 
     def __init__(self) -> None:
         self.model = Model()
-        self.steady, self.reborn = SharedSubscription(), SharedSubscription()
+        self.steady, self.restored = SharedSubscription(), SharedSubscription()
         self.stamp, self.lease_id = 1_000, 0
         self.redriven: dict[int, None] = {}
         """Offsets locked for a redrive."""
 
     def both(self, command: Callable[..., Any], *args: Any) -> Any:
         answer = command(self.steady, *args)
-        assert command(self.reborn, *args) == answer
+        assert command(self.restored, *args) == answer
         return answer
 
     @property
@@ -68,7 +68,7 @@ class History:
             return
         first = self.next_offset
         delay, ttl = (0, 0, 0, 5, 12, 1)[a % 6], (0, 0, 0, 7, 20, 0)[b % 6]
-        special = RecordAttributes(
+        attributes = RecordAttributes(
             first,
             first + (a // 7) % 3,
             self.stamp + delay if delay else 0,
@@ -76,8 +76,8 @@ class History:
             (0, 0, 3, 9)[(a // 3) % 4],
             ("", "", "g", "h")[(b // 5) % 4],
         )
-        self.model.store(special, self.stamp)
-        self.both(SharedSubscription.add_records, self.stamp, special)
+        self.model.store(attributes, self.stamp)
+        self.both(SharedSubscription.add_records, self.stamp, attributes)
 
     def skip(self, a: int, b: int) -> None:
         if self.next_offset < RECORDS_MAX:
@@ -85,15 +85,15 @@ class History:
             self.both(SharedSubscription.skip, self.next_offset - 1, self.next_offset - 1)
 
     def configure(self, a: int, b: int) -> None:
-        for each in (self.steady, self.reborn, self.model):
+        for each in (self.steady, self.restored, self.model):
             each.rules = RULES[a % len(RULES)]
 
     def time_passes(self, a: int, b: int) -> None:
         self.stamp += a % 9
 
     def restart(self, a: int, b: int) -> None:
-        self.reborn = run_steps(
-            restore_subscription(cbor2.loads(cbor2.dumps(run_steps(snapshot_subscription(self.reborn)))))
+        self.restored = run_steps(
+            restore_subscription(cbor2.loads(cbor2.dumps(run_steps(snapshot_subscription(self.restored)))))
         )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
@@ -152,10 +152,10 @@ class History:
             self.model.back(offset, self.stamp)
 
     def due(self, a: int, b: int) -> None:
-        chooser, chosen = LeaseSelector(self.steady), list[tuple[int, int]]()
+        selector, chosen = LeaseSelector(self.steady), list[tuple[int, int]]()
         if a % 2:  # the leader selects records before DUE is applied
             self.steady.anticipate_due(self.stamp, 1 + a % 5)
-            chosen = chooser.choose(1 + b % 5, self.next_offset)
+            chosen = selector.choose(1 + b % 5, self.next_offset)
         for _ in range(RECORDS_MAX):
             self.both(SharedSubscription.due, self.stamp)
             deadline = self.both(SharedSubscription.next_deadline_ms)
@@ -163,26 +163,26 @@ class History:
                 break
         else:
             raise AssertionError("due records never run out")
-        while ranges := chooser.choose(RECORDS_MAX, self.next_offset):
+        while ranges := selector.choose(RECORDS_MAX, self.next_offset):
             assert not intersect(chosen, ranges), "chosen twice"
-        chooser.reset()
+        selector.reset()
         self.model.due(self.stamp)
 
     def due_in_steps(self, a: int, b: int) -> None:
         most = 1 + b % 3
         while self.both(SharedSubscription.due_runs, self.stamp, most)[1] >= most:
-            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.reborn))
+            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.restored))
         self.model.due(self.stamp)
 
     def drop_oldest(self, a: int, b: int) -> None:
-        gone = self.model.of(*HELD_BY_NOBODY)[: a % 4]
+        gone = self.model.of(*UNLEASED)[: a % 4]
         assert self.both(drop_oldest, self.stamp, a % 4, self.next_offset) == len(gone)
         for offset in gone:
             self.model.finish(offset)
 
     def purge(self, a: int, b: int) -> None:
         before, leased = a % (self.next_offset + 1), b % 3 == 0
-        gone = [o for o in self.model.of(*HELD_BY_NOBODY, *((LEASED,) if leased else ())) if o < before]
+        gone = [o for o in self.model.of(*UNLEASED, *((LEASED,) if leased else ())) if o < before]
         count = at = 0
         while at < before:
             some, at = self.both(purge, self.stamp, at, before, leased)
@@ -191,9 +191,9 @@ class History:
         for offset in gone:
             self.model.finish(offset)
 
-    def give_up_oldest(self, a: int, b: int) -> None:
+    def dead_letter_oldest(self, a: int, b: int) -> None:
         # returned and delayed ones first, as they lie below the end
-        gone = self.model.of(*HELD_BY_NOBODY)[: a % 3]
+        gone = self.model.of(*UNLEASED)[: a % 3]
         assert self.both(dead_letter_oldest, self.stamp, a % 3, self.next_offset) == len(gone)
         for offset in gone:
             self.model.finish(offset, DEAD_LETTER_PENDING, OVERFLOW)
@@ -204,20 +204,20 @@ class History:
             assert self.both(SharedSubscription.finish_dead_letters, offset, offset) == 1
             self.model.finish(offset)
 
-    def take_out(self, a: int, b: int) -> None:
+    def lock_for_redrive(self, a: int, b: int) -> None:
         first = a % (self.next_offset + 1)
         last = min(first + b % 4, self.next_offset - 1)
-        there = [offset for offset in self.model.of(*HELD_BY_NOBODY) if first <= offset <= last]
+        there = [offset for offset in self.model.of(*UNLEASED) if first <= offset <= last]
         taken = self.both(lock_for_redrive, first, last)
         assert [offset for low, high in taken for offset in range(low, high + 1)] == there
-        self.model.take_out(there)
+        self.model.lock_for_redrive(there)
         self.redriven |= dict.fromkeys(there)
 
-    def take_back(self, a: int, b: int) -> None:
+    def unlock_from_redrive(self, a: int, b: int) -> None:
         there = [offset for offset in self.redriven if self.model.cells[offset].kind == DEAD_LETTER_PENDING]
         for offset in there[a % 3 : a % 3 + 2]:
             self.both(unlock_from_redrive, offset, offset)
-            self.model.take_back([offset])
+            self.model.unlock_from_redrive([offset])
             del self.redriven[offset]
 
     def trim(self, a: int, b: int) -> None:
@@ -226,11 +226,11 @@ class History:
         for offset in range(start):
             self.model.finish(offset)
 
-    def is_the_model(self) -> None:
-        assert run_steps(snapshot_subscription(self.reborn)) == run_steps(snapshot_subscription(self.steady))
+    def check_against_model(self) -> None:
+        assert run_steps(snapshot_subscription(self.restored)) == run_steps(snapshot_subscription(self.steady))
         expected = sorted(self.model.given_up)
         self.model.given_up = []
-        for subscription in (self.steady, self.reborn):
+        for subscription in (self.steady, self.restored):
             given_up, subscription.new_dead_letters = subscription.new_dead_letters, []
             assert sorted((o, why) for first, last, why in given_up for o in range(first, last + 1)) == expected
             assert [self.kind_of(subscription, offset) for offset in range(self.next_offset)] == [
@@ -250,13 +250,13 @@ class History:
 
     def is_offered(self, subscription: SharedSubscription) -> None:
         """Check that the selector yields exactly the leasable records, in order."""
-        chooser = LeaseSelector(subscription)
+        selector = LeaseSelector(subscription)
         chosen: list[int] = []
-        while ranges := chooser.choose(2, self.next_offset):
+        while ranges := selector.choose(2, self.next_offset):
             assert ranges == normalize(ranges)
             chosen += [offset for first, last in ranges for offset in range(first, last + 1)]
         assert chosen == self.model.eligible()
-        chooser.reset()
+        selector.reset()
         live = [offset for offset, cell in enumerate(self.model.cells) if cell.kind != DONE]
         assert subscription.live_ranges(self.next_offset) == normalize((offset, offset) for offset in live)
         assert subscription.window.floor == (
@@ -283,10 +283,10 @@ COMMANDS: tuple[Callable[[History, int, int], None], ...] = (
     History.consumer_gone,
     History.drop_oldest,
     History.purge,
-    History.give_up_oldest,
+    History.dead_letter_oldest,
     History.given_up,
-    History.take_out,
-    History.take_back,
+    History.lock_for_redrive,
+    History.unlock_from_redrive,
     History.trim,
 )
 NUMBERS = st.integers(0, 9_999)
@@ -320,4 +320,4 @@ def test_record_attributes_match_the_model_after_every_step(limits: None, histor
     state = History()
     for command, a, b in history:
         command(state, a, b)
-        state.is_the_model()
+        state.check_against_model()

@@ -30,7 +30,7 @@ class Replicas:
     """Two replicas. `restored` is rebuilt from snapshots, `steady` never."""
 
     def __init__(self) -> None:
-        self.steady, self.reborn = PartitionState(True), PartitionState(True)
+        self.steady, self.restored = PartitionState(True), PartitionState(True)
         self.index, self.stamp = 0, 100
         self.epoch = 0
 
@@ -39,30 +39,30 @@ class Replicas:
         self.index += 1
         entry = command_entry(self.index, self.stamp, list(command))
         results = self.steady.apply(entry)
-        assert str(self.reborn.apply(entry)) == str(results)
+        assert str(self.restored.apply(entry)) == str(results)
         self.are_the_same()
         return results[0]
 
     def are_the_same(self) -> None:
-        assert self.steady.snapshot() == self.reborn.snapshot()
-        assert self.steady.shared[QUEUE].next_deadline_ms() == self.reborn.shared[QUEUE].next_deadline_ms()
+        assert self.steady.snapshot() == self.restored.snapshot()
+        assert self.steady.shared[QUEUE].next_deadline_ms() == self.restored.shared[QUEUE].next_deadline_ms()
 
     def publish(self, a: int, b: int) -> None:
         self.index += 1
         builder, later = BatchBuilder(), (0, 0, 0, 3)[b % 4]
-        specials = []
+        attributes = []
         for number in range(1 + a % 4):
             builder.append(b"x", timestamp_ms=1)
             expires_ms = self.stamp + later + (1, 1, 4, 9)[(a >> 2 * number) % 4]
-            specials.append(RecordAttributes(number, number, self.stamp + later if later else 0, expires_ms))
-        entry = entry_with(self.index, self.steady.next_offset, builder.build(), self.stamp, specials[b % 2 :])
-        assert self.steady.apply(entry) == self.reborn.apply(entry)
+            attributes.append(RecordAttributes(number, number, self.stamp + later if later else 0, expires_ms))
+        entry = entry_with(self.index, self.steady.next_offset, builder.build(), self.stamp, attributes[b % 2 :])
+        assert self.steady.apply(entry) == self.restored.apply(entry)
         self.are_the_same()
 
     def restart(self, a: int, b: int) -> None:
         snapshot = self.steady.snapshot()
-        self.reborn = PartitionState(True)
-        self.reborn.restore(snapshot)
+        self.restored = PartitionState(True)
+        self.restored.restore(snapshot)
         self.are_the_same()
 
     def time_passes(self, a: int, b: int) -> None:
@@ -118,7 +118,7 @@ class Replicas:
     def purge(self, a: int, b: int) -> None:
         self.do(Command.PURGE, QUEUE, 0, a % (self.steady.next_offset + 1), b % 3 == 0)
 
-    def let_go_of_the_oldest(self, a: int, b: int) -> None:
+    def evict_oldest(self, a: int, b: int) -> None:
         self.do((Command.DROP, Command.DEAD_LETTER)[b % 2], QUEUE, a % 3, self.steady.next_offset)
 
     def letters_arrive(self, a: int, b: int) -> None:
@@ -139,7 +139,7 @@ STEPS = (
     Replicas.take_in_a_transaction,
     Replicas.redrive,
     Replicas.purge,
-    Replicas.let_go_of_the_oldest,
+    Replicas.evict_oldest,
     Replicas.letters_arrive,
 )
 """Repeated entries act as weights."""

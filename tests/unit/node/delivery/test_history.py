@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from node.delivery import history as trail_module
+from node.delivery import history as history_module
 from node.delivery.attributes import RecordAttributes
 from node.delivery.history import HISTORY_MS
 from node.delivery.record_state import DEAD_LETTER_PENDING, LEASED
@@ -136,7 +136,7 @@ def test_trace_shows_drop_reason() -> None:
 
 
 def test_trace_reports_truncated_history(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trail_module, "HISTORY_EVENTS_MAX", 3)
+    monkeypatch.setattr(history_module, "HISTORY_EVENTS_MAX", 3)
     queue = Queue(20)
     lease = queue.lease(10, 0, 19)
     for offset in range(0, 10, 2):  # each an event of its own

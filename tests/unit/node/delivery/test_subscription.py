@@ -35,10 +35,10 @@ def test_the_floor_stays_at_the_first_record_that_is_not_done() -> None:
 
 def test_requeued_record_keeps_its_position() -> None:
     queue = SharedSubscription()
-    chooser = LeaseSelector(queue)
+    selector = LeaseSelector(queue)
     queue.lease(100, 1, A, [(0, 9)], 30_000)
     queue.return_(150, [(1, 4, 5)])
-    assert chooser.choose(3, 20) == [(4, 5), (10, 10)]
+    assert selector.choose(3, 20) == [(4, 5), (10, 10)]
 
 
 def test_delivery_count_and_first_delivery_time_are_tracked() -> None:
@@ -237,17 +237,17 @@ def test_seeking_back_delivers_again_and_ends_every_lease() -> None:
 def test_full_window_leases_only_requeued_records(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inflight_window, "WINDOW_RANGES_MAX", 3)
     queue = SharedSubscription()
-    chooser = LeaseSelector(queue)
+    selector = LeaseSelector(queue)
     for lease_id in range(3):
         queue.lease(100, lease_id, A, [(lease_id, lease_id)], 50)
     assert queue.window.free_capacity == 0
     assert queue.lease(100, 9, A, [(3, 3)], 50) == []
-    assert (chooser.available(100), chooser.choose(5, 100)) == (0, [])
+    assert (selector.available(100), selector.choose(5, 100)) == (0, [])
     queue.return_(110, [(1, 1, 1)])
-    assert (chooser.available(100), chooser.choose(5, 100)) == (1, [(1, 1)])
-    chooser.reset()
+    assert (selector.available(100), selector.choose(5, 100)) == (1, [(1, 1)])
+    selector.reset()
     queue.ack(120, [(0, 0, 0)])
-    assert chooser.choose(5, 100) == [(1, 1), (3, 6)]
+    assert selector.choose(5, 100) == [(1, 1), (3, 6)]
 
 
 def test_the_window_is_bounded_in_records_too(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -280,11 +280,11 @@ def test_restored_replica_expires_leases_in_the_same_steps(monkeypatch: pytest.M
     steady.extend(100, [(1, 8, 12)], 90)
     steady.extend(100, [(1, 11, 14)], 50)  # and back, reaching further
     steady.extend(100, [(1, 10, 10)], 50)
-    reborn = run_steps(restore_subscription(run_steps(snapshot_subscription(steady))))
+    restored = run_steps(restore_subscription(run_steps(snapshot_subscription(steady))))
     while steady.window.leased_count:
-        assert steady.due(200) == reborn.due(200)
-        assert run_steps(snapshot_subscription(steady)) == run_steps(snapshot_subscription(reborn))
-    assert reborn.window.leased_count == 0
+        assert steady.due(200) == restored.due(200)
+        assert run_steps(snapshot_subscription(steady)) == run_steps(snapshot_subscription(restored))
+    assert restored.window.leased_count == 0
 
 
 def test_memory_is_independent_of_backlog_size() -> None:

@@ -40,14 +40,14 @@ class History:
     def __init__(self) -> None:
         self.model = Model(window_module.WINDOW_RANGES_MAX, window_module.WINDOW_RECORDS_MAX, shared.DUE_RUNS_MAX)
         self.steady = SharedSubscription()
-        self.reborn = SharedSubscription()
+        self.restored = SharedSubscription()
         self.stamp = 1_000
         self.lease_id = 0
 
     def both(self, command: Callable[..., Any], *args: Any, **options: Any) -> Any:
         """Apply a command to both replicas and compare the results."""
         answer = command(self.steady, *args, **options)
-        assert command(self.reborn, *args, **options) == answer
+        assert command(self.restored, *args, **options) == answer
         return answer
 
     @property
@@ -69,8 +69,8 @@ class History:
         self.stamp += a % 12
 
     def restart(self, a: int, b: int) -> None:
-        self.reborn = run_steps(
-            restore_subscription(cbor2.loads(cbor2.dumps(run_steps(snapshot_subscription(self.reborn)))))
+        self.restored = run_steps(
+            restore_subscription(cbor2.loads(cbor2.dumps(run_steps(snapshot_subscription(self.restored)))))
         )
 
     def lease_what_is_next(self, a: int, b: int) -> None:
@@ -120,7 +120,7 @@ class History:
     def consumer_gone_in_steps(self, a: int, b: int) -> None:
         consumer, most = CONSUMERS[a % 3], 1 + b % 3
         while self.both(SharedSubscription.requeue_consumer, self.stamp, consumer, most):
-            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.reborn))
+            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.restored))
         self.model.consumer_gone(self.stamp, consumer)
 
     def due(self, a: int, b: int) -> None:
@@ -129,7 +129,7 @@ class History:
     def due_in_steps(self, a: int, b: int) -> None:
         most = 1 + b % 3
         while self.both(SharedSubscription.due_runs, self.stamp, most)[1] >= most:
-            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.reborn))
+            assert run_steps(snapshot_subscription(self.steady)) == run_steps(snapshot_subscription(self.restored))
         while self.model.due(self.stamp):
             pass
 
@@ -152,12 +152,12 @@ class History:
         limit = a % 9
         assert self.both(drop_oldest, self.stamp, limit, self.next_offset) == self.model.drop_oldest(limit)
 
-    def give_up_oldest(self, a: int, b: int) -> None:
+    def dead_letter_oldest(self, a: int, b: int) -> None:
         limit = a % 6
-        expected = self.model.give_up_oldest(limit)
+        expected = self.model.dead_letter_oldest(limit)
         count = sum(last - first + 1 for first, last in expected)
         assert self.both(dead_letter_oldest, self.stamp, limit, self.next_offset) == count
-        for subscription in (self.steady, self.reborn):
+        for subscription in (self.steady, self.restored):
             given_up, subscription.new_dead_letters = subscription.new_dead_letters, []
             assert normalize((first, last) for first, last, _ in given_up) == expected
 
@@ -175,9 +175,9 @@ class History:
         self.model.seek(offset)
         self.both(SharedSubscription.seek, offset)
 
-    def is_the_model(self) -> None:
+    def check_against_model(self) -> None:
         expected = self.model.snapshot()
-        for subscription in (self.steady, self.reborn):
+        for subscription in (self.steady, self.restored):
             assert run_steps(snapshot_subscription(subscription)) == expected
             self._answers_as_the_model(subscription)
 
@@ -240,7 +240,7 @@ COMMANDS = (
     History.drop,
     History.purge,
     History.drop_oldest,
-    History.give_up_oldest,
+    History.dead_letter_oldest,
     History.given_up,
     History.trim,
 )
@@ -259,7 +259,7 @@ class Choices:
 
     def __init__(self) -> None:
         self.shared = SharedSubscription()
-        self.chooser = LeaseSelector(self.shared)
+        self.selector = LeaseSelector(self.shared)
         self.promised: list[tuple[int, list[tuple[int, int]]]] = []
         self.next_offset = 0
         self.lease_id = 0
@@ -278,8 +278,8 @@ class Choices:
     def choose(self, a: int, b: int) -> None:
         limit = a % 16
         free = self.free()
-        assert self.chooser.available(self.next_offset) == len(free)
-        chosen = self.chooser.choose(limit, self.next_offset)
+        assert self.selector.available(self.next_offset) == len(free)
+        chosen = self.selector.choose(limit, self.next_offset)
         assert chosen == joined(free[:limit])
         self.lease_id += 1
         self.promised.append((self.lease_id, chosen))
@@ -289,7 +289,7 @@ class Choices:
             lease_id, ranges = self.promised.pop(a % len(self.promised) if b % 3 == 0 else 0)
             if b % 5:
                 self.shared.lease(0, lease_id, "1.1.1", ranges, NEVER_MS)
-            self.chooser.release(ranges)
+            self.selector.release(ranges)
 
     def held(self, a: int, b: int) -> list[tuple[int, int, int]]:
         runs = [run for run in self.shared.window.runs() if run[2].kind == LEASED]
@@ -313,7 +313,7 @@ class Choices:
 
     def role_changes(self, a: int, b: int) -> None:
         self.promised.clear()
-        self.chooser = LeaseSelector(self.shared)
+        self.selector = LeaseSelector(self.shared)
 
 
 CHOICES = (
@@ -345,11 +345,11 @@ def test_subscription_matches_the_model_after_every_step(window: str, history: A
     state.publish(19, 0)
     for command, a, b in history:
         command(state, a, b)
-        state.is_the_model()
+        state.check_against_model()
         state.every_record_is_somewhere()
     if sought:
         state.seek(len(history) * 7, 0)
-        state.is_the_model()
+        state.check_against_model()
 
 
 @given(history=histories_of(CHOICES, 80))

@@ -47,7 +47,7 @@ class Leader:
         self.index += 1
         return self.state.apply(command_entry(self.index, stamp_ms, list(command)))[0]
 
-    def have(self, *command: Any, features: int = FEATURES) -> None:
+    def enqueue_command(self, *command: Any, features: int = FEATURES) -> None:
         enqueue(self.commands, list(command), self.answers.append, features)
 
     def turn(self) -> None:
@@ -98,7 +98,7 @@ def is_back(leader: Leader) -> bool:
 
 def test_consumer_disconnect_requeues_in_steps() -> None:
     leader = scattered()
-    leader.have(Command.CONSUMER_GONE, "1.1.0")
+    leader.enqueue_command(Command.CONSUMER_GONE, "1.1.0")
     leader.turn()
     assert leader.answers == [], "no result until everything is requeued"
     leader.finish()
@@ -110,7 +110,7 @@ def test_consumer_disconnect_requeues_in_steps() -> None:
 
 def test_node_restart_requeues_in_steps() -> None:
     leader = scattered(consumers=30)
-    leader.have(Command.NODE_RESTARTED, 1, 2)
+    leader.enqueue_command(Command.NODE_RESTARTED, 1, 2)
     leader.finish()
     assert (leader.answers, is_back(leader)) == ([None], True)
     assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX
@@ -119,7 +119,7 @@ def test_node_restart_requeues_in_steps() -> None:
 def test_lease_expiry_requeues_in_steps() -> None:
     leader = scattered()
     leader.do(Command.EXTEND, "", [[leader.state.shared[""].window.runs()[0][2].lease_id, 0, 2 * PIECES]], 0)
-    leader.have(Command.DUE)
+    leader.enqueue_command(Command.DUE)
     leader.finish()
     assert (leader.answers, is_back(leader)) == ([None], True)
     assert max(leader.changed) <= 2 * ENTRY_RANGES_MAX
@@ -131,23 +131,23 @@ def test_delayed_messages_become_ready_in_steps() -> None:
     for at in range(400):
         shared.add_records(0, RecordAttributes(at, at, deliver_at_ms=1 + at % 7, priority=at % 3))
     leader.state.next_offset = 400
-    leader.have(Command.DUE)
+    leader.enqueue_command(Command.DUE)
     leader.finish()
     assert shared.summary().returned + 400 - shared.window.end == 400
     assert max(leader.changed) <= 3 * ENTRY_RANGES_MAX, "a run, and its neighbours"
 
 
-@pytest.mark.parametrize("wish", [{"priority": 1}, {"group": "a"}, {"expires_at_ms": 900}])
-def test_record_attributes_count_toward_step_cost(wish: dict[str, Any]) -> None:
+@pytest.mark.parametrize("option", [{"priority": 1}, {"group": "a"}, {"expires_at_ms": 900}])
+def test_record_attributes_count_toward_step_cost(option: dict[str, Any]) -> None:
     """The records form one leased range, but each needs separate work."""
     leader = Leader()
     shared = leader.state.shared[QUEUE_SUBSCRIPTION]
     for at in range(3 * ENTRY_RANGES_MAX):
-        own = {name: f"{at}" if name == "group" else value + at % 2 for name, value in wish.items()}
+        own = {name: f"{at}" if name == "group" else value + at % 2 for name, value in option.items()}
         shared.add_records(0, RecordAttributes(at, at, **own))
     leader.state.next_offset = 3 * ENTRY_RANGES_MAX
     leader.do(Command.LEASE, "", "1.1.1", 1_000, [[0, 3 * ENTRY_RANGES_MAX - 1]])
-    leader.have(Command.CONSUMER_GONE, "1.1.1")
+    leader.enqueue_command(Command.CONSUMER_GONE, "1.1.1")
     leader.turn()
     assert shared.summary().returned in (FIRST_STEP_RUNS, FIRST_STEP_RUNS + 1)
     leader.turn()
@@ -160,13 +160,13 @@ def test_record_attributes_count_toward_step_cost(wish: dict[str, Any]) -> None:
 def test_steps_resume_after_a_leader_change() -> None:
     """The caller retries at the new leader, which does not know about earlier steps."""
     leader = scattered()
-    leader.have(Command.CONSUMER_GONE, "1.1.0")
+    leader.enqueue_command(Command.CONSUMER_GONE, "1.1.0")
     leader.turn()
     leader.turn()
     leader.commands[-1][1](NotLeader("another one leads"))
     assert isinstance(leader.answers.pop(), NotLeader)
     leader.commands.clear()
-    leader.have(Command.CONSUMER_GONE, "1.1.0")
+    leader.enqueue_command(Command.CONSUMER_GONE, "1.1.0")
     leader.finish()
     assert (leader.answers, is_back(leader)) == ([None], True)
 

@@ -25,7 +25,7 @@ def one(subscription: str, first: int, last: int) -> int:
     return 1
 
 
-def in_portions(command: list[Any], waiter: Waiter) -> list[QueuedCommand]:
+def chunks_of(command: list[Any], waiter: Waiter) -> list[QueuedCommand]:
     return [each for part in pack_entries([(command, waiter)], one) for each in part]
 
 
@@ -39,7 +39,7 @@ def lease(ranges: int) -> list[Any]:
 def test_large_settlement_is_split_and_reports_one_result() -> None:
     answers: list[Any] = []
     items = [[7, at * 2, at * 2] for at in range(8)]
-    parts = in_portions([Command.RETURN, "", items, 50], answers.append)
+    parts = chunks_of([Command.RETURN, "", items, 50], answers.append)
     assert [command for command, _ in parts] == [
         [Command.RETURN, "", items[:3], 50],
         [Command.RETURN, "", items[3:6], 50],
@@ -54,7 +54,7 @@ def test_large_settlement_is_split_and_reports_one_result() -> None:
 
 def test_one_failed_chunk_fails_the_command() -> None:
     answers: list[Any] = []
-    parts = in_portions([Command.ACK, "", [[7, at * 2, at * 2] for at in range(8)]], answers.append)
+    parts = chunks_of([Command.ACK, "", [[7, at * 2, at * 2] for at in range(8)]], answers.append)
     unknown = OutcomeUnknown("who knows")
     for (_, told), result in zip(parts, [Settled(3, []), unknown, Settled(2, [])], strict=True):
         told(result)
@@ -63,7 +63,7 @@ def test_one_failed_chunk_fails_the_command() -> None:
 
 @pytest.mark.parametrize("command", [lease(9), [Command.ACK, "", [[7, 1, 2]]], [Command.DUE]])
 def test_other_commands_are_not_split(command: list[Any]) -> None:
-    assert in_portions(command, ignore) == [(command, ignore)]
+    assert chunks_of(command, ignore) == [(command, ignore)]
 
 
 def test_commands_share_an_entry_up_to_the_range_limit() -> None:

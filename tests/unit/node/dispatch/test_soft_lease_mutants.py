@@ -13,7 +13,7 @@ from node.partition.delivery_policy import DeliveryPolicy
 from node.partition.leader import PartitionLeader
 from tests.sim.raft.mutants.mutant import Mutant, edit
 from tests.sim.raft.mutants.validity import caught
-from tests.unit.node.dispatch.test_soft_leases import HISTORIES, live_through
+from tests.unit.node.dispatch.test_soft_leases import HISTORIES, run_history
 
 MUTANTS = (
     Mutant(
@@ -76,7 +76,7 @@ def test_random_histories_detect_the_mutant(mutant: Mutant) -> None:
     )
     @given(HISTORIES)
     def search(history: list[tuple[Any, int, int]]) -> None:
-        live_through(history)
+        run_history(history)
 
     with caught(mutant):
         search()

@@ -87,7 +87,7 @@ def test_ack_proposed_by_the_old_leader_applies_if_committed() -> None:
 
 def test_a_return_counts_the_delivery_and_touches_no_other_lease() -> None:
     queue, _ = soft_queue()
-    queue.come()
+    queue.add_consumer()
     queue.publish(Delivery())
     queue.commit()
     lease_id = queue.holds[2].lease_id
@@ -177,11 +177,11 @@ def test_reattach_during_a_grant_respects_prefetch(
     queue.publish(*[Delivery()] * 20)
     queue.commit()
     queue.group.silent = True
-    name = queue.come()
+    name = queue.add_consumer()
     for _ in range(3):
         queue.leave(name)
         queue.attach(name, LEASES_MS[1], NOTHING_DELIVERED)
-    queue.group.speak()
+    queue.group.confirm_reads()
     queue.turn()
     queue.commit()
     assert len(queue.held_by(name)) == PREFETCH
@@ -199,12 +199,12 @@ def test_soft_delivery_waits_for_read_index() -> None:
         queue.commit()
         assert 1 not in queue.holds
         if leads:
-            queue.group.speak()
+            queue.group.confirm_reads()
             queue.turn()
             assert queue.soft.holds(queue.holds[1].lease_id)
         else:
             queue.change_leader()
-        queue.group.speak()
+        queue.group.confirm_reads()
         queue.drain()
 
 
@@ -213,9 +213,9 @@ def test_disconnect_cancels_grants_waiting_for_read_index() -> None:
     queue.group.silent = True
     queue.publish(Delivery())
     queue.commit()
-    queue.go(name)
+    queue.disconnect(name)
     queue.commit()
-    queue.group.speak()
+    queue.group.confirm_reads()
     queue.turn()
     assert (
         queue.shared.window.leased_count,
@@ -279,7 +279,7 @@ def test_soft_lease_blocks_an_exclusive_consumer() -> None:
 
 def test_reserved_record_stays_reserved_after_a_redrive_stops() -> None:
     queue, name = soft_queue(5)
-    queue.go(name)
+    queue.disconnect(name)
     queue.commit()
     queue.ask([Command.REDRIVE, QUEUE_SUBSCRIPTION, ["token", "elsewhere", "", "", 100, False]])
     queue.commit()
@@ -288,10 +288,10 @@ def test_reserved_record_stays_reserved_after_a_redrive_stops() -> None:
         [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, 1, queue.partition.state.redrive.scan_offset, 5, picks, []]
     )
     queue.ask([Command.REDRIVE_STOP, QUEUE_SUBSCRIPTION])
-    queue.come()
+    queue.add_consumer()
     assert commands_of(queue) == [Command.REDRIVE_STEP, Command.REDRIVE_STOP, Command.LEASE]
     queue.commit(2)
-    queue.come()
+    queue.add_consumer()
     queue.commit()
     assert queue.holds[3].consumer == "1.1.2", "no other consumer received it"
     queue.doubtful[1] = None  # the redrive is in flight
@@ -322,8 +322,8 @@ def publish(queue: Queue, a: int, b: int) -> None:
         Delivery(ttl_ms=30),
         Delivery(delay_ms=20),
     ]
-    wish = kinds[b % len(kinds)]
-    queue.publish(*[wish] * (1 + a % 4))
+    option = kinds[b % len(kinds)]
+    queue.publish(*[option] * (1 + a % 4))
 
 
 def commit_some(queue: Queue, a: int, b: int) -> None:
@@ -339,9 +339,9 @@ def time_passes(queue: Queue, a: int, b: int) -> None:
     queue.turn()
 
 
-def come(queue: Queue, a: int, b: int) -> None:
+def add_consumer(queue: Queue, a: int, b: int) -> None:
     if len(queue.clients) < 4:
-        queue.come(LEASES_MS[a % 2])
+        queue.add_consumer(LEASES_MS[a % 2])
 
 
 def some(queue: Queue, a: int) -> list[int]:
@@ -372,9 +372,9 @@ def of_clients(queue: Queue, a: int) -> Iterable[str]:
     return list(queue.clients)[a % max(1, len(queue.clients)) :][:1]
 
 
-def go(queue: Queue, a: int, b: int) -> None:
+def disconnect(queue: Queue, a: int, b: int) -> None:
     for name in of_clients(queue, a):
-        queue.go(name)
+        queue.disconnect(name)
 
 
 def come_back(queue: Queue, a: int, b: int) -> None:
@@ -412,7 +412,7 @@ def no_majority(queue: Queue, a: int, b: int) -> None:
 
 def silence(queue: Queue, a: int, b: int) -> None:
     if queue.group.silent:
-        queue.group.speak()
+        queue.group.confirm_reads()
         queue.turn()
     else:
         queue.group.silent = True
@@ -425,10 +425,10 @@ STEPS = (
     *[ack] * 7,
     *[give_back] * 2,
     *[time_passes] * 3,
-    *[come] * 2,
+    *[add_consumer] * 2,
     come_back,
     extend,
-    go,
+    disconnect,
     purge,
     claim,
     change_leader,
@@ -447,23 +447,23 @@ HISTORIES = st.lists(
 def test_random_histories_keep_lease_invariants_and_lose_nothing(
     history: list[tuple[Any, int, int]],
 ) -> None:
-    live_through(history)
+    run_history(history)
 
 
 def test_due_record_is_selected_once_when_due_is_retried() -> None:
     """The first proposal is rejected as overloaded, while ReadIndex is pending."""
-    steps = [(publish, 3, 7), (come, 1, 0), (no_majority, 0, 0), (silence, 0, 0), (commit_all, 0, 0)]
-    live_through([*steps, (time_passes, 4, 0), (no_majority, 0, 0), (publish, 2, 0), (commit_all, 0, 0)])
+    steps = [(publish, 3, 7), (add_consumer, 1, 0), (no_majority, 0, 0), (silence, 0, 0), (commit_all, 0, 0)]
+    run_history([*steps, (time_passes, 4, 0), (no_majority, 0, 0), (publish, 2, 0), (commit_all, 0, 0)])
 
 
-def live_through(history: list[tuple[Any, int, int]]) -> None:
+def run_history(history: list[tuple[Any, int, int]]) -> None:
     """Run the history, then check that no record was lost."""
     queue = Queue()
-    queue.come()
+    queue.add_consumer()
     for step, a, b in history:
         step(queue, a, b)
     queue.group.full = False
-    queue.group.speak()
+    queue.group.confirm_reads()
     queue.turn()
     queue.drain()
 

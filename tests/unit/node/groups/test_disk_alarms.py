@@ -49,72 +49,72 @@ class Links:
         return [(node, head[0]) for node, head, _ in told]
 
 
-class House:
+class Harness:
     def __init__(self) -> None:
         self.links, self.pressure, self.changes = Links(), NodePressure(), 0
-        self.spaces = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed)
+        self.alarms = DiskAlarms(cast(Peers, self.links), self.pressure, self.changed)
 
     def changed(self) -> None:
         self.changes += 1
 
-    def look(self, at_ms: int, storage: Storage = "none") -> list[tuple[int, str]]:
-        self.spaces.update(at_ms * MS, storage)
+    def poll(self, at_ms: int, storage: Storage = "none") -> list[tuple[int, str]]:
+        self.alarms.update(at_ms * MS, storage)
         return self.links.take()
 
 
 def test_each_change_is_sent_to_every_peer_once() -> None:
-    house = House()
-    assert house.look(0) == [(2, "none"), (3, "none")]
-    assert house.look(100) == []
-    assert house.look(200, "low") == [(2, "low"), (3, "low")]
-    assert (house.spaces.is_low, house.changes) == (True, 1)
-    assert house.look(300) == []
-    assert house.look(300 + RECOVERY_MS) == [(2, "none"), (3, "none")]
-    assert (house.spaces.is_low, house.changes) == (False, 2)
+    harness = Harness()
+    assert harness.poll(0) == [(2, "none"), (3, "none")]
+    assert harness.poll(100) == []
+    assert harness.poll(200, "low") == [(2, "low"), (3, "low")]
+    assert (harness.alarms.is_low, harness.changes) == (True, 1)
+    assert harness.poll(300) == []
+    assert harness.poll(300 + RECOVERY_MS) == [(2, "none"), (3, "none")]
+    assert (harness.alarms.is_low, harness.changes) == (False, 2)
 
 
 def test_failed_report_is_retried() -> None:
-    house = House()
-    house.spaces.update(0, "low")
-    (_, _, heard), (_, _, lost) = house.links.told
-    house.links.told.clear()
+    harness = Harness()
+    harness.alarms.update(0, "low")
+    (_, _, heard), (_, _, lost) = harness.links.told
+    harness.links.told.clear()
     heard.resolve(([], memoryview(b"")))
     lost.reject(Unavailable("not connected"))
-    assert house.look(100, "low") == []
-    assert house.look(REPORT_TIMEOUT_MS, "low") == [(3, "low")]
+    assert harness.poll(100, "low") == []
+    assert harness.poll(REPORT_TIMEOUT_MS, "low") == [(3, "low")]
 
 
 def test_reconnected_peer_gets_a_report() -> None:
-    house = House()
-    house.look(0, "low")
-    for told in house.links.on_node:
+    harness = Harness()
+    harness.poll(0, "low")
+    for told in harness.links.on_node:
         told(2, False)
         told(2, True)
-    assert house.look(100, "low") == [(2, "low")]
+    assert harness.poll(100, "low") == [(2, "low")]
 
 
 def test_peer_pressure_is_kept_until_its_next_report() -> None:
-    house = House()
-    house.links.handler(2, ["low"], memoryview(b""))
-    house.links.handler(2, ["low"], memoryview(b""))
-    assert (house.pressure.peer_disk_pressure, house.changes) == ({2: "low"}, 1)
-    assert not house.spaces.has_space(2)
-    assert house.spaces.has_space(3)
-    for told in house.links.on_node:
+    harness = Harness()
+    harness.links.handler(2, ["low"], memoryview(b""))
+    harness.links.handler(2, ["low"], memoryview(b""))
+    assert (harness.pressure.peer_disk_pressure, harness.changes) == ({2: "low"}, 1)
+    assert not harness.alarms.has_space(2)
+    assert harness.alarms.has_space(3)
+    for told in harness.links.on_node:
         told(2, False)
-    assert house.pressure.peer_disk_pressure == {2: "low"}
-    house.links.handler(2, ["none"], memoryview(b""))
-    assert (house.pressure.peer_disk_pressure, house.changes) == ({}, 2)
+    assert harness.pressure.peer_disk_pressure == {2: "low"}
+    harness.links.handler(2, ["none"], memoryview(b""))
+    assert (harness.pressure.peer_disk_pressure, harness.changes) == ({}, 2)
     with pytest.raises(BadRequest):
-        house.links.handler(2, ["much"], memoryview(b""))
+        harness.links.handler(2, ["much"], memoryview(b""))
 
 
 def test_pressure_of_a_removed_node_is_cleared() -> None:
-    house = House()
-    house.links.handler(2, ["low"], memoryview(b""))
-    house.links.up.remove(2)
-    house.look(0)
-    assert (house.pressure.peer_disk_pressure, house.changes) == ({2: "low"}, 1)
-    house.links.known.remove(2)
-    house.look(100)
-    assert (house.pressure.peer_disk_pressure, house.changes) == ({}, 2)
+    harness = Harness()
+    harness.links.handler(2, ["low"], memoryview(b""))
+    harness.links.up.remove(2)
+    harness.poll(0)
+    assert (harness.pressure.peer_disk_pressure, harness.changes) == ({2: "low"}, 1)
+    harness.links.known.remove(2)
+    harness.poll(100)
+    assert (harness.pressure.peer_disk_pressure, harness.changes) == ({}, 2)

@@ -38,7 +38,7 @@ class Led:
         return Promise()
 
 
-class House:
+class Harness:
     """A node with a LeaderBalancer. Nodes in `closed` may not lead."""
 
     def __init__(self) -> None:
@@ -50,131 +50,131 @@ class House:
         for node in (ME, OTHER, THIRD):
             self.definitions.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
         catalogue = self.definitions.catalogue
-        self.leading = LeaderBalancer(
+        self.balancer = LeaderBalancer(
             self.host, catalogue, ME, lambda node: node not in self.closed, self.leaving, use_preferred=True
         )
 
     def change(self, node: int, state: str) -> None:
         self.definitions.value(ChangeNode(node, state, 2))
-        self.leading.reconcile()
+        self.balancer.reconcile()
 
     def failed(self, actor: Any, error: Exception) -> None:
         raise error
 
     def leads(self, *groups: Led) -> None:
         for group in groups:
-            self.leading.on_leadership(cast(Group, group), True)
+            self.balancer.on_leadership(cast(Group, group), True)
 
     def lost(self, group: Led) -> None:
-        self.leading.on_leadership(cast(Group, group), False)
+        self.balancer.on_leadership(cast(Group, group), False)
 
 
 # Each test names `autojump_clock` itself: pytest-trio takes no clock that only a fixture asks for.
 @pytest.fixture
-async def house(nursery: trio.Nursery) -> House:
-    found = House()
+async def harness(nursery: trio.Nursery) -> Harness:
+    found = Harness()
     nursery.start_soon(found.host.run)
     return found
 
 
-async def test_low_disk_transfers_all_leaderships_round_robin(house: House, autojump_clock: MockClock) -> None:
+async def test_low_disk_transfers_all_leaderships_round_robin(harness: Harness, autojump_clock: MockClock) -> None:
     groups = [Led(METADATA_GROUP), Led(7), Led(8), Led(9)]
-    house.leads(*groups)
+    harness.leads(*groups)
     await trio.sleep(2 * BALANCE_INTERVAL_MS / 1_000)
     assert [group.asked for group in groups] == [[], [], [], []]
-    house.leading.on_disk_alarm(True)
-    assert house.leaving.keys() == {METADATA_GROUP, 7, 8, 9}
+    harness.balancer.on_disk_alarm(True)
+    assert harness.leaving.keys() == {METADATA_GROUP, 7, 8, 9}
     await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
     assert sorted(group.asked[0] for group in groups) == [OTHER, OTHER, THIRD, THIRD]
     for group in groups:
-        house.lost(group)
-    assert house.leaving == {}
+        harness.lost(group)
+    assert harness.leaving == {}
 
 
 async def test_transfers_run_in_rounds_and_include_new_leaderships(
-    house: House, autojump_clock: MockClock
+    harness: Harness, autojump_clock: MockClock
 ) -> None:
     groups = [Led(number) for number in range(1, TRANSFERS + 11)]
-    house.leads(*groups)
-    house.leading.on_disk_alarm(True)
+    harness.leads(*groups)
+    harness.balancer.on_disk_alarm(True)
     await trio.sleep(LOW_DISK_INTERVAL_MS / 2_000)
     asked = [group for group in groups if group.asked]
     assert len(asked) == TRANSFERS
     for group in asked:
-        house.lost(group)
+        harness.lost(group)
     late = Led(1_000)
-    house.leads(late)
+    harness.leads(late)
     await trio.sleep(LOW_DISK_INTERVAL_MS / 1_000)
     assert all(group.asked for group in [*groups, late])
 
 
-async def test_transfer_waits_for_a_caught_up_follower(house: House, autojump_clock: MockClock) -> None:
+async def test_transfer_waits_for_a_caught_up_follower(harness: Harness, autojump_clock: MockClock) -> None:
     group = Led(7, caught_up=())
-    house.leads(group)
-    house.leading.on_disk_alarm(True)
+    harness.leads(group)
+    harness.balancer.on_disk_alarm(True)
     await trio.sleep(10)
-    assert (group.asked, house.leaving.keys()) == ([], {7})
+    assert (group.asked, harness.leaving.keys()) == ([], {7})
     group.caught_up = (THIRD,)
     await trio.sleep(20)
     assert group.asked[0] == THIRD
 
 
 async def test_group_is_not_marked_leaving_without_an_eligible_target(
-    house: House, autojump_clock: MockClock
+    harness: Harness, autojump_clock: MockClock
 ) -> None:
-    house.closed |= {OTHER, THIRD}
+    harness.closed |= {OTHER, THIRD}
     group = Led(7)
-    house.leads(group)
-    house.leading.on_disk_alarm(True)
+    harness.leads(group)
+    harness.balancer.on_disk_alarm(True)
     await trio.sleep(10)
-    assert (group.asked, house.leaving) == ([], {})
-    house.closed.discard(OTHER)
-    house.leading.reconcile()
-    assert house.leaving.keys() == {7}
+    assert (group.asked, harness.leaving) == ([], {})
+    harness.closed.discard(OTHER)
+    harness.balancer.reconcile()
+    assert harness.leaving.keys() == {7}
     await trio.sleep(0.01)
     assert group.asked == [OTHER]
 
 
-async def test_transfers_stop_when_disk_space_recovers(house: House, autojump_clock: MockClock) -> None:
-    house.leading.on_disk_alarm(True)
-    house.leading.on_disk_alarm(False)
+async def test_transfers_stop_when_disk_space_recovers(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.balancer.on_disk_alarm(True)
+    harness.balancer.on_disk_alarm(False)
     group = Led(7)
-    house.leads(group)
+    harness.leads(group)
     await trio.sleep(10)
-    assert (group.asked, house.leaving) == ([], {})
+    assert (group.asked, harness.leaving) == ([], {})
 
 
 @pytest.mark.parametrize("state", ["draining", "leaving"])
 async def test_draining_node_transfers_metadata_leadership(
-    house: House, autojump_clock: MockClock, state: str
+    harness: Harness, autojump_clock: MockClock, state: str
 ) -> None:
     group = Led(METADATA_GROUP)
-    house.leads(group)
-    house.change(OTHER, state)
+    harness.leads(group)
+    harness.change(OTHER, state)
     await trio.sleep(10)
     assert group.asked == []
-    house.change(ME, state)
+    harness.change(ME, state)
     await trio.sleep(10)
     assert set(group.asked) == {THIRD}
-    house.lost(group)
-    house.change(ME, "active")
+    harness.lost(group)
+    harness.change(ME, "active")
     again = Led(METADATA_GROUP)
-    house.leads(again)
+    harness.leads(again)
     await trio.sleep(10)
     assert again.asked == []
 
 
 async def test_metadata_leadership_is_kept_until_a_target_is_eligible(
-    house: House, autojump_clock: MockClock
+    harness: Harness, autojump_clock: MockClock
 ) -> None:
     group = Led(METADATA_GROUP)
-    house.leads(group)
-    house.closed.add(THIRD)
+    harness.leads(group)
+    harness.closed.add(THIRD)
     for node in (OTHER, ME):
-        house.change(node, "draining")
+        harness.change(node, "draining")
     await trio.sleep(10)
     assert group.asked == []
-    house.closed.discard(THIRD)
-    house.leading.reconcile()
+    harness.closed.discard(THIRD)
+    harness.balancer.reconcile()
     await trio.sleep(10)
     assert set(group.asked) == {THIRD}

@@ -27,11 +27,11 @@ class Cluster:
     """A three-node catalogue and the first replica of one Raft group."""
 
     def __init__(self, group: Group, replicas: int) -> None:
-        self.house = House(founded=False)
-        self.house.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
+        self.metadata = House(founded=False)
+        self.metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
         for node in (1, 2, 3):
-            self.house.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
-        topic = self.house.value(CreateTopic("queue", "q", {"replicas": replicas}, 3))
+            self.metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
+        topic = self.metadata.value(CreateTopic("queue", "q", {"replicas": replicas}, 3))
         self.group = group
         self.group.group = topic.groups[0]
         own = self.assignment.wanted[0]
@@ -39,18 +39,18 @@ class Cluster:
         self.answers = 0
         """How many commands fail before one succeeds."""
         self.asked: list[Command] = []
-        self.moving = Reassigner(group.host, self.house.catalogue, self.node, self.submit)
+        self.reassigner = Reassigner(group.host, self.metadata.catalogue, self.node, self.submit)
 
     @property
     def assignment(self) -> Any:
-        return self.house.catalogue.assignment(self.group.group)
+        return self.metadata.catalogue.assignment(self.group.group)
 
     def submit(self, command: Command) -> Promise[Any]:
         self.asked.append(command)
         if self.answers:
             self.answers -= 1
             return rejected(Unavailable("nobody leads the catalogue"))
-        result = self.house.do(command)
+        result = self.metadata.do(command)
         promise: Promise[Any] = Promise()
         if isinstance(result.error, PlaitError):
             return rejected(result.error)
@@ -60,7 +60,7 @@ class Cluster:
     def lose(self) -> None:
         """Fence the replica as if its disk had been rolled back."""
         self.group.lost = True
-        self.moving.on_leadership(self.group, False)
+        self.reassigner.on_leadership(self.group, False)
 
 
 @asynccontextmanager
@@ -94,7 +94,7 @@ async def test_replacement_request_is_retried(autojump_clock: MockClock) -> None
 async def test_lost_replica_is_replaced_during_a_reassignment(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         places = [[node, int(votes)] for node, votes in it.assignment.places]
-        it.house.value(Reassign(it.group.group, 1, places, [places[1][0]], 4))  # another one is being replaced
+        it.metadata.value(Reassign(it.group.group, 1, places, [places[1][0]], 4))  # another one is being replaced
         it.lose()
         await trio.sleep(10)
         assert [each.replica for each in it.assignment.wanted] == [9, 8, 3]
@@ -104,10 +104,10 @@ async def test_lost_replica_is_replaced_during_a_reassignment(autojump_clock: Mo
 async def test_leaving_replica_is_not_replaced(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         places = [[node, int(votes)] for node, votes in it.assignment.places]
-        it.house.value(Reassign(it.group.group, 1, places[1:], [], 4))
+        it.metadata.value(Reassign(it.group.group, 1, places[1:], [], 4))
         it.lose()
         await trio.sleep(10)
-        it.house.value(CompleteReassignment(it.group.group, 2, 5))
+        it.metadata.value(CompleteReassignment(it.group.group, 2, 5))
         await trio.sleep(10)
         assert it.asked == []
 
@@ -115,18 +115,20 @@ async def test_leaving_replica_is_not_replaced(autojump_clock: MockClock) -> Non
 async def test_stuck_groups_do_not_starve_others(autojump_clock: MockClock) -> None:
     stepped: set[int] = set()
 
-    class Looking(Reassigner):
+    class StuckReassigner(Reassigner):
         """Records steps without making progress."""
 
         def _step(self, group: Group, assignment: Assignment) -> None:
             stepped.add(group.group)
 
     async with cluster() as it:
-        topic = it.house.value(CreateTopic("topic", "t", {"partitions": 2 * GROUPS_PER_ROUND, "replicas": 3}, 4))
-        moving = Looking(it.group.host, it.house.catalogue, it.node, it.submit)
+        topic = it.metadata.value(
+            CreateTopic("topic", "t", {"partitions": 2 * GROUPS_PER_ROUND, "replicas": 3}, 4)
+        )
+        reassigner = StuckReassigner(it.group.host, it.metadata.catalogue, it.node, it.submit)
         for number in topic.groups:
             group = Group(it.group.host, number, 1, it.group._log, Told(), it.group._tasks, Random(1))
-            moving.on_leadership(group, True)
+            reassigner.on_leadership(group, True)
         await trio.sleep(10)
         assert stepped == set(topic.groups)
 

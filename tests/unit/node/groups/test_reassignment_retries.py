@@ -21,16 +21,16 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 
 def unsettled() -> tuple[Catalogue, Group]:
     """Return a group that finished its reassignment and a catalogue that has not recorded it."""
-    house = House(founded=False)
-    house.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
+    metadata = House(founded=False)
+    metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
     for node in (1, 2, 3):
-        house.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
-    topic = house.value(CreateTopic("queue", "q", {"replicas": 2}, 3))
+        metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
+    topic = metadata.value(CreateTopic("queue", "q", {"replicas": 2}, 3))
     group = topic.groups[0]
-    house.value(Reassign(group, 1, [[1, 1]], [], 4))
-    assignment = house.catalogue.assignment(group)
+    metadata.value(Reassign(group, 1, [[1, 1]], [], 4))
+    assignment = metadata.catalogue.assignment(group)
     members = Membership(assignment.voters, assignment.learners)
-    return house.catalogue, cast(
+    return metadata.catalogue, cast(
         "Group", SimpleNamespace(group=group, membership=members, members_committed=True, lost=False)
     )
 

@@ -32,19 +32,24 @@ class Cluster:
     """A four-node catalogue led by node 1. The test completes reassignments."""
 
     def __init__(self, host: Host) -> None:
-        self.house = House(founded=False)
-        self.house.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
-        self.house.do(AddNode(44, "n4", "n4:2", "n4:1", "", 1, 2))
+        self.metadata = House(founded=False)
+        self.metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
+        self.metadata.do(AddNode(44, "n4", "n4:2", "n4:1", "", 1, 2))
         for node in (1, 2, 3, 4):
-            self.house.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
-        self.go_over(METADATA_GROUP)
+            self.metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
+        self.complete_move(METADATA_GROUP)
         self.up = {1, 2, 3, 4}
         self.controller = Controller(
-            host, self.house.catalogue, 1, self.up.__contains__, self.submit, ControllerSettings(dead_after_ms=500)
+            host,
+            self.metadata.catalogue,
+            1,
+            self.up.__contains__,
+            self.submit,
+            ControllerSettings(dead_after_ms=500),
         )
 
     def submit(self, command: Command) -> Promise[Any]:
-        result = self.house.do(command)
+        result = self.metadata.do(command)
         self.controller.reconcile()
         if result.error is not None:
             return rejected(result.error)
@@ -53,19 +58,19 @@ class Cluster:
         return promise
 
     def assignment(self, group: int) -> Assignment:
-        found = self.house.catalogue.assignment(group)
+        found = self.metadata.catalogue.assignment(group)
         assert found is not None
         return found
 
-    def go_over(self, group: int) -> None:
-        self.house.value(CompleteReassignment(group, self.assignment(group).epoch, 2))
+    def complete_move(self, group: int) -> None:
+        self.metadata.value(CompleteReassignment(group, self.assignment(group).epoch, 2))
 
     def move(self, group: int, *nodes: int) -> None:
-        self.house.value(Reassign(group, self.assignment(group).epoch, [[node, 1] for node in nodes], [], 3))
+        self.metadata.value(Reassign(group, self.assignment(group).epoch, [[node, 1] for node in nodes], [], 3))
 
     def create(self, count: int) -> list[int]:
         """Create `count` groups on the first three nodes."""
-        topic = self.house.value(CreateTopic("topic", "t", {"partitions": count, "replicas": 3}, 3, [4]))
+        topic = self.metadata.value(CreateTopic("topic", "t", {"partitions": count, "replicas": 3}, 3, [4]))
         return list(topic.groups)
 
 
@@ -91,15 +96,15 @@ async def test_reassignment_to_a_dead_node_is_redirected(autojump_clock: MockClo
             "the existing replica is kept"
         )
         for group in groups[:MOVES_DEFAULT]:
-            it.go_over(group)
-        assert it.house.catalogue.assignments.replicas_on(4) == 1, "only the metadata replica remains"
+            it.complete_move(group)
+        assert it.metadata.catalogue.assignments.replicas_on(4) == 1, "only the metadata replica remains"
 
 
 async def test_reassignment_to_a_leaving_node_is_redirected(autojump_clock: MockClock) -> None:
     async with cluster() as it:
         (group,) = it.create(1)
         it.move(group, 1, 2, 4)
-        it.house.value(ChangeNode(4, "leaving", 5))
+        it.metadata.value(ChangeNode(4, "leaving", 5))
         it.controller.on_leadership(True)
         await trio.sleep(30)
         assert sorted(it.assignment(group).nodes) == [1, 2, 3]
@@ -113,7 +118,7 @@ async def test_reassignment_to_live_nodes_is_unchanged(autojump_clock: MockClock
         it.up.discard(3)
         it.controller.on_leadership(True)
         await trio.sleep(30)
-        assert it.house.catalogue.node(3).dead
+        assert it.metadata.catalogue.node(3).dead
         assert it.assignment(group) == before
 
 
@@ -122,15 +127,15 @@ async def test_unreachable_leaving_node_is_removed_once_its_replicas_move(
 ) -> None:
     async with cluster() as it:
         it.controller = Controller(
-            it.controller.host, it.house.catalogue, 1, it.up.__contains__, it.submit, ControllerSettings(10**9)
+            it.controller.host, it.metadata.catalogue, 1, it.up.__contains__, it.submit, ControllerSettings(10**9)
         )
         it.controller.on_leadership(True)
         it.up.discard(4)
-        it.house.value(ChangeNode(4, "leaving", 5))
+        it.metadata.value(ChangeNode(4, "leaving", 5))
         it.controller.reconcile()
         await trio.sleep(5)
-        assert it.house.catalogue.assignments.replicas_on(4) == 1, "the metadata replica is still being moved"
-        it.go_over(METADATA_GROUP)
+        assert it.metadata.catalogue.assignments.replicas_on(4) == 1, "the metadata replica is still being moved"
+        it.complete_move(METADATA_GROUP)
         await trio.sleep(5)
-        assert it.house.catalogue.node_was_removed(4)
+        assert it.metadata.catalogue.node_was_removed(4)
         assert it.controller.alarm_ns is None, "no timer remains"

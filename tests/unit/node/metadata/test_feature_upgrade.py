@@ -40,7 +40,7 @@ class Cluster:
         self.replica = CommandReplica(host, "metadata", self, lambda name, _: NotLeader(name), lambda: None)
         self.replica.driven_by(cast(Group, self))
         self.replica.role_changed(RoleChange(1, Role.LEADER, True))
-        self.upgrading = FeatureUpgrader(host, self.catalogue, self.replica)
+        self.upgrader = FeatureUpgrader(host, self.catalogue, self.replica)
         self.log: list[Entry] = []
         self.applied = 0
 
@@ -85,7 +85,7 @@ class Cluster:
     def apply_command(self, index: int, command: bytes) -> Result:
         result = self.catalogue.apply_command(index, command)
         if result.changed:
-            self.upgrading.reconcile()
+            self.upgrader.reconcile()
         return result
 
     def snapshot(self) -> bytes:
@@ -116,7 +116,7 @@ async def test_feature_level_rises_after_the_last_node_upgrades(autojump_clock: 
             assert it.catalogue.features == OLD
             await it.start(node, 2, FEATURES)
         await it.settle()
-        assert (it.catalogue.features, it.upgrading.alarm_ns) == (FEATURES, None)
+        assert (it.catalogue.features, it.upgrader.alarm_ns) == (FEATURES, None)
         late = await it.start(2, 3, OLD)
         assert "version" in str(late.error)
 

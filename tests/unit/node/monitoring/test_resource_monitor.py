@@ -49,9 +49,9 @@ class World:
 
 
 def watch(world: World, disk: Disk, pressure: NodePressure) -> ResourceMonitor:
-    standings = LeadershipLog(alone=lambda: True)
+    leaderships = LeadershipLog(alone=lambda: True)
     return ResourceMonitor(
-        cast(Environment, world), cast(Store, disk), pressure, standings, lambda: world.shared, shares_space=True
+        cast(Environment, world), cast(Store, disk), pressure, leaderships, lambda: world.shared, shares_space=True
     )
 
 
@@ -77,19 +77,19 @@ async def test_disk_and_memory_pressure_reach_admission(autojump_clock: MockCloc
 
 async def test_event_loop_stall_is_detected(autojump_clock: MockClock) -> None:
     world = World()
-    looking = watch(world, Disk(), NodePressure())
+    monitor = watch(world, Disk(), NodePressure())
     with capture_logs() as lines:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(looking.run)
+            nursery.start_soon(monitor.run)
             await trio.sleep(1)
-            assert looking.lag_ms < SAMPLE_INTERVAL_MS
+            assert monitor.lag_ms < SAMPLE_INTERVAL_MS
             world.clock.late_s = 2 * STALL_MS / 1_000
             await trio.sleep(1.15)
             world.clock.late_s = 0.0
             await trio.sleep(1)
             nursery.cancel_scope.cancel()
-    assert looking.stalls == 1
-    assert looking.lag_ms >= STALL_MS
+    assert monitor.stalls == 1
+    assert monitor.lag_ms >= STALL_MS
     assert [line["event"] for line in lines] == ["loop stalled"]
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from node.delivery.record_state import DEAD_LETTER_PENDING, DELAYED, LEASED, NEVER_MS, RETURNED
 from node.delivery.snapshot import snapshot_subscription
-from node.partition import browse as looking_module
+from node.partition import browse as browse_module
 from node.partition import browse_cursor
 from node.partition.browse import Browser, PendingQuery, TraceQuery
 from node.partition.browse_cursor import PeekQuery, has_header
@@ -35,7 +35,7 @@ BATCH_RECORDS = 3
 WORDS = {LEASED: "leased", DELAYED: "delayed", SCHEDULED: "delayed", DEAD_LETTER_PENDING: "dead-letter"}
 
 
-class Place:
+class Harness:
     """A partition built from a model history, with a log of small batches."""
 
     def __init__(self, history: History) -> None:
@@ -60,15 +60,15 @@ class Place:
     def timestamp(offset: int) -> int:
         return 5_000 + offset // 2 * 10
 
-    def look(self, work: Callable[[Browser], Awaitable[Any]]) -> Any:
+    def with_browser(self, work: Callable[[Browser], Awaitable[Any]]) -> Any:
         """Run `work` with a new Browser in its own event loop."""
 
         async def run() -> Any:
             async with trio.open_nursery() as nursery:
                 log, tasks = cast(GroupLog, self.log), NurseryTasks(nursery)
-                looking = Browser("jobs/0", self.state, log, tasks, lambda: self.history.stamp)
+                browser = Browser("jobs/0", self.state, log, tasks, lambda: self.history.stamp)
                 try:
-                    return await work(looking)
+                    return await work(browser)
                 except PlaitError as error:  # carried out of the nursery, which would wrap it
                     refusal = error
             raise refusal
@@ -76,27 +76,27 @@ class Place:
         return trio.run(run)
 
 
-async def messages(looking: Browser, sought: PeekQuery) -> list[dict[str, Any]]:
+async def messages(browser: Browser, query: PeekQuery) -> list[dict[str, Any]]:
     """Collect the messages of all pages."""
     found: list[dict[str, Any]] = []
     while True:
         promise: Promise[dict[str, Any]] = Promise()
-        looking.peek(sought, promise)
+        browser.peek(query, promise)
         page = await promise.wait()
-        assert len(page["messages"]) <= sought.limit
+        assert len(page["messages"]) <= query.limit
         found += page["messages"]
         if page["after"] is None:
             return found
-        assert page["after"][0] < sought.priority or page["after"][1] > sought.offset, "the cursor did not advance"
-        sought = sought._replace(priority=page["after"][0], offset=page["after"][1])
+        assert page["after"][0] < query.priority or page["after"][1] > query.offset, "the cursor did not advance"
+        query = query._replace(priority=page["after"][0], offset=page["after"][1])
 
 
-async def leases(looking: Browser, held: PendingQuery) -> list[dict[str, Any]]:
+async def leases(browser: Browser, held: PendingQuery) -> list[dict[str, Any]]:
     """Collect the leased ranges of all pages."""
     found: list[dict[str, Any]] = []
     while True:
         promise: Promise[dict[str, Any]] = Promise()
-        looking.pending(held, promise)
+        browser.pending(held, promise)
         page = await promise.wait()
         assert len(page["ranges"]) <= held.limit
         found += page["ranges"]
@@ -105,12 +105,12 @@ async def leases(looking: Browser, held: PendingQuery) -> list[dict[str, Any]]:
         held = held._replace(offset=page["after"][1])
 
 
-def lived(history: Any) -> History:
+def replay(history: Any) -> History:
     state = History()
     for command, a, b in history:
         command(state, a, b)
         state.steady.new_dead_letters.clear()
-        state.reborn.new_dead_letters.clear()
+        state.restored.new_dead_letters.clear()
     return state
 
 
@@ -133,18 +133,18 @@ def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
         for name, value in {"SCAN_RECORDS_MAX": 4, "STEP_RECORDS": 2, "STEP_RUNS": 2, "SCAN_RUNS_MAX": 3}.items():
             monkeypatch.setattr(browse_cursor, name, value)
         for name in ("STEP_RECORDS", "STEP_RUNS"):
-            monkeypatch.setattr(looking_module, name, 2)
+            monkeypatch.setattr(browse_module, name, 2)
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9), cold=st.integers(0, 60), first=st.integers(0, 20))
-@example(history=[(History.place, 3, 0), (History.take_out, 0, 0)], limit=1, cold=0, first=0)
+@example(history=[(History.harness, 3, 0), (History.lock_for_redrive, 0, 0)], limit=1, cold=0, first=0)
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_peek_matches_the_model(bounds: None, history: Any, limit: int, cold: int, first: int) -> None:
-    place = Place(lived(history))
-    place.log.hot_from = cold
-    before, words = run_steps(snapshot_subscription(place.history.steady)), expected_words(place.history)
-    cells = place.history.model.cells
-    found = place.look(lambda looking: messages(looking, ALL._replace(limit=limit, offset=first)))
+    harness = Harness(replay(history))
+    harness.log.hot_from = cold
+    before, words = run_steps(snapshot_subscription(harness.history.steady)), expected_words(harness.history)
+    cells = harness.history.model.cells
+    found = harness.with_browser(lambda browser: messages(browser, ALL._replace(limit=limit, offset=first)))
     assert [(each["offset"], each["state"]) for each in found] == [
         each for each in words.items() if each[0] >= first
     ]
@@ -157,30 +157,32 @@ def test_peek_matches_the_model(bounds: None, history: Any, limit: int, cold: in
         assert each.get("until_ms", NEVER_MS) == (NEVER_MS if leaves else cell.until_ms)
         assert each.get("expires_at_ms", 0) == cell.expires_ms
     for word in ("ready", "waiting", "leased", "delayed", "dead-letter"):
-        seen = place.look(lambda looking, word=word: messages(looking, ALL._replace(limit=limit, state=word)))
+        seen = harness.with_browser(
+            lambda browser, word=word: messages(browser, ALL._replace(limit=limit, state=word))
+        )
         assert [each["offset"] for each in seen] == [offset for offset, each in words.items() if each == word]
-    assert run_steps(snapshot_subscription(place.history.steady)) == before
+    assert run_steps(snapshot_subscription(harness.history.steady)) == before
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9))
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_peek_in_delivery_order_matches_the_model(bounds: None, history: Any, limit: int) -> None:
-    place = Place(lived(history))
-    words = expected_words(place.history)
-    found = place.look(lambda looking: messages(looking, ALL._replace(order="delivery", limit=limit)))
+    harness = Harness(replay(history))
+    words = expected_words(harness.history)
+    found = harness.with_browser(lambda browser: messages(browser, ALL._replace(order="delivery", limit=limit)))
     assert [each["offset"] for each in found] == [
-        offset for offset in place.history.model.eligible() if offset in words
+        offset for offset in harness.history.model.eligible() if offset in words
     ]
 
 
 @given(history=HISTORIES, limit=st.integers(1, 4), idle_ms=st.integers(0, 8))
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_pending_lists_leases_with_their_consumers(bounds: None, history: Any, limit: int, idle_ms: int) -> None:
-    place = Place(lived(history))
-    cells = place.history.model.cells
+    harness = Harness(replay(history))
+    cells = harness.history.model.cells
     for consumer in ("", "1.1.1"):
         wanted = PendingQuery("", 0, limit, consumer, idle_ms)
-        found = place.look(lambda looking, wanted=wanted: leases(looking, wanted))
+        found = harness.with_browser(lambda browser, wanted=wanted: leases(browser, wanted))
         listed = {offset: each for each in found for offset in range(each["first"], each["last"] + 1)}
         assert all(each["idle_ms"] >= idle_ms for each in found)
         for offset, each in listed.items():
@@ -194,107 +196,108 @@ def test_pending_lists_leases_with_their_consumers(bounds: None, history: Any, l
         assert list(listed) == mine if idle_ms == 0 else set(listed) <= set(mine)
 
 
-def published(records: int) -> Place:
+def published(records: int) -> Harness:
     history = History()
     history.model.cells += [Cell()] * records
-    return Place(history)
+    return Harness(history)
 
 
-def offsets(place: Place, sought: PeekQuery) -> list[int]:
-    found = place.look(lambda looking: messages(looking, sought))
+def offsets(harness: Harness, query: PeekQuery) -> list[int]:
+    found = harness.with_browser(lambda browser: messages(browser, query))
     return [each["offset"] for each in found]
 
 
 def test_messages_are_found_by_header_and_by_time() -> None:
-    place = published(12)
-    assert offsets(place, ALL._replace(header="third")) == [0, 3, 6, 9]
-    assert offsets(place, ALL._replace(header="third", value=b"1")) == [3, 9]
-    assert offsets(place, ALL._replace(header="thir")) == []
-    assert offsets(place, ALL._replace(since_ms=5_020, until_ms=5_040)) == [4, 5, 6, 7]
-    assert offsets(place, ALL._replace(since_ms=5_040, header="third")) == [9]
+    harness = published(12)
+    assert offsets(harness, ALL._replace(header="third")) == [0, 3, 6, 9]
+    assert offsets(harness, ALL._replace(header="third", value=b"1")) == [3, 9]
+    assert offsets(harness, ALL._replace(header="thir")) == []
+    assert offsets(harness, ALL._replace(since_ms=5_020, until_ms=5_040)) == [4, 5, 6, 7]
+    assert offsets(harness, ALL._replace(since_ms=5_040, header="third")) == [9]
 
 
 def test_peek_stops_at_the_scan_limit_and_returns_a_cursor(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(browse_cursor, "SCAN_RECORDS_MAX", 6)
-    place = published(12)
+    harness = published(12)
 
-    async def once(looking: Browser) -> dict[str, Any]:
+    async def once(browser: Browser) -> dict[str, Any]:
         promise: Promise[dict[str, Any]] = Promise()
-        looking.peek(ALL._replace(header="none has it"), promise)
+        browser.peek(ALL._replace(header="none has it"), promise)
         return await promise.wait()
 
-    assert place.look(once) == {"messages": [], "after": (0, 6), "records_read": 6}
+    assert harness.with_browser(once) == {"messages": [], "after": (0, 6), "records_read": 6}
 
 
 def test_a_large_message_fills_a_page_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(browse_cursor, "PAGE_BYTES", 1)
-    place = published(3)
+    harness = published(3)
 
-    async def once(looking: Browser) -> dict[str, Any]:
+    async def once(browser: Browser) -> dict[str, Any]:
         promise: Promise[dict[str, Any]] = Promise()
-        looking.peek(ALL, promise)
+        browser.peek(ALL, promise)
         return await promise.wait()
 
-    found = place.look(once)
+    found = harness.with_browser(once)
     assert ([each["offset"] for each in found["messages"]], found["after"]) == ([0], (0, 1))
 
 
 def test_peek_skips_records_removed_during_a_read_and_reports_corruption() -> None:
-    place = published(6)
-    place.log.hot_from = 6
-    reading = place.log.read_from_offset
+    harness = published(6)
+    harness.log.hot_from = 6
+    reading = harness.log.read_from_offset
 
     async def gone_meanwhile(offset: int, max_bytes: int) -> Any:
         if offset == 0:
-            place.history.steady.drop(0, 2)
-            del place.log.entries[0]
+            harness.history.steady.drop(0, 2)
+            del harness.log.entries[0]
         return await reading(offset, max_bytes)
 
-    place.log.read_from_offset = gone_meanwhile  # type: ignore[method-assign]  # what another task would do
-    assert offsets(place, ALL) == [3, 4, 5]
-    place.log.damaged = True
+    harness.log.read_from_offset = gone_meanwhile  # type: ignore[method-assign]  # what another task would do
+    assert offsets(harness, ALL) == [3, 4, 5]
+    harness.log.damaged = True
     with pytest.raises(StorageDamaged):
-        offsets(place, ALL)
+        offsets(harness, ALL)
 
 
 def test_excess_requests_and_unknown_subscriptions_are_rejected() -> None:
-    async def crowd(looking: Browser) -> list[BaseException | None]:
-        promises: list[Promise[dict[str, Any]]] = [
-            Promise() for _ in range(looking_module.BROWSE_REQUESTS_MAX + 1)
-        ]
+    async def crowd(browser: Browser) -> list[BaseException | None]:
+        promises: list[Promise[dict[str, Any]]] = [Promise() for _ in range(browse_module.BROWSE_REQUESTS_MAX + 1)]
         for promise in promises:
-            looking.peek(ALL, promise)
+            browser.peek(ALL, promise)
         assert isinstance(promises[-1].error, Overloaded)
         for promise in promises[:-1]:
             await promise.wait()
-        looking.pending(HELD, promises[-1])
+        browser.pending(HELD, promises[-1])
         stranger: Promise[dict[str, Any]] = Promise()
-        looking.peek(ALL._replace(subscription="nobody's"), stranger)
+        browser.peek(ALL._replace(subscription="nobody's"), stranger)
         with pytest.raises(NotFound, match="nobody's"):
             await stranger.wait()
         return [promise.error for promise in promises[:-1]]
 
-    assert published(3).look(crowd) == [None] * looking_module.BROWSE_REQUESTS_MAX
+    assert published(3).with_browser(crowd) == [None] * browse_module.BROWSE_REQUESTS_MAX
 
 
 def test_trace_has_the_publish_time_while_the_batch_is_retained() -> None:
-    place = published(6)
-    place.log.hot_from = 3
+    harness = published(6)
+    harness.log.hot_from = 3
 
-    async def trace(looking: Browser, offset: int) -> Any:
+    async def trace(browser: Browser, offset: int) -> Any:
         promise: Promise[dict[str, Any]] = Promise()
-        looking.trace(TraceQuery("", offset), promise)
+        browser.trace(TraceQuery("", offset), promise)
         return (await promise.wait())["published_ms"]
 
-    assert [place.look(lambda looking, offset=offset: trace(looking, offset)) for offset in (1, 4)] == [1, 1]
-    del place.log.entries[0]
-    assert place.look(lambda looking: trace(looking, 1)) is None
-    place.log.damaged = True
-    assert place.look(lambda looking: trace(looking, 1)) is None
+    assert [harness.with_browser(lambda browser, offset=offset: trace(browser, offset)) for offset in (1, 4)] == [
+        1,
+        1,
+    ]
+    del harness.log.entries[0]
+    assert harness.with_browser(lambda browser: trace(browser, 1)) is None
+    harness.log.damaged = True
+    assert harness.with_browser(lambda browser: trace(browser, 1)) is None
     with pytest.raises(NotFound, match="no message 6 yet"):
-        place.look(lambda looking: trace(looking, 6))
+        harness.with_browser(lambda browser: trace(browser, 6))
 
 
 def test_browse_rpcs_round_trip() -> None:
@@ -314,9 +317,9 @@ def test_browse_rpcs_round_trip() -> None:
 def test_a_header_is_not_found_in_the_value_of_another() -> None:
     builder = BatchBuilder()
     builder.append(b"", headers=[("a", b"trace")], timestamp_ms=1)
-    place = published(0)
-    place.log.entries = [entry_with(1, 0, builder.build())]
-    place.state.next_offset = 1
-    assert offsets(place, ALL._replace(header="trace")) == []
-    assert offsets(place, ALL._replace(header="a", value=b"trace")) == [0]
+    harness = published(0)
+    harness.log.entries = [entry_with(1, 0, builder.build())]
+    harness.state.next_offset = 1
+    assert offsets(harness, ALL._replace(header="trace")) == []
+    assert offsets(harness, ALL._replace(header="a", value=b"trace")) == [0]
     assert has_header(Record(0, 0, None, None), "a", None) is False

@@ -23,7 +23,7 @@ RECORDS = 40
 PREFETCH = 4
 
 
-class Hands:
+class ManualClock:
     def __init__(self) -> None:
         self.now_ns = 0
 
@@ -41,10 +41,10 @@ class Queue:
         self.shared = self.state.shared[QUEUE_SUBSCRIPTION]
         self.consumers = Dispatcher("jobs/0", RecordCache(cast(GroupLog, self.log)), cast(Tasks, None))
         self.here: dict[int, Consumer] = {}
-        self.under_way: list[Grant] = []
+        self.in_flight: list[Grant] = []
         self._index = 1
 
-    def come(self, number: int, priority: int = 0, since_ms: int = 0, stamp_ms: int = 0) -> None:
+    def add_consumer(self, number: int, priority: int = 0, since_ms: int = 0, stamp_ms: int = 0) -> None:
         consumer = Consumer(
             f"1.1.{number}",
             QUEUE_SUBSCRIPTION,
@@ -57,7 +57,7 @@ class Queue:
         self.here[number] = consumer
         self.consumers.add(consumer, self.shared, log_time_ms=stamp_ms)
 
-    def go(self, number: int) -> None:
+    def disconnect(self, number: int) -> None:
         """Disconnect a consumer and requeue its leases."""
         self.consumers.remove(self.here.pop(number))
         self.apply_all()
@@ -65,15 +65,15 @@ class Queue:
 
     def choose(self, *, single: bool = False, room: int = UNLIMITED_RECORDS) -> list[Grant]:
         grants = self.consumers.choose(self.state.next_offset, 100, room, single=single)
-        self.under_way += grants
+        self.in_flight += grants
         return grants
 
     def apply_all(self) -> None:
-        for grant in self.under_way:
+        for grant in self.in_flight:
             name = grant.consumer.consumer_id
             result = self.command([Command.LEASE, QUEUE_SUBSCRIPTION, name, 30_000, grant.ranges])
             self.consumers.on_leased(grant, *cast("tuple[int, list[tuple[int, int, int]]]", result))
-        self.under_way.clear()
+        self.in_flight.clear()
 
     def command(self, command: list[object]) -> object:
         self._index += 1
@@ -100,12 +100,12 @@ PRIORITIES = st.lists(st.integers(-1, 1), min_size=5, max_size=5)
 def step(queue: Queue, what: str, number: int, priority: int) -> None:
     """Run any step except "choose"."""
     if what == "come" and number not in queue.here:
-        queue.come(number, priority, since_ms=10 - number)
+        queue.add_consumer(number, priority, since_ms=10 - number)
     elif what == "apply":
         queue.apply_all()
     elif number in queue.here:
         if what == "go":
-            queue.go(number)
+            queue.disconnect(number)
         elif what in ("ack", "return"):
             queue.settle(number, Command.ACK if what == "ack" else Command.RETURN)
         elif what == "pause":
@@ -137,7 +137,7 @@ def test_single_active_consumer_is_top_ranked_and_waits_for_other_leases(
         if what != "choose":
             step(queue, what, number, priorities[number - 1])
             continue
-        holding = set(queue.shared.consumers()) | {grant.consumer.consumer_id for grant in queue.under_way}
+        holding = set(queue.shared.consumers()) | {grant.consumer.consumer_id for grant in queue.in_flight}
         for grant in queue.choose(single=True):
             name = grant.consumer.consumer_id
             assert holding <= {name}
@@ -148,9 +148,9 @@ def test_single_active_consumer_is_top_ranked_and_waits_for_other_leases(
 
 def test_new_consumer_ranks_after_existing_ones() -> None:
     queue = Queue()
-    queue.come(9, since_ms=70)
+    queue.add_consumer(9, since_ms=70)
     for number, stamp_ms in ((8, 50), (7, 50), (6, 90)):
-        queue.come(number, since_ms=UNRANKED, stamp_ms=stamp_ms)
+        queue.add_consumer(number, since_ms=UNRANKED, stamp_ms=stamp_ms)
     places = {number: consumer.options.since_ms for number, consumer in queue.here.items()}
     assert places == {9: 70, 8: 71, 7: 72, 6: 90}
     (grant,) = queue.choose(single=True)
@@ -159,8 +159,8 @@ def test_new_consumer_ranks_after_existing_ones() -> None:
 
 def test_next_active_consumer_gets_requeued_records_first() -> None:
     queue = Queue()
-    queue.come(1, since_ms=1)
-    queue.come(2, since_ms=2)
+    queue.add_consumer(1, since_ms=1)
+    queue.add_consumer(2, since_ms=2)
     (grant,) = queue.choose(single=True)
     assert (grant.consumer.consumer_id, grant.ranges) == ("1.1.1", [(0, 3)])
     queue.apply_all()
@@ -173,8 +173,8 @@ def test_next_active_consumer_gets_requeued_records_first() -> None:
 
 def test_next_active_consumer_waits_for_transactional_acks() -> None:
     queue = Queue()
-    queue.come(1, since_ms=1)
-    queue.come(2, since_ms=2)
+    queue.add_consumer(1, since_ms=1)
+    queue.add_consumer(2, since_ms=2)
     queue.choose(single=True)
     queue.apply_all()
     ((first, last, state),) = queue.shared.window.runs()
@@ -185,7 +185,7 @@ def test_next_active_consumer_waits_for_transactional_acks() -> None:
         "the active consumer still gets other records"
     )
     queue.apply_all()
-    queue.go(1)
+    queue.disconnect(1)
     assert queue.choose(single=True) == []
     queue.command([Command.END_TRANSACTION, 7, 0, False, 1_000])
     (grant,) = queue.choose(single=True)
@@ -193,41 +193,41 @@ def test_next_active_consumer_waits_for_transactional_acks() -> None:
 
 
 def test_paused_queue_has_no_allowance() -> None:
-    serving = DeliveryPolicy(QueueSettings(paused=True), cast(Clock, Hands()))
-    assert serving.allowance() == 0
-    assert serving.next_ns is None, "time alone changes nothing"
-    serving.apply_settings(QueueSettings())
-    assert serving.allowance() == UNLIMITED_RECORDS
+    policy = DeliveryPolicy(QueueSettings(paused=True), cast(Clock, ManualClock()))
+    assert policy.allowance() == 0
+    assert policy.next_ns is None, "time alone changes nothing"
+    policy.apply_settings(QueueSettings())
+    assert policy.allowance() == UNLIMITED_RECORDS
 
 
 @given(st.integers(1, 50), st.lists(st.tuples(st.integers(0, NS_PER_S), st.integers(0, 30)), max_size=40))
 def test_rate_limit_allows_a_one_second_burst(rate: int, wanted: list[tuple[int, int]]) -> None:
-    clock = Hands()
-    serving = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
+    clock = ManualClock()
+    policy = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=rate), cast(Clock, clock))
     taken = 0
     for pause_ns, records in wanted:
         clock.now_ns += pause_ns
-        given_now = min(serving.allowance(), records)
-        serving.charge(given_now)
+        given_now = min(policy.allowance(), records)
+        policy.charge(given_now)
         taken += given_now
         assert taken * NS_PER_S <= rate * clock.now_ns + rate * NS_PER_S
 
 
 def test_rate_limit_reports_the_next_delivery_time() -> None:
-    clock = Hands()
-    serving = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
-    serving.charge(serving.allowance())
-    assert serving.allowance() == 0
-    assert serving.next_ns is not None
-    clock.now_ns = serving.next_ns - 1
-    assert serving.allowance() == 0
-    clock.now_ns = serving.next_ns
-    assert serving.allowance() == 1
-    assert serving.next_ns is None
+    clock = ManualClock()
+    policy = DeliveryPolicy(QueueSettings(max_deliver_records_per_s=3), cast(Clock, clock))
+    policy.charge(policy.allowance())
+    assert policy.allowance() == 0
+    assert policy.next_ns is not None
+    clock.now_ns = policy.next_ns - 1
+    assert policy.allowance() == 0
+    clock.now_ns = policy.next_ns
+    assert policy.allowance() == 1
+    assert policy.next_ns is None
 
 
 def test_grants_do_not_exceed_the_allowance() -> None:
     queue = Queue()
-    queue.come(1)
-    queue.come(2)
+    queue.add_consumer(1)
+    queue.add_consumer(2)
     assert sum(grant.records for grant in queue.choose(room=3)) == 3

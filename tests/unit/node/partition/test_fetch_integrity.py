@@ -20,28 +20,28 @@ class Leader:
 
 def test_gate_opens_at_the_leaders_end_offset() -> None:
     leader, state = Leader(), PartitionState(is_queue=False)
-    whole = FollowerReadGate(state, leader.end)
-    assert whole.is_open(compacted=False)
+    gate = FollowerReadGate(state, leader.end)
+    assert gate.is_open(compacted=False)
     assert not leader.asked
-    assert not whole.is_open(compacted=True)
-    assert not whole.is_open(compacted=True)
+    assert not gate.is_open(compacted=True)
+    assert not gate.is_open(compacted=True)
     (asked,) = leader.asked
     asked.resolve(Located(2, 0, 2))
     state.apply(batch_entry(1, 0, b"a"))
-    assert not whole.is_open(compacted=True)
+    assert not gate.is_open(compacted=True)
     state.apply(batch_entry(2, 1, b"b"))
-    assert whole.is_open(compacted=True)
+    assert gate.is_open(compacted=True)
     assert len(leader.asked) == 1
 
 
 def test_end_offset_is_requested_again_after_failure_or_reset() -> None:
     leader, state = Leader(), PartitionState(is_queue=False)
-    whole = FollowerReadGate(state, leader.end)
-    assert not whole.is_open(compacted=True)
+    gate = FollowerReadGate(state, leader.end)
+    assert not gate.is_open(compacted=True)
     leader.asked[0].reject(Unavailable("not now"))
-    assert not whole.is_open(compacted=True)
-    whole.reset()
+    assert not gate.is_open(compacted=True)
+    gate.reset()
     leader.asked[1].resolve(Located(0, 0, 0))
-    assert not whole.is_open(compacted=True), "that response predates the reset"
+    assert not gate.is_open(compacted=True), "that response predates the reset"
     leader.asked[2].resolve(Located(0, 0, 0))
-    assert whole.is_open(compacted=True)
+    assert gate.is_open(compacted=True)

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from node.delivery.record_state import Rules
-from node.partition import filter_scan as sifting_module
+from node.partition import filter_scan as scan_module
 from node.partition.filter_scan import FilterScanner
 from node.records.entries import Command
 from node.records.filtering import matcher_of
@@ -39,7 +39,7 @@ class Topic:
         self.index = batches
         self.do([Command.CREATE_SUBSCRIPTION, "s", 7, 0, list(Rules()), True])
         self.steps: list[list[Any]] = []
-        self.sifting = FilterScanner(
+        self.scanner = FilterScanner(
             "events/0/s",
             self.state.topic_subscriptions["s"],
             matcher_of(Filter(pattern="yes")),
@@ -67,10 +67,10 @@ class Topic:
 
 async def test_scan_starts_when_a_consumer_attaches(nursery: trio.Nursery) -> None:
     topic = Topic(nursery)
-    topic.sifting.poll(False)
+    topic.scanner.poll(False)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.steps == []
-    topic.sifting.poll(True)
+    topic.scanner.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.left == [(offset, offset) for offset in range(1, 50, 2)]
     assert topic.state.topic_subscriptions["s"].filtered_until == 50
@@ -79,23 +79,23 @@ async def test_scan_starts_when_a_consumer_attaches(nursery: trio.Nursery) -> No
 async def test_ranges_per_step_and_read_ahead_are_limited(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sifting_module, "FILTER_RANGES_MAX", 3)
-    monkeypatch.setattr(sifting_module, "FILTER_AHEAD_RECORDS", 7)
+    monkeypatch.setattr(scan_module, "FILTER_RANGES_MAX", 3)
+    monkeypatch.setattr(scan_module, "FILTER_AHEAD_RECORDS", 7)
     topic = Topic(nursery)
-    topic.sifting.poll(True)
+    topic.scanner.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert max(len(ranges) for _, _, ranges in topic.steps) == 3
     assert topic.state.topic_subscriptions["s"].filtered_until < 20, "the scan waits for consumers to catch up"
     lease_id, _ = topic.do([Command.LEASE, "s", "1.1.1", 100, [[0, 19]]])
     topic.do([Command.ACK, "s", [[lease_id, 0, 19]]])
-    topic.sifting.poll(True)
+    topic.scanner.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.state.topic_subscriptions["s"].filtered_until > 20
 
 
 async def test_scan_restarts_at_the_seek_offset(nursery: trio.Nursery) -> None:
     topic = Topic(nursery)
-    topic.sifting.poll(True)
+    topic.scanner.poll(True)
     topic.do([Command.SEEK, "s", 7, 35])
     await trio.testing.wait_all_tasks_blocked()
     assert topic.left == [(offset, offset) for offset in range(35, 50, 2)]
@@ -104,11 +104,11 @@ async def test_scan_restarts_at_the_seek_offset(nursery: trio.Nursery) -> None:
 async def test_later_aborted_ranges_do_not_stall_the_scan(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sifting_module, "WINDOW_RANGES_MAX", 8)
+    monkeypatch.setattr(scan_module, "WINDOW_RANGES_MAX", 8)
     topic = Topic(nursery, batches=20)
     for batch in range(1, 20, 2):
         topic.state.shared["s"].drop(1, batch * 10 + 9, batch * 10)
     assert topic.state.shared["s"].window.range_count == 10
-    topic.sifting.poll(True)
+    topic.scanner.poll(True)
     await trio.testing.wait_all_tasks_blocked()
     assert topic.state.shared["s"].window.ready.count

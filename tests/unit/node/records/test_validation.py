@@ -16,15 +16,15 @@ from replication.runtime.actor import Promise
 from replication.runtime.real import RealTasks
 
 
-class Looker:
+class Harness:
     """Submits batches for validation and records the order of the results."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self.inspection = BatchValidator(RealTasks(nursery))
+        self.validator = BatchValidator(RealTasks(nursery))
         self.told: list[str] = []
         self.allowed: dict[str, list[int]] = {}
 
-    def look(self, name: str, needs_bytes: int = 0, records: int = 0, size_bytes: int = 10) -> Promise[str]:
+    def submit(self, name: str, needs_bytes: int = 0, records: int = 0, size_bytes: int = 10) -> Promise[str]:
         """Validate a batch. The first letter of `name` identifies the client."""
 
         def work(open_bytes: int) -> str:
@@ -33,56 +33,56 @@ class Looker:
                 raise BatchInvalid("it is larger")
             return name
 
-        promise = self.inspection.validate(name[0], size_bytes, records, work)
+        promise = self.validator.validate(name[0], size_bytes, records, work)
         promise.then(lambda done: self.told.append(name if done.error is None else type(done.error).__name__))
         return promise
 
 
 async def test_small_batch_is_validated_inline(nursery: trio.Nursery) -> None:
-    looker = Looker(nursery)
-    assert looker.look("a1").done
-    assert looker.allowed == {"a1": [INLINE_BYTES_MAX]}
+    harness = Harness(nursery)
+    assert harness.submit("a1").done
+    assert harness.allowed == {"a1": [INLINE_BYTES_MAX]}
 
 
 async def test_order_is_kept_per_client_without_blocking_others(nursery: trio.Nursery) -> None:
-    looker = Looker(nursery)
-    large = looker.look("a1", needs_bytes=INLINE_BYTES_MAX + 1)
-    many = looker.look("a2", records=INLINE_VALIDATE_RECORDS + 1)
-    small = looker.look("a3")
-    assert looker.look("b1").done
+    harness = Harness(nursery)
+    large = harness.submit("a1", needs_bytes=INLINE_BYTES_MAX + 1)
+    many = harness.submit("a2", records=INLINE_VALIDATE_RECORDS + 1)
+    small = harness.submit("a3")
+    assert harness.submit("b1").done
     assert [each.done for each in (large, many, small)] == [False] * 3
     await small.wait()
-    assert looker.told == ["b1", "a1", "a2", "a3"]
-    assert looker.allowed["a1"] == [INLINE_BYTES_MAX, DECODED_BYTES_MAX]
-    assert looker.allowed["a2"] == [DECODED_BYTES_MAX]
-    assert looker.look("a4").done, "nothing waits any more"
+    assert harness.told == ["b1", "a1", "a2", "a3"]
+    assert harness.allowed["a1"] == [INLINE_BYTES_MAX, DECODED_BYTES_MAX]
+    assert harness.allowed["a2"] == [DECODED_BYTES_MAX]
+    assert harness.submit("a4").done, "nothing waits any more"
 
 
 async def test_invalid_batch_does_not_block_later_ones(nursery: trio.Nursery) -> None:
-    looker = Looker(nursery)
-    looker.look("a1", needs_bytes=DECODED_BYTES_MAX + 1)
-    await looker.look("a2").wait()
-    assert looker.told == ["BatchInvalid", "a2"]
+    harness = Harness(nursery)
+    harness.submit("a1", needs_bytes=DECODED_BYTES_MAX + 1)
+    await harness.submit("a2").wait()
+    assert harness.told == ["BatchInvalid", "a2"]
 
     def refuse(_: int) -> None:
         raise BadRequest("no")
 
-    assert isinstance(looker.inspection.validate("c", 1, 0, refuse).error, BadRequest)
+    assert isinstance(harness.validator.validate("c", 1, 0, refuse).error, BadRequest)
 
 
 async def test_internal_error_fails_only_its_batch(nursery: trio.Nursery) -> None:
-    looker = Looker(nursery)
-    assert isinstance(looker.inspection.validate("a", 1, 0, lambda _: 1 // 0).error, InternalError)
-    looker.look("a1", needs_bytes=INLINE_BYTES_MAX + 1)
+    harness = Harness(nursery)
+    assert isinstance(harness.validator.validate("a", 1, 0, lambda _: 1 // 0).error, InternalError)
+    harness.submit("a1", needs_bytes=INLINE_BYTES_MAX + 1)
     with pytest.raises(InternalError):
-        await looker.inspection.validate("a", 1, 0, lambda _: 1 // 0).wait()
-    assert (await looker.look("a3").wait(), looker.told) == ("a3", ["a1", "a3"])
+        await harness.validator.validate("a", 1, 0, lambda _: 1 // 0).wait()
+    assert (await harness.submit("a3").wait(), harness.told) == ("a3", ["a1", "a3"])
 
 
 async def test_queued_bytes_are_limited(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validation, "QUEUED_BYTES_MAX", 100)
-    looker = Looker(nursery)
-    long = partial(looker.look, needs_bytes=INLINE_BYTES_MAX + 1)
+    harness = Harness(nursery)
+    long = partial(harness.submit, needs_bytes=INLINE_BYTES_MAX + 1)
     first, last = long("a1", size_bytes=200), long("b1", size_bytes=1)
     assert isinstance(last.error, Overloaded)
     await first.wait()
@@ -93,8 +93,8 @@ async def test_queued_bytes_are_limited(nursery: trio.Nursery, monkeypatch: pyte
 async def test_shutdown_fails_queued_batches(nursery: trio.Nursery) -> None:
     errors: list[PlaitError | Exception | None] = []
     async with trio.open_nursery() as node:
-        looker = Looker(node)
+        harness = Harness(node)
         for name in ("a1", "a2"):
-            looker.look(name, needs_bytes=INLINE_BYTES_MAX + 1).then(lambda done: errors.append(done.error))
+            harness.submit(name, needs_bytes=INLINE_BYTES_MAX + 1).then(lambda done: errors.append(done.error))
         node.cancel_scope.cancel()
     assert [type(error) for error in errors] == [Unavailable, Unavailable]

@@ -33,7 +33,7 @@ class Leaders:
 
 
 @asynccontextmanager
-async def departures() -> AsyncIterator[tuple[ConsumerCleanup, Leaders]]:
+async def running_cleanup() -> AsyncIterator[tuple[ConsumerCleanup, Leaders]]:
     host = Host(TrioClock(), lambda actor, error: None)
     leaders = Leaders()
     async with trio.open_nursery() as nursery:
@@ -43,17 +43,17 @@ async def departures() -> AsyncIterator[tuple[ConsumerCleanup, Leaders]]:
 
 
 async def test_each_consumer_is_reported_once(autojump_clock: trio.testing.MockClock) -> None:
-    async with departures() as (leaving, leaders):
-        leaving.enqueue(7, ["1.1.1", "1.1.2"])
-        leaving.enqueue(7, ["1.1.2"])
+    async with running_cleanup() as (cleanup, leaders):
+        cleanup.enqueue(7, ["1.1.1", "1.1.2"])
+        cleanup.enqueue(7, ["1.1.2"])
         await trio.sleep(10)
         assert leaders.told == [(7, ["1.1.1", "1.1.2"])]
 
 
 async def test_report_is_retried_until_confirmed(autojump_clock: trio.testing.MockClock) -> None:
-    async with departures() as (leaving, leaders):
+    async with running_cleanup() as (cleanup, leaders):
         leaders.answer = Unavailable("no link")
-        leaving.enqueue(7, ["1.1.1"])
+        cleanup.enqueue(7, ["1.1.1"])
         await trio.sleep(3)
         before = len(leaders.told)
         assert before > 3
@@ -65,10 +65,10 @@ async def test_report_is_retried_until_confirmed(autojump_clock: trio.testing.Mo
 async def test_deleted_groups_are_skipped_and_reports_are_limited(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async with departures() as (leaving, leaders):
+    async with running_cleanup() as (cleanup, leaders):
         leaders.deleted.append(7)
-        leaving.enqueue(7, ["1.1.1"])
-        leaving.enqueue(8, [f"1.1.{number}" for number in range(PENDING_MAX + 10)])
+        cleanup.enqueue(7, ["1.1.1"])
+        cleanup.enqueue(8, [f"1.1.{number}" for number in range(PENDING_MAX + 10)])
         await trio.sleep(60)
         assert sum(len(consumers) for _, consumers in leaders.told) == PENDING_MAX - 1
         assert {len(consumers) for _, consumers in leaders.told} <= {REPORT_CONSUMERS, REPORT_CONSUMERS - 1}

@@ -11,7 +11,7 @@ from node.routing.publish_forwarder import PeerWindow
 from replication.peers.settings import PeerSettings
 
 
-class Lane:
+class FakeQueue:
     """A publish queue that sends while the window has capacity and counts its wake-ups."""
 
     def __init__(self, window: PeerWindow, *sizes: int) -> None:
@@ -34,7 +34,7 @@ class Lane:
 def test_in_flight_publishes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_PUBLISHES", 3)
     window = PeerWindow()
-    one, other = Lane(window, 1, 1), Lane(window, 1, 1)
+    one, other = FakeQueue(window, 1, 1), FakeQueue(window, 1, 1)
     assert (one.send(), other.send()) == (2, 1)
     window.completed(1)
     assert other.posts == 1
@@ -44,7 +44,7 @@ def test_in_flight_publishes_are_limited(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_in_flight_bytes_are_limited_and_an_oversized_publish_goes_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_BYTES", 10)
     window = PeerWindow()
-    one, large = Lane(window, 8), Lane(window, 50, 1)
+    one, large = FakeQueue(window, 8), FakeQueue(window, 50, 1)
     assert (one.send(), large.send()) == (1, 0)
     window.completed(8)
     assert large.send() == 1
@@ -53,7 +53,7 @@ def test_in_flight_bytes_are_limited_and_an_oversized_publish_goes_alone(monkeyp
 def test_small_publish_does_not_overtake_a_waiting_large_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_BYTES", 10)
     window = PeerWindow()
-    first, large, small = Lane(window, 5, 4), Lane(window, 6), Lane(window, 1)
+    first, large, small = FakeQueue(window, 5, 4), FakeQueue(window, 6), FakeQueue(window, 1)
     assert (first.send(), large.send(), small.send()) == (2, 0, 0)
     window.completed(5)
     assert (large.posts, small.posts) == (1, 0)
@@ -66,7 +66,7 @@ def test_small_publish_does_not_overtake_a_waiting_large_one(monkeypatch: pytest
 def test_queue_that_leaves_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publish_forwarder, "LINK_PUBLISHES", 1)
     window = PeerWindow()
-    first, second, third = Lane(window, 1), Lane(window, 1), Lane(window, 1)
+    first, second, third = FakeQueue(window, 1), FakeQueue(window, 1), FakeQueue(window, 1)
     assert (first.send(), second.send(), third.send()) == (1, 0, 0)
     window.leave(second)  # type: ignore[arg-type]
     window.completed(1)

@@ -60,20 +60,20 @@ class Node:
         self.queue = Queue(QueueSettings())
         self.tasks = SlowTasks(nursery)
         context = self.queue.partition._context
-        context.validator = self.inspection = BatchValidator(self.tasks)
+        context.validator = self.validator = BatchValidator(self.tasks)
         groups = cast(GroupRegistry, SimpleNamespace(node_id=1))
         self.replicas = Replicas(groups, context, Catalogue(), lambda: None)
         self.replicas._by_group[1] = self.queue.partition
         leaders = LeaderCache(1, self.replicas.group, lambda group: [1])
         peers, incarnation = cast(Peers, None), incarnation_of(1, 1)
-        self.lanes = PublishForwarder(
+        self.forwarder = PublishForwarder(
             self.queue.host, leaders, self.replicas, lambda group: False, peers, incarnation, NodePressure()
         )
 
     def publish(self, value: bytes, priority: str = "") -> Promise[Published]:
         """Publish one message. A large one is decompressed in a thread."""
         batch = batch_of(value, priority)
-        return self.lanes.publish(1, "orders/0", batch, read_header(batch), "client")
+        return self.forwarder.publish(1, "orders/0", batch, read_header(batch), "client")
 
     def follow(self) -> None:
         """Step down as leader."""
@@ -114,11 +114,11 @@ async def test_local_publishes_stay_ordered_across_a_term_change(nursery: trio.N
 async def test_forwarded_publishes_stay_ordered_across_a_term_change(nursery: trio.Nursery) -> None:
     node = Node(nursery)
     peers = cast(Peers, SimpleNamespace(serve=lambda channel, handler: None, on_node=[]))
-    door, term = RpcServer(peers, node.replicas, lambda group: False), node.queue.group.term
+    server, term = RpcServer(peers, node.replicas, lambda group: False), node.queue.group.term
 
     def ask(place: int, value: bytes) -> Promise[Response]:
         head = [PUBLISH, 1, term, incarnation_of(2, 1), 1 + place, 1, place, "client", 1_000]
-        return door._serve(2, head, memoryview(batch_of(value)))
+        return server._serve(2, head, memoryview(batch_of(value)))
 
     large = ask(0, LARGE)
     node.follow()
@@ -141,7 +141,7 @@ async def test_retry_of_a_stored_publish_succeeds_when_the_validator_is_full(
     (entry,) = node.queue.group.proposed
     monkeypatch.setattr(validation, "QUEUED_BYTES_MAX", 1)
     node.tasks.may_go_on = trio.Event()
-    node.inspection.validate("another", 1, 0, lambda _: None)
+    node.validator.validate("another", 1, 0, lambda _: None)
     node.follow()
     node.queue.partition.apply([entry])
     node.queue.group.proposed.clear()
@@ -166,7 +166,7 @@ async def test_publish_is_dropped_if_the_client_disconnects_during_validation(nu
         cast(RpcClient, None),
         node.tasks,
         node.replicas,
-        node.lanes,
+        node.forwarder,
         Partitioner(1),
         BatchLimits(),
     )
@@ -177,7 +177,7 @@ async def test_publish_is_dropped_if_the_client_disconnects_during_validation(nu
         promise.abandon()
     node.tasks.may_go_on.set()
     await node.settle()
-    assert not node.lanes._queues
+    assert not node.forwarder._queues
 
 
 async def test_long_run_of_rejected_publishes_all_get_errors(nursery: trio.Nursery) -> None:

@@ -21,7 +21,7 @@ from replication.runtime.environment import Buffer
 GROUP = 7
 
 
-class Elsewhere:
+class FakeCluster:
     """Fakes all of RpcClient's dependencies, including a peer that returns scripted errors."""
 
     node_id = 1
@@ -68,7 +68,7 @@ CHANGE = IdempotentCommandRpc([Command.TOUCH])
 
 
 @pytest.mark.parametrize(
-    ("question", "first", "told"),
+    ("rpc_request", "first", "told"),
     [
         (CHANGE, OutcomeUnknown("the link broke"), OutcomeUnknown),
         (CHANGE, NotLeader("not here"), NotLeader),
@@ -76,9 +76,9 @@ CHANGE = IdempotentCommandRpc([Command.TOUCH])
     ],
 )
 async def test_unknown_outcome_of_a_write_is_kept_across_retries(
-    question: Rpc[Any], first: PlaitError, told: type[PlaitError], autojump_clock: MockClock
+    rpc_request: Rpc[Any], first: PlaitError, told: type[PlaitError], autojump_clock: MockClock
 ) -> None:
     async with trio.open_nursery() as nursery:
-        routes = Elsewhere(nursery, [first, NotLeader("not here")]).routes
+        routes = FakeCluster(nursery, [first, NotLeader("not here")]).routes
         with pytest.raises(told):
-            await routes.call(GROUP, question).wait()
+            await routes.call(GROUP, rpc_request).wait()

@@ -17,18 +17,18 @@ from node.rpc.partition import CommandRpc, SettleLeasesRpc
     ],
 )
 def test_settle_request_round_trips(command: list[object]) -> None:
-    question = SettleLeasesRpc(command)
-    payload = b"".join(bytes(part) for part in question.payload())
-    read = SettleLeasesRpc.decode_request(question.fields(), memoryview(payload))
+    request = SettleLeasesRpc(command)
+    payload = b"".join(bytes(part) for part in request.payload())
+    read = SettleLeasesRpc.decode_request(request.fields(), memoryview(payload))
     kind, subscription, items, *rest = command
     assert isinstance(items, list)
     assert read.command == [kind, subscription, [list(item) for item in items], *rest]
 
 
 def test_command_and_result_round_trip() -> None:
-    question = CommandRpc([Command.TRIM, 7])
-    payload = b"".join(bytes(part) for part in question.payload())
-    assert CommandRpc.decode_request(question.fields(), memoryview(payload)).command == [Command.TRIM, 7]
+    request = CommandRpc([Command.TRIM, 7])
+    payload = b"".join(bytes(part) for part in request.payload())
+    assert CommandRpc.decode_request(request.fields(), memoryview(payload)).command == [Command.TRIM, 7]
     words, parts = CommandRpc.encode_response([3, {"lost": [[1, 2]]}])
     assert CommandRpc.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == [
         3,

@@ -34,16 +34,16 @@ ASKED: list[tuple[Rpc[Any], Any, Any]] = [
 ]
 
 
-@pytest.mark.parametrize(("question", "result", "heard"), ASKED)
-def test_requests_and_responses_round_trip(question: Rpc[Any], result: Any, heard: Any) -> None:
-    payload = b"".join(bytes(part) for part in question.payload())
-    assert type(question).decode_request(question.fields(), memoryview(payload)) == question
-    words, parts = question.encode_response(result)
-    assert question.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == heard
+@pytest.mark.parametrize(("rpc_request", "result", "heard"), ASKED)
+def test_requests_and_responses_round_trip(rpc_request: Rpc[Any], result: Any, heard: Any) -> None:
+    payload = b"".join(bytes(part) for part in rpc_request.payload())
+    assert type(rpc_request).decode_request(rpc_request.fields(), memoryview(payload)) == rpc_request
+    words, parts = rpc_request.encode_response(result)
+    assert rpc_request.decode_response(words, memoryview(b"".join(bytes(part) for part in parts))) == heard
 
 
 def test_every_transaction_rpc_is_registered_and_covered() -> None:
-    assert {type(question) for question, _, _ in ASKED} == {
+    assert {type(rpc_request) for rpc_request, _, _ in ASKED} == {
         rpc for rpc in RPC_TYPES.values() if rpc.__module__ == BeginTransactionRpc.__module__
     }
     assert all(RPC_TYPES[each.KIND] is type(each) for each, _, _ in ASKED)

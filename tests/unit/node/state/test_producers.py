@@ -113,16 +113,16 @@ def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch, known: int, kept:
 )
 def test_restored_table_behaves_identically(steps: list[tuple[int, int, int, int]]) -> None:
     table = ProducerTable()
-    reborn = ProducerTable()
+    restored = ProducerTable()
     offset = stamp = 0
     for producer_id, epoch, count, later in steps:
         stamp += later * PRODUCER_IDLE_MS_MAX // 60
-        for each in (table, reborn):
+        for each in (table, restored):
             each.record(producer_id, epoch, offset % 7, count, offset, stamp)
-        assert run_steps(reborn.snapshot()) == run_steps(table.snapshot())
-        reborn = run_steps(ProducerTable.restored(run_steps(reborn.snapshot())))
+        assert run_steps(restored.snapshot()) == run_steps(table.snapshot())
+        restored = run_steps(ProducerTable.restored(run_steps(restored.snapshot())))
         offset += count
-    assert run_steps(reborn.snapshot()) == run_steps(table.snapshot())
+    assert run_steps(restored.snapshot()) == run_steps(table.snapshot())
 
 
 def test_a_table_of_the_first_format_is_read() -> None:

@@ -35,24 +35,24 @@ class Consumer:
     def __init__(self, log: Log, name: str) -> None:
         self.log, self.name = log, name
         self.got: list[int] = []
-        self.chooser = LeaseSelector(log.state.shared[name])
+        self.selector = LeaseSelector(log.state.shared[name])
 
     def consume(self, limit: int) -> None:
         state = self.log.state
-        while ranges := self.chooser.choose(limit, state.next_offset):
+        while ranges := self.selector.choose(limit, state.next_offset):
             lease_id, runs = self.log.command(1, Command.LEASE, self.name, "1.1.1", 100, [list(r) for r in ranges])
-            self.chooser.release(ranges)
+            self.selector.release(ranges)
             items = [[lease_id, first, last] for first, last, _ in runs]
             self.got += [offset for first, last, _ in runs for offset in range(first, last + 1)]
             if items:
                 assert self.log.command(1, Command.ACK, self.name, items).lost == []
 
 
-@pytest.mark.parametrize("how", ["begins", "is sought"])
+@pytest.mark.parametrize("how", ["begins", "seeks"])
 def test_start_does_not_copy_transaction_ranges(how: str) -> None:
     log = log_with_transactions(pieces=20)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
-    if how == "is sought":
+    if how == "seeks":
         Consumer(log, "eu").consume(100)
         log.command(1, Command.SEEK, "eu", 1, 0)
     assert log.state.shared["eu"].window.range_count == 0
@@ -62,10 +62,10 @@ def test_transaction_ranges_per_lease_are_limited() -> None:
     log = log_with_transactions(pieces=20)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, False)
     consumer = Consumer(log, "eu")
-    while ranges := consumer.chooser.choose(1_000, log.state.next_offset, 7):
+    while ranges := consumer.selector.choose(1_000, log.state.next_offset, 7):
         assert sum(log.state.shared["eu"].cost(*each) for each in ranges) <= 2 * 7 + 2
         log.command(1, Command.LEASE, "eu", "1.1.1", 100, [list(each) for each in ranges])
-        consumer.chooser.release(ranges)
+        consumer.selector.release(ranges)
     assert log.state.shared["eu"].window.leased_count == 20
 
 
@@ -79,8 +79,8 @@ def test_selection_does_not_grow_across_an_aborted_range() -> None:
     log.publish(1)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, 0, RULES, True)
     log.command(1, Command.FILTER, "eu", 1, 0, 103, [[4, 89], [102, 102]])
-    chooser = LeaseSelector(log.state.shared["eu"])
-    assert chooser.choose(100, log.state.next_offset, 2) == [(0, 3), (90, 101)]
+    selector = LeaseSelector(log.state.shared["eu"])
+    assert selector.choose(100, log.state.next_offset, 2) == [(0, 3), (90, 101)]
 
 
 def test_trace_shows_aborted_and_uncommitted_records() -> None:
@@ -100,7 +100,7 @@ def test_each_subscription_gets_exactly_the_committed_records(steps: list[tuple[
     model = Model(log)
     for what, a, b in steps:
         model.step(what, a, b)
-        model.nobody_has_too_much()
+        model.check_only_committed()
     for producer_id in list(model.open):
         model.end(producer_id, producer_id % 2 == 0)
     model.consume_all()
@@ -158,10 +158,10 @@ class Model:
 
     def consume_all(self) -> None:
         for _, consumer in self.consumers.values():
-            consumer.chooser.reset()
+            consumer.selector.reset()
             consumer.consume(3)
 
-    def nobody_has_too_much(self) -> None:
+    def check_only_committed(self) -> None:
         for _, consumer in self.consumers.values():
             assert set(consumer.got) <= self.committed
 

@@ -97,13 +97,13 @@ def test_byte_estimate_has_bounded_error(steps: list[tuple[int, int, int, int]])
 @settings(deadline=None)
 def test_restored_index_behaves_identically(steps: list[tuple[int, int, int, int]], trims: list[int]) -> None:
     points, _ = noted(steps)
-    reborn = TimeIndex.restored(cbor2.loads(cbor2.dumps(points.snapshot())))
-    for each in (points, reborn):
+    restored = TimeIndex.restored(cbor2.loads(cbor2.dumps(points.snapshot())))
+    for each in (points, restored):
         for trim in sorted(trims):
             each.trim(min(trim, each.next_offset))
         for number in range(40):
             each.add(each.next_offset, 3, 100 + number, 1_000_000 + number, 1_000_000)
-    assert reborn.snapshot() == points.snapshot()
+    assert restored.snapshot() == points.snapshot()
     assert len(points) <= time_index.POINTS_MAX
 
 

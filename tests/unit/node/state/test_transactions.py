@@ -41,7 +41,7 @@ class Log:
         count: int = 1,
         producer_id: int = -1,
         sequence: int = 0,
-        specials: tuple[RecordAttributes, ...] = (),
+        attributes: tuple[RecordAttributes, ...] = (),
     ) -> None:
         self._index += 1
         if producer_id < 0:
@@ -53,7 +53,7 @@ class Log:
         batch = builder.build()
         offset = self.state.next_offset
         parts = assigned(batch if producer_id < 0 else bytes(transactional(batch)), offset, 0)
-        payload = encode_batch(stamp_ms, (0, 0), parts, specials)
+        payload = encode_batch(stamp_ms, (0, 0), parts, attributes)
         self._apply(Entry(self._index, 1, KIND_BATCH, offset, count, payload))
 
     def _apply(self, entry: Entry) -> Any:
@@ -74,7 +74,7 @@ class Log:
 def test_delayed_message_expires_while_locked_by_a_transaction() -> None:
     log = Log(is_queue=True)
     log.begin(1, producer_id=7)
-    log.publish(1, producer_id=7, specials=(RecordAttributes(0, 0, deliver_at_ms=100, expires_at_ms=50),))
+    log.publish(1, producer_id=7, attributes=(RecordAttributes(0, 0, deliver_at_ms=100, expires_at_ms=50),))
     log.command(60, Command.DUE)
     log.end(70, 7, committed=True)
     log.command(100, Command.DUE)
@@ -104,8 +104,8 @@ def test_record_attributes_count_toward_the_range_limit() -> None:
     """Ending the transaction visits each range on the event loop."""
     log = Log(is_queue=True)
     log.begin(1, producer_id=7)
-    specials = tuple(RecordAttributes(at, at, dedup=f"{at}", dedup_until_ms=50) for at in range(3))
-    log.publish(1, 3, producer_id=7, specials=specials)
+    attributes = tuple(RecordAttributes(at, at, dedup=f"{at}", dedup_until_ms=50) for at in range(3))
+    log.publish(1, 3, producer_id=7, attributes=attributes)
     assert log.state.transactions.open[7].range_count == 4
     builder = BatchBuilder(producer_id=7, producer_epoch=0, base_sequence=3)
     builder.append(b"x", timestamp_ms=1)
@@ -165,8 +165,8 @@ def in_pieces(pieces: int, is_queue: bool = True) -> Log:
     items = [[lease_id, at, at] for at in range(0, 2 * pieces, 2)]
     assert log.command(1, Command.ACK_IN_TRANSACTION, 7, 0, name, items) == (pieces, [])
     for number in range(pieces):
-        wish = RecordAttributes(0, 0, deliver_at_ms=500, priority=number % 3) if is_queue else None
-        log.publish(1, producer_id=7, sequence=number, specials=(wish,) if wish is not None else ())
+        option = RecordAttributes(0, 0, deliver_at_ms=500, priority=number % 3) if is_queue else None
+        log.publish(1, producer_id=7, sequence=number, attributes=(option,) if option is not None else ())
         log.publish(1)
     return log
 
@@ -214,14 +214,14 @@ def test_retention_stops_at_the_last_stable_offset() -> None:
     assert log.state.retention_point(keeps, 5_000) == 3
 
 
-@pytest.mark.parametrize("how", ["begins", "is sought"])
+@pytest.mark.parametrize("how", ["begins", "seeks"])
 def test_subscription_at_the_end_gets_records_committed_later(how: str) -> None:
     log = Log(is_queue=False)
     log.publish(1)
     log.begin(1, producer_id=7)
     log.publish(1, producer_id=7)
     log.command(1, Command.CREATE_SUBSCRIPTION, "eu", 1, HIGHEST_OFFSET if how == "begins" else 0, RULES, False)
-    if how == "is sought":
+    if how == "seeks":
         assert log.command(1, Command.SEEK, "eu", 1, HIGHEST_OFFSET) == 1
     log.end(1, 7, committed=True)
     assert log.command(1, Command.LEASE, "eu", "1.1.1", 10_000, [[0, 1]])[1] == [(1, 1, 1)]

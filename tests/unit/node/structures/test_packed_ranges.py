@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from node.structures.packed_ranges import PackedRanges
 from node.structures.ranges import Range, normalize
 from node.structures.run_map import HIGHEST_OFFSET
-from tests.unit.node.structures.test_ranges import OFFSETS, RANGES, offsets_of, tidy_of
+from tests.unit.node.structures.test_ranges import OFFSETS, RANGES, offsets_of, ranges_of
 
 
 @given(st.lists(st.tuples(st.booleans(), RANGES), max_size=30), RANGES, st.integers(1, 4))
@@ -23,16 +23,16 @@ def test_packed_ranges_match_a_set(operations: list[tuple[bool, Range]], asked: 
         elif span:
             fast.add(first, last)
             slow |= span
-        assert list(fast) == tidy_of(slow)
-    assert (len(fast), bool(fast), fast.first) == (len(tidy_of(slow)), bool(slow), min(slow, default=None))
+        assert list(fast) == ranges_of(slow)
+    assert (len(fast), bool(fast), fast.first) == (len(ranges_of(slow)), bool(slow), min(slow, default=None))
     assert [offset in fast for offset in range(42)] == [offset in slow for offset in range(42)]
-    assert list(PackedRanges.restored(fast.snapshot())) == list(PackedRanges(tidy_of(slow))) == list(fast)
+    assert list(PackedRanges.restored(fast.snapshot())) == list(PackedRanges(ranges_of(slow))) == list(fast)
     first, last = asked
     if first <= last:
-        touched = [each for each in tidy_of(slow) if offsets_of([each]) & set(range(first, last + 1))]
+        touched = [each for each in ranges_of(slow) if offsets_of([each]) & set(range(first, last + 1))]
         assert fast.overlapping(first, last) == touched
         assert fast.count_overlapping(first, last) == len(touched)
-    following = [low for low, high in tidy_of(slow) if high >= first][most:]
+    following = [low for low, high in ranges_of(slow) if high >= first][most:]
     assert fast.chunk_end(first, most) == (following[0] if following else HIGHEST_OFFSET)
 
 
@@ -41,4 +41,4 @@ def test_adjacent_ranges_merge(offsets: set[int]) -> None:
     fast = PackedRanges()
     for offset in offsets:
         fast.add(offset, offset)
-    assert list(fast) == tidy_of(offsets)
+    assert list(fast) == ranges_of(offsets)

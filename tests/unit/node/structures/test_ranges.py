@@ -28,7 +28,7 @@ def offsets_of(pieces: list[Range]) -> set[int]:
     return {offset for first, last in pieces for offset in range(first, last + 1)}
 
 
-def tidy_of(offsets: set[int]) -> list[Range]:
+def ranges_of(offsets: set[int]) -> list[Range]:
     """Reference implementation of range normalization."""
     result: list[Range] = []
     for offset in sorted(offsets):
@@ -52,13 +52,13 @@ def test_range_set_matches_a_set(operations: list[tuple[str, Range]]) -> None:
             assert fast.remove(first, last) == len(span & slow)
             slow -= span
         else:
-            lowest = tidy_of(set(sorted(slow)[:last]))[:first]
+            lowest = ranges_of(set(sorted(slow)[:last]))[:first]
             assert fast.take(last, first) == lowest
             slow -= offsets_of(lowest)
-        assert list(fast) == tidy_of(slow)
+        assert list(fast) == ranges_of(slow)
         assert all(len(block) <= ranges.BLOCK_EDGES_MAX for block in fast._blocks)
         assert fast.count == len(slow)
-        assert len(fast) == len(tidy_of(slow))
+        assert len(fast) == len(ranges_of(slow))
         assert bool(fast) == bool(slow)
         assert (fast.first, fast.last) == ((min(slow), max(slow)) if slow else (None, None))
         assert [offset in fast for offset in range(42)] == [offset in slow for offset in range(42)]
@@ -66,12 +66,12 @@ def test_range_set_matches_a_set(operations: list[tuple[str, Range]]) -> None:
 
 @given(st.sets(OFFSETS), RANGES)
 def test_range_queries_match_a_set(offsets: set[int], asked: Range) -> None:
-    fast = RangeSet(tidy_of(offsets))
+    fast = RangeSet(ranges_of(offsets))
     first, last = asked
     span = set(range(first, last + 1))
-    assert fast.within(first, last) == tidy_of(offsets & span)
-    assert fast.missing(first, last) == tidy_of(span - offsets)
-    assert list(fast.ranges_from(first)) == tidy_of({offset for offset in offsets if offset >= first})
+    assert fast.within(first, last) == ranges_of(offsets & span)
+    assert fast.missing(first, last) == ranges_of(span - offsets)
+    assert list(fast.ranges_from(first)) == ranges_of({offset for offset in offsets if offset >= first})
     if first <= last:
         assert fast.covers(first, last) == (span <= offsets)
 
@@ -79,16 +79,16 @@ def test_range_queries_match_a_set(offsets: set[int], asked: Range) -> None:
 @given(st.lists(RANGES), st.lists(RANGES))
 def test_range_list_operations_match_set_operations(some: list[Range], others: list[Range]) -> None:
     left, right = ranges.normalize(some), ranges.normalize(others)
-    assert left == tidy_of(offsets_of(some))
-    assert ranges.intersect(left, right) == tidy_of(offsets_of(some) & offsets_of(others))
-    assert ranges.subtract(left, right) == tidy_of(offsets_of(some) - offsets_of(others))
+    assert left == ranges_of(offsets_of(some))
+    assert ranges.intersect(left, right) == ranges_of(offsets_of(some) & offsets_of(others))
+    assert ranges.subtract(left, right) == ranges_of(offsets_of(some) - offsets_of(others))
     assert ranges.count(left) == len(offsets_of(some))
 
 
 @given(st.sets(OFFSETS))
 def test_fill_equals_repeated_add(offsets: set[int]) -> None:
     filled = RangeSet([(3, 7)])
-    filled.fill(tidy_of(offsets))
+    filled.fill(ranges_of(offsets))
     assert filled == RangeSet((offset, offset) for offset in offsets)
     assert filled.count == len(offsets)
 
