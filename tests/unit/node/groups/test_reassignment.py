@@ -34,7 +34,7 @@ class Cluster:
         topic = self.metadata.value(CreateTopic("queue", "q", {"replicas": replicas}, 3))
         self.group = group
         self.group.group = topic.groups[0]
-        own = self.assignment.wanted[0]
+        own = self.assignment.target[0]
         self.node, self.group.replica = own.node, own.replica
         self.answers = 0
         """How many commands fail before one succeeds."""
@@ -97,7 +97,7 @@ async def test_lost_replica_is_replaced_during_a_reassignment(autojump_clock: Mo
         it.metadata.value(Reassign(it.group.group, 1, places, [places[1][0]], 4))  # another one is being replaced
         it.lose()
         await trio.sleep(10)
-        assert [each.replica for each in it.assignment.wanted] == [9, 8, 3]
+        assert [each.replica for each in it.assignment.target] == [9, 8, 3]
         assert sorted(each.replica for each in it.assignment.leaving) == [1, 2]
 
 

@@ -137,7 +137,7 @@ def bounds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @given(history=HISTORIES, limit=st.integers(1, 9), cold=st.integers(0, 60), first=st.integers(0, 20))
-@example(history=[(History.harness, 3, 0), (History.lock_for_redrive, 0, 0)], limit=1, cold=0, first=0)
+@example(history=[(History.place, 3, 0), (History.lock_for_redrive, 0, 0)], limit=1, cold=0, first=0)
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_peek_matches_the_model(bounds: None, history: Any, limit: int, cold: int, first: int) -> None:
     harness = Harness(replay(history))

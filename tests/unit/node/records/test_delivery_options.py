@@ -24,7 +24,7 @@ def batch_of(*asked: Delivery, compression: str = "none") -> bytes:
     return builder.build()
 
 
-def attributes(settings: QueueSettings, *asked: Delivery) -> list[RecordAttributes]:
+def resolve(settings: QueueSettings, *asked: Delivery) -> list[RecordAttributes]:
     batch = batch_of(*asked)
     return list(resolve_attributes(option_runs_of(batch, read_header(batch), settings), NOW, settings))
 
@@ -54,11 +54,11 @@ def test_plain_batch_has_no_options() -> None:
 
 def test_queue_delay_and_ttl_are_defaults() -> None:
     settings = QueueSettings(delay_ms=500, message_ttl_ms=2_000)
-    assert attributes(settings, Delivery(), Delivery()) == [RecordAttributes(0, 1, NOW + 500, NOW + 2_500)]
-    assert attributes(settings, Delivery(delay_ms=0, ttl_ms=9)) == [RecordAttributes(0, 0, 0, NOW + 9)]
-    assert attributes(settings, Delivery(ttl_ms=9_000)) == [RecordAttributes(0, 0, NOW + 500, NOW + 2_500)]
+    assert resolve(settings, Delivery(), Delivery()) == [RecordAttributes(0, 1, NOW + 500, NOW + 2_500)]
+    assert resolve(settings, Delivery(delay_ms=0, ttl_ms=9)) == [RecordAttributes(0, 0, 0, NOW + 9)]
+    assert resolve(settings, Delivery(ttl_ms=9_000)) == [RecordAttributes(0, 0, NOW + 500, NOW + 2_500)]
     at = Delivery(deliver_at_ms=NOW + 9)
-    assert attributes(settings, at) == [RecordAttributes(0, 0, NOW + 9, NOW + 2_009)], "overrides the queue delay"
+    assert resolve(settings, at) == [RecordAttributes(0, 0, NOW + 9, NOW + 2_009)], "overrides the queue delay"
 
 
 @pytest.mark.parametrize(
@@ -73,12 +73,12 @@ def test_queue_delay_and_ttl_are_defaults() -> None:
     ],
 )
 def test_delay_and_ttl_resolve_to_absolute_times(asked: Delivery, meant: tuple[int, int]) -> None:
-    assert attributes(PLAIN, asked) == [RecordAttributes(0, 0, *meant)]
+    assert resolve(PLAIN, asked) == [RecordAttributes(0, 0, *meant)]
 
 
 def test_past_delivery_time_is_ignored_and_dedup_id_gets_a_window() -> None:
-    assert attributes(PLAIN, Delivery(deliver_at_ms=NOW)) == []
-    (attributes,) = attributes(QueueSettings(dedup_window_ms=50), Delivery(dedup="a"))
+    assert resolve(PLAIN, Delivery(deliver_at_ms=NOW)) == []
+    (attributes,) = resolve(QueueSettings(dedup_window_ms=50), Delivery(dedup="a"))
     assert (attributes.dedup, attributes.dedup_until_ms, attributes.is_plain) == ("a", NOW + 50, False)
 
 
