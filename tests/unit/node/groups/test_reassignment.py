@@ -93,7 +93,7 @@ async def test_replacement_request_is_retried(autojump_clock: MockClock) -> None
 
 async def test_lost_replica_is_replaced_during_a_reassignment(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        places = [[node, int(votes)] for node, votes in it.assignment.places]
+        places = [[node, int(votes)] for node, votes in it.assignment.placements]
         it.metadata.value(Reassign(it.group.group, 1, places, [places[1][0]], 4))  # another one is being replaced
         it.lose()
         await trio.sleep(10)
@@ -103,7 +103,7 @@ async def test_lost_replica_is_replaced_during_a_reassignment(autojump_clock: Mo
 
 async def test_leaving_replica_is_not_replaced(autojump_clock: MockClock) -> None:
     async with cluster() as it:
-        places = [[node, int(votes)] for node, votes in it.assignment.places]
+        places = [[node, int(votes)] for node, votes in it.assignment.placements]
         it.metadata.value(Reassign(it.group.group, 1, places[1:], [], 4))
         it.lose()
         await trio.sleep(10)
