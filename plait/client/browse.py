@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from plait.client.messages import Received
@@ -262,10 +263,8 @@ class Browsable:
         last = self.partitions - 1 if partition is None else partition
         items: list[T] = []
         while True:
-            arguments = (number, priority, offset, limit - len(items))
-            result = await self._connection.request(
-                lambda arguments=arguments: build_request(*arguments), Described
-            )  # type: ignore[misc]  # bound now
+            request = partial(build_request, number, priority, offset, limit - len(items))
+            result = await self._connection.request(request, Described)
             items += read(result.description, number)
             cursor = result.description["after"]
             if cursor is not None:

@@ -208,6 +208,8 @@ class Leased(Received):
         """Record that an aborted transaction requeued the message, so that settling it raises LeaseLost."""
         self._settled = lost_settlement(self.lease, self._record.offset, "ack")
 
+    came_back = mark_requeued  # compatibility alias
+
     async def _settle(self, action: str, delay_s: float = 0, *, up_to: bool = False) -> None:
         before = self._settled
         if before is False:

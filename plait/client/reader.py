@@ -206,6 +206,10 @@ class Reader:
         """Mark a message from `take_ready` as delivered. Return False if it is stale and must be skipped."""
         return True
 
+    def gave(self, message: Received) -> bool:
+        """Compatibility alias of `mark_delivered`."""
+        return self.mark_delivered(message)
+
     def __aiter__(self) -> Reader:
         return self
 

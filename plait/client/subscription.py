@@ -83,6 +83,8 @@ class Subscription(Reader):
         """Whether auto-commit is enabled."""
         return self._auto_commit_s is not None
 
+    commits_by_itself = auto_commits  # compatibility alias
+
     def uncommitted(self) -> list[Commit | MemberCommit]:
         """Build the requests that `commit` would send, for use in a transaction."""
         self._mark_processed()
@@ -166,6 +168,8 @@ class Subscription(Reader):
                 self._resume_at(partition, offset)
             else:
                 self._seek_watcher.moved(partition, offset)
+
+    was_sought = on_seek  # compatibility alias
 
     def __aiter__(self) -> Subscription:
         return self
