@@ -43,7 +43,11 @@ def build() -> App:
         "plait.cli.commands.transaction:app", name="transaction", help="List, describe and abort transactions."
     )
     app.command(
-        "plait.cli.commands.publish:publish", name="publish", help="Publish a message or a file of messages."
+        "plait.cli.commands.publish:publish",
+        name="publish",
+        help="Publish a message or a file of messages.\n\n"
+        "Publishes MESSAGE, or each line of a file, to a queue or topic. Returns once all messages are synced "
+        "to disk. Retries after a lost connection create no duplicates.",
     )
     app.command(
         "plait.cli.commands.consume:consume",

@@ -12,9 +12,16 @@ from typing import Annotated, Any, TypeVar
 
 from cyclopts import Group, Parameter
 
-from plait import Client, Held, Page, Peeked, Trace
+from plait import Client, Page, PeekedMessage, PendingRange, Trace
 from plait.cli.common.message_format import to_json_fields
-from plait.cli.common.options import DURATION, DURATION_MS, NOT_GIVEN, Duration, Options, parse_header
+from plait.cli.common.options import (
+    NOT_GIVEN,
+    Duration,
+    Options,
+    parse_duration,
+    parse_header,
+    parse_iso_time,
+)
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client.browse import Browsable, State
@@ -103,7 +110,7 @@ def show_messages(
     async def work(client: Client) -> None:
         target = await open_target(client)
 
-        async def page(limit: int, after: str | None) -> Page[Peeked]:
+        async def page(limit: int, after: str | None) -> Page[PeekedMessage]:
             return await target.peek(limit, order="delivery" if next_ else "offset", after=after, **kwargs)
 
         found, cursor = await _fetch_pages(page, max_, after)
@@ -161,7 +168,7 @@ def show_pending(
     async def work(client: Client) -> None:
         target = await open_target(client)
 
-        async def page(limit: int, after: str | None) -> Page[Held]:
+        async def page(limit: int, after: str | None) -> Page[PendingRange]:
             return await target.pending(limit, consumer=consumer, idle_s=idle_s, partition=partition, after=after)
 
         found, cursor = await _fetch_pages(page, max_, after)
@@ -243,16 +250,14 @@ def history_gaps(found: Trace) -> list[str]:
 
 def parse_time(text: str) -> datetime:
     """Parse an ISO 8601 time (UTC by default) or an age such as "15m". Raises ValueError."""
-    match = DURATION.fullmatch(text)
-    if match is not None:
-        return datetime.now(UTC) - timedelta(milliseconds=float(match[1]) * DURATION_MS[match[2]])
+    if (age_ms := parse_duration(text)) is not None:
+        return datetime.now(UTC) - timedelta(milliseconds=age_ms)
     try:
-        found = datetime.fromisoformat(text)
+        return parse_iso_time(text)
     except ValueError:
         raise ValueError(
             f"expected a time such as 2026-01-31T12:00:00Z or an age such as 15m, got {text!r}"
         ) from None
-    return found if found.tzinfo is not None else found.replace(tzinfo=UTC)
 
 
 def format_time(milliseconds: int | None) -> str | None:
@@ -266,7 +271,7 @@ def format_time(milliseconds: int | None) -> str | None:
     return when.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def message_fields(message: Peeked) -> dict[str, Any]:
+def message_fields(message: PeekedMessage) -> dict[str, Any]:
     """Return the JSON fields of a message and its delivery state, omitting unset fields."""
     more = {
         "state": message.state,
@@ -303,7 +308,7 @@ def _show(rows: list[dict[str, Any]], columns: tuple[str, ...], empty_text: str,
         print(f"next page: --after {cursor}")
 
 
-def _message_row(message: Peeked) -> dict[str, Any]:
+def _message_row(message: PeekedMessage) -> dict[str, Any]:
     return {
         "partition": message.partition,
         "offset": message.offset,
@@ -317,16 +322,16 @@ def _message_row(message: Peeked) -> dict[str, Any]:
     }
 
 
-def _pending_row(held: Held) -> dict[str, Any]:
+def _pending_row(leased: PendingRange) -> dict[str, Any]:
     return {
-        "consumer": held.consumer,
-        "partition": held.partition,
-        "first": held.first,
-        "last": held.last,
-        "messages": held.count,
-        "deliveries": held.deliveries,
-        "idle_s": held.idle_ms / 1_000,
-        "until": format_time(held.deadline_ms),
+        "consumer": leased.consumer,
+        "partition": leased.partition,
+        "first": leased.first,
+        "last": leased.last,
+        "messages": leased.count,
+        "deliveries": leased.deliveries,
+        "idle_s": leased.idle_ms / 1_000,
+        "until": format_time(leased.deadline_ms),
     }
 
 

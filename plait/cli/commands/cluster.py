@@ -8,7 +8,7 @@ from typing import Any
 from cyclopts import App
 
 from plait import Client, SettingInvalid
-from plait.cli.common.options import DURATION, DURATION_MS, Options
+from plait.cli.common.options import Options, parse_duration
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.config.settings import format_size, parse_size
@@ -179,12 +179,11 @@ def setting_row(setting: Mapping[str, Any]) -> dict[str, Any]:
 def _parse_value(name: str, text: str, unit: str) -> int | None:
     if text == NONE:
         return None
-    duration = DURATION.fullmatch(text)
     try:
         if unit.startswith("bytes"):
             return parse_size(text)
-        if unit == "seconds" and duration is not None:
-            return round(float(duration[1]) * DURATION_MS[duration[2]] / 1_000)
+        if unit == "seconds" and (duration_ms := parse_duration(text)) is not None:
+            return round(duration_ms / 1_000)
         return int(text)
     except ValueError:
         expected = f"a number of {unit}" if unit else "a number"

@@ -17,7 +17,7 @@ from plait import Client, Consumer, Queue, Received, SettingInvalid, Subscriptio
 from plait.cli.common.delivery_options import ConsumerFlags
 from plait.cli.common.filter_options import FilterFlags, ReadFlags
 from plait.cli.common.message_format import to_json_line
-from plait.cli.common.options import Options, flags_given, parse_position
+from plait.cli.common.options import Flag, Options, flags_given, parse_position
 from plait.cli.common.session import usage_error, with_client
 from plait.client.browse import Browsable
 from plait.client.subscription import AUTO_COMMIT_S
@@ -38,7 +38,7 @@ def consume(
     *,
     follow: Annotated[bool, Parameter(negative="", name=["--follow", "-f"])] = False,
     max_: Annotated[int | None, Parameter(name=["--max", "-n"])] = None,
-    no_ack: Annotated[bool, Parameter(negative="")] = False,
+    no_ack: Flag = False,
     consumer_flags: ConsumerFlags = ConsumerFlags(),  # noqa: B008 - frozen
     reading: ReadFlags = ReadFlags(),  # noqa: B008 - frozen
     filters: FilterFlags = FilterFlags(),  # noqa: B008 - frozen
@@ -83,7 +83,8 @@ def consume(
         topic = await client.topic(target, create=False)
         name = reading.subscription
         if name is None:
-            await _from_topic(topic, printer, read_options, reading.partition, to_end)
+            async with topic.read(partition=reading.partition, to_end=to_end, **read_options) as reader:
+                await printer.print_all(reader)
         elif reading.shared:
             durable = False if reading.ephemeral or reading.passing else None
             create_options = {"from_": start, "filter": read_options["filter"], "durable": durable}
@@ -209,13 +210,6 @@ async def _from_consumer(
                 await consumer.flush()
                 if not await has_ready():
                     return
-
-
-async def _from_topic(
-    topic: Topic, printer: Printer, read_options: dict[str, Any], partition: int | None, to_end: bool
-) -> None:
-    async with topic.read(partition=partition, to_end=to_end, **read_options) as reader:
-        await printer.print_all(reader)
 
 
 async def _from_subscription(

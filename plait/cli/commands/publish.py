@@ -13,7 +13,7 @@ from cyclopts import Parameter
 from plait import BadRequest, Client, Message, Producer, Queue, Topic
 from plait.cli.common.delivery_options import DeliveryFlags
 from plait.cli.common.message_format import LineInvalid, LineReader, parse_line
-from plait.cli.common.options import NOT_GIVEN, Options, Size, flags_given, parse_header
+from plait.cli.common.options import NOT_GIVEN, Flag, Options, Size, flags_given, parse_header
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage_error, with_client
 from plait.client.accumulator import BATCH_BYTES
@@ -31,18 +31,16 @@ def publish(
     /,
     *,
     key: str | None = None,
-    tombstone: Annotated[bool, Parameter(negative="")] = False,
+    tombstone: Flag = False,
     header: Annotated[list[str] | None, Parameter(negative="")] = None,
     partition: int | None = None,
     from_: Annotated[str | None, Parameter(name="--from", allow_leading_hyphen=True)] = None,
-    ndjson: Annotated[bool, Parameter(negative="")] = False,
+    ndjson: Flag = False,
     batch: Size = NOT_GIVEN,
     delivery: DeliveryFlags = DeliveryFlags(),  # noqa: B008 - frozen
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
     """Publish MESSAGE, or each line of a file, to a queue or topic.
-
-    The command returns once all messages are synced to disk. Retries after a lost connection create no duplicates.
 
     Parameters
     ----------
@@ -81,16 +79,14 @@ def publish(
     template = None if ndjson else Message(value, key=key_bytes, headers=headers)
     file = InputFile(descriptor, template, partition, BATCH_BYTES if batch in (None, NOT_GIVEN) else batch)
 
-    single = template if from_ is None else None
-    return with_client(options, lambda client: _publish(client, target, single, file, options))
+    async def work(client: Client) -> None:
+        destination = await _target(client, target)
+        if from_ is None and template is not None:
+            await _publish_one(destination, template, partition, options)
+        else:
+            await _publish_file(destination, file, options)
 
-
-async def _publish(client: Client, target: str, single: Message | None, file: InputFile, options: Options) -> None:
-    destination = await _target(client, target)
-    if single is not None:
-        await _publish_one(destination, single, file.partition, options)
-    else:
-        await _publish_file(destination, file, options)
+    return with_client(options, work)
 
 
 def _usage_error(

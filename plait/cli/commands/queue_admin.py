@@ -12,14 +12,12 @@ from cyclopts import Parameter
 
 from plait import Client, Consumer, Queue
 from plait.cli.commands.consume import Printer
-from plait.cli.common.options import Duration, HiddenAlias, Options
+from plait.cli.common.options import Duration, Flag, HiddenAlias, Options
 from plait.cli.common.output import Progress, print_json
 from plait.cli.common.session import usage_error, with_client
-from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, Redriven
+from plait.client.queue_admin import CLAIM_RECORDS, REDRIVE_POLL_S, RedriveStatus
 from plait.config import exit_codes
 from plait.config.escaping import escape
-
-Flag = Annotated[bool, Parameter(negative="")]
 
 
 def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
@@ -148,45 +146,45 @@ def redrive(
     async def work(client: Client) -> None:
         queue = await client.queue(name, create=False)
         if stop:
-            redrive_status = await queue.stop_redrive()
+            result = await queue.stop_redrive()
         elif status:
-            redrive_status = await queue.redriven()
+            result = await queue.redrive_status()
         else:
-            redrive_status = await queue.redrive(to=to, from_=from_, limit=max_, wait=False)
+            result = await queue.redrive(to=to, from_=from_, limit=max_, wait=False)
             if not no_wait:
-                redrive_status = await _wait_for_redrive(queue, redrive_status)
+                result = await _wait_for_redrive(queue, result)
         if options.json:
-            print_json(asdict(redrive_status))
+            print_json(asdict(result))
         else:
-            print("\n".join(map(escape, _format_redrive(name, redrive_status))))
+            print("\n".join(map(escape, _format_redrive(name, result))))
 
     return with_client(options, work)
 
 
-async def _wait_for_redrive(queue: Queue, redrive_status: Redriven) -> Redriven:
+async def _wait_for_redrive(queue: Queue, status: RedriveStatus) -> RedriveStatus:
     problem = ""
     with Progress(f"redrive {queue.name}", None) as progress:
-        while redrive_status.state == "running":
-            if redrive_status.problem != problem and redrive_status.problem:
-                exit_codes.print_error(f"blocked: {redrive_status.problem}")
-            problem, moved = redrive_status.problem, redrive_status.moved
+        while status.state == "running":
+            if status.problem != problem and status.problem:
+                exit_codes.print_error(f"blocked: {status.problem}")
+            problem, moved = status.problem, status.moved
             await anyio.sleep(REDRIVE_POLL_S)
-            redrive_status = await queue.redriven()
-            progress.advance(redrive_status.moved - moved)
-    return redrive_status
+            status = await queue.redrive_status()
+            progress.advance(status.moved - moved)
+    return status
 
 
-def _format_redrive(name: str, redrive_status: Redriven) -> Iterator[str]:
-    if redrive_status.state == "none":
+def _format_redrive(name: str, status: RedriveStatus) -> Iterator[str]:
+    if status.state == "none":
         yield f"queue {name}: no redrive has been started"
         return
-    yield f"queue {name}: redrive {redrive_status.state}, {redrive_status.moved:,} messages moved"
-    for target, count in redrive_status.waiting.items():
+    yield f"queue {name}: redrive {status.state}, {status.moved:,} messages moved"
+    for target, count in status.waiting.items():
         yield f"  {count:,} in flight to {target}"
-    for reason, count in redrive_status.stayed.items():
+    for reason, count in status.stayed.items():
         yield f"  {count:,} skipped: {reason}"
-    if redrive_status.problem:
-        yield f"  blocked: {redrive_status.problem}"
+    if status.problem:
+        yield f"  blocked: {status.problem}"
 
 
 def _confirm(prompt: str) -> int | None:

@@ -10,7 +10,7 @@ from typing import Any, Literal
 from cyclopts import App
 
 from plait import Client, Description, NotFound, Queue, Topic, WrongKind
-from plait.cli.common.options import DURATION, DURATION_MS, NOT_GIVEN, Options, format_duration
+from plait.cli.common.options import NOT_GIVEN, Options, format_duration, parse_duration
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client import dead_letter
@@ -214,9 +214,8 @@ def parse_setting(text: str) -> tuple[str, Any]:
     if not equals or not key:
         raise ValueError(f"expected a setting as NAME=VALUE, got {text!r}")
     key = key.strip().replace("-", "_")
-    duration = DURATION.fullmatch(value)
-    if key.endswith("_ms") and duration is not None:
-        return key, round(float(duration[1]) * DURATION_MS[duration[2]])
+    if key.endswith("_ms") and (duration_ms := parse_duration(value)) is not None:
+        return key, round(duration_ms)
     if key.endswith("_bytes") and value != "none":
         return key, parse_size(value)
     if key == "dead_letter" and value != "none":  # a queue may be named 007 or yes

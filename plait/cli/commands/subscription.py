@@ -18,7 +18,7 @@ from plait.cli.commands.browse import (
 from plait.cli.commands.queue_admin import run_claim
 from plait.cli.commands.resource import format_discards, warn_missing_dead_letter_queue
 from plait.cli.common.filter_options import FilterFlags
-from plait.cli.common.options import NOT_GIVEN, Duration, HiddenAlias, Options, parse_position
+from plait.cli.common.options import NOT_GIVEN, Duration, Flag, HiddenAlias, Options, parse_position
 from plait.cli.common.output import print_json, print_table
 from plait.cli.common.session import usage_error, with_client
 from plait.client.browse import Browsable
@@ -267,7 +267,7 @@ def claim(
     *,
     idle: Duration,
     max_: Annotated[int, Parameter(name=["--max", "-n"])] = CLAIM_RECORDS,
-    ack: Annotated[bool, Parameter(negative="")] = False,
+    ack: Flag = False,
     take: HiddenAlias = False,  # alias of --ack
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:

@@ -1,4 +1,4 @@
-"""`plait topic`: create, list, describe and delete topics."""
+"""`plait topic`: manage topics."""
 
 from __future__ import annotations
 

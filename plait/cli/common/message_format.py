@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import trio
 
-from plait import Leased, Message, Peeked, Received
+from plait import Leased, Message, PeekedMessage, Received
 from plait.config.escaping import escape_json
 from plait.wire.builder import check_timestamp
 
@@ -117,7 +117,7 @@ def to_json_fields(message: Received) -> dict[str, Any]:
     if headers := message.header_items:  # not as a dict, because a name may repeat
         members = (msgspec.json.encode({name: _header(value)})[1:-1] for name, value in headers)
         found["headers"] = msgspec.Raw(b"{%b}" % b",".join(members))
-    if isinstance(message, Leased | Peeked):
+    if isinstance(message, Leased | PeekedMessage):
         found["deliveries"] = message.deliveries
     return found
 

@@ -39,15 +39,26 @@ class Options:
     json: Annotated[bool, Parameter(negative="", show_default=False, help="Print JSON.")] = False
 
 
+def parse_duration(text: str) -> float | None:
+    """Return a duration such as "30s" in milliseconds, or None if the text is not a duration."""
+    match = DURATION.fullmatch(text)
+    return None if match is None else float(match[1]) * DURATION_MS[match[2]]
+
+
+def parse_iso_time(text: str) -> datetime:
+    """Parse an ISO 8601 time, UTC by default. Raises ValueError."""
+    parsed = datetime.fromisoformat(text)
+    return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
+
+
 def duration_ms(type_: Any, tokens: Sequence[Any]) -> int | None:
     """Parse a duration such as "30s" into milliseconds, or "none" into None. Raises ValueError."""
     text = tokens[0].value
     if text == "none":
         return None
-    match = DURATION.fullmatch(text)
-    if match is None:
+    if (milliseconds := parse_duration(text)) is None:
         raise ValueError("expected a duration such as 250ms, 30s, 15m, 12h, 7d, or none")
-    return round(float(match[1]) * DURATION_MS[match[2]])
+    return round(milliseconds)
 
 
 def format_duration(milliseconds: int) -> str:
@@ -68,10 +79,9 @@ def time_ms(type_: Any, tokens: Sequence[Any]) -> int:
     """Parse an ISO 8601 time (UTC by default) into Unix milliseconds. Raises ValueError."""
     text = tokens[0].value
     try:
-        parsed = datetime.fromisoformat(text)
+        return round(parse_iso_time(text).timestamp() * 1_000)
     except ValueError:
         raise ValueError(f"expected a time such as 2026-01-31T12:00:00Z, got {text!r}") from None
-    return round((parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)).timestamp() * 1_000)
 
 
 def flags_given(options: Any) -> list[str]:
@@ -99,8 +109,7 @@ def parse_position(text: str | None) -> Position | None:
     if text.isascii() and text.isdigit():
         return int(text)
     with suppress(ValueError):
-        parsed = datetime.fromisoformat(text)
-        return parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
+        return parse_iso_time(text)
     raise ValueError(f"expected beginning, end, an offset or a time such as 2026-01-31T12:00:00Z, got {text!r}")
 
 
@@ -108,5 +117,6 @@ NOT_GIVEN = -1
 """Marks an omitted flag. None cannot, because it represents the explicit value "none"."""
 Duration = Annotated[int | None, Parameter(converter=duration_ms, metavar="DURATION", show_default=False)]
 Size = Annotated[int | None, Parameter(converter=size_bytes, metavar="SIZE", show_default=False)]
+Flag = Annotated[bool, Parameter(negative="")]
 HiddenAlias = Annotated[bool, Parameter(negative="", show=False)]
 Time = Annotated[int, Parameter(converter=time_ms, metavar="TIME", show_default=False)]

@@ -78,7 +78,7 @@ def usage_error(message: str) -> int:
 
 def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
     """Map an exception group to an exit code. Interruptions take precedence; unexpected errors are re-raised."""
-    causes = list(_leaves(group))
+    causes = list(leaf_exceptions(group))
     for cause in causes:
         if isinstance(cause, KeyboardInterrupt | BrokenPipeError):
             raise cause
@@ -95,10 +95,10 @@ def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseExce
     raise group
 
 
-def _leaves(error: BaseException) -> Iterator[BaseException]:
+def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from _leaves(inner)
+            yield from leaf_exceptions(inner)
     else:
         yield error
 
