@@ -49,7 +49,6 @@ class Brokers:
         return self._create_node(f"127.0.0.1:{port}", ["--join", ",".join(self._peers)])
 
     def kill(self) -> None:
-        """Kill all nodes with SIGKILL."""
         for node in self.nodes:
             node.kill()
 
@@ -59,7 +58,6 @@ class Brokers:
             node.stop()
 
     def log_tails(self) -> str:
-        """Return the end of each node's log."""
         return "\n".join(f"node {node.node_id}: {node.log_tail()}" for node in self.nodes)
 
     def node_by_id(self, node_id: int) -> BrokerProcess:
@@ -123,7 +121,6 @@ class Brokers:
         return [_scrape(node.http, metric) for node in self.nodes]
 
     def cpu_s(self) -> list[float]:
-        """Return the CPU time used by each node."""
         return [cpu_seconds(node.pid) for node in self.nodes]
 
     def memory_bytes(self) -> list[int]:

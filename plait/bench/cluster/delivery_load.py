@@ -31,27 +31,15 @@ EMPTY_EVERY_S = 0.01
 PRIORITIES = 10
 
 
-def _no_options(number: int) -> DeliveryOptions:
-    return {}
-
-
-def _priority(number: int) -> DeliveryOptions:
-    return {"priority": number % PRIORITIES}
-
-
-def _delay(number: int) -> DeliveryOptions:
-    return {"delay_s": CLUSTER_WORKLOAD.delay_ms / 1000}
-
-
 def _next_hour(number: int) -> DeliveryOptions:
     """Return a scattered, distinct delay between one and two hours."""
     return {"delay_s": 3_600 + number * 7_919 % 3_600_000 / 1000}
 
 
 OPTION_BUILDERS: dict[str, Callable[[int], DeliveryOptions]] = {
-    "": _no_options,
-    "priority": _priority,
-    "delay": _delay,
+    "": lambda _: {},
+    "priority": lambda number: {"priority": number % PRIORITIES},
+    "delay": lambda _: {"delay_s": CLUSTER_WORKLOAD.delay_ms / 1000},
     "next hour": _next_hour,
 }
 
@@ -208,7 +196,7 @@ DELIVERY_SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[JobResult]]] = {
     "flow": flow,
     "fill": fill,
     "due": due,
-    "revive": failover,
+    "queue-failover": failover,
     "hold": hold,
-    "inherit": redeliver,
+    "redeliver": redeliver,
 }

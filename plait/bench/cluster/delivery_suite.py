@@ -130,7 +130,7 @@ class DeliverySuite:
         (leader,) = cluster.wait_leaders_spread(name)
         victim = cluster.node_by_id(leader)
         others = ",".join(node.address for node in cluster.nodes if node is not victim)
-        result = self._run(Job("revive", others, name, kill_pid=victim.pid))
+        result = self._run(Job("queue-failover", others, name, kill_pid=victim.pid))
         victim.kill()  # reap the process, which the client has killed
         victim.start()
         return result.ended_s - result.started_s
@@ -144,7 +144,7 @@ class DeliverySuite:
                 cluster.create_queue(name)
                 self._run(Job("fill", cluster.addresses, name, count))
                 with clients([Job("hold", cluster.addresses, name, count)]) as (holder,):
-                    successor = Job("inherit", cluster.addresses, name, count, kill_pid=holder.pid)
+                    successor = Job("redeliver", cluster.addresses, name, count, kill_pid=holder.pid)
                     result = self._run(successor)
                 times.append(result.ended_s - result.started_s)
                 bar.advance(1)

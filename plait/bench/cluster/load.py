@@ -19,6 +19,7 @@ import msgspec
 from plait import Client, Topic, connect
 from plait.bench.cluster.delivery_load import DELIVERY_SCENARIOS
 from plait.bench.cluster.plan import CLUSTER_WORKLOAD, Job, JobResult, ProgressSample, report, wait_for_start
+from plait.bench.harness.run import profiled
 from plait.bench.single.load import CONNECT_TIMEOUT_S, values
 
 TICK_S = 0.25
@@ -123,7 +124,7 @@ async def create(client: Client, job: Job) -> JobResult:
 SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[JobResult]]] = {
     "publish": publish,
     "stream": stream,
-    "outlive": failover,
+    "failover": failover,
     "create": create,
     **DELIVERY_SCENARIOS,
 }
@@ -138,16 +139,8 @@ async def _main(job: Job) -> JobResult:
 def main() -> None:
     """Run the job given on the command line and print its result."""
     job = msgspec.json.decode(sys.argv[1], type=Job)
-    profile_file = sys.argv[2] if len(sys.argv) > 2 else ""
-    if not profile_file:
-        report(anyio.run(_main, job, backend="trio"))
-        return
-    import cProfile
-
-    profile = cProfile.Profile()
-    with profile:
+    with profiled(sys.argv[2] if len(sys.argv) > 2 else ""):
         result = anyio.run(_main, job, backend="trio")
-    profile.dump_stats(profile_file)
     report(result)
 
 

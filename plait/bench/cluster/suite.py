@@ -175,7 +175,8 @@ class ClusterSuite:
             measured=combined_rate([done]),
             unit="queues/s",
             target=targets.create_rate,
-            note=f"{workload.concurrent_creates} in flight; {used_ms:.1f} ms of processor time of all nodes for each",
+            note=f"{workload.concurrent_creates} in flight; "
+            f"{used_ms:.1f} ms of processor time of all nodes for each",
         )
         yield Measurement(
             what=f"{count:,} queues, memory",
@@ -229,7 +230,7 @@ class ClusterSuite:
         others = ",".join(node.address for node in cluster.nodes if node is not victim)
         if not busy_s:
             cluster.wait_quiesced()
-        work = Job("outlive", others, name, partitions=len(leaders), kill_pid=victim.pid, busy_s=busy_s)
+        work = Job("failover", others, name, partitions=len(leaders), kill_pid=victim.pid, busy_s=busy_s)
         with clients([work], self._profiles) as (client,):
             if not busy_s:
                 cluster.wait_quiesced()  # the client's warm-up woke the replicas
@@ -251,6 +252,7 @@ def _wait_rebalanced(nodes: Brokers) -> str:
             return "replicas: " + ", ".join(f"{count:.0f}" for count in held)
         if time.perf_counter() > deadline:
             raise LoadFailed(
-                f"after {REBALANCE_TIMEOUT_S:g} s the nodes have {held} replicas and {behind} groups are under-replicated"
+                f"after {REBALANCE_TIMEOUT_S:g} s the nodes have {held} replicas "
+                f"and {behind} groups are under-replicated"
             )
         time.sleep(POLL_INTERVAL_S)

@@ -51,20 +51,15 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
         }
 
 
-def show(measurements: Sequence[Measurement]) -> None:
-    """Print the measurements as a table, followed by their notes."""
-    print_table([measurement.row() for measurement in measurements], COLUMNS)
-    for measurement in measurements:
-        if measurement.note:
-            print(f"  {measurement.what}: {measurement.note}")
-
-
 def print_results(measurements: Sequence[Measurement], json: bool) -> None:
-    """Print the measurements, if any, as a table or JSON."""
+    """Print the measurements, if any, as JSON or as a table with notes."""
     if measurements and json:
         print_json(as_json(measurements))
     elif measurements:
-        show(measurements)
+        print_table([measurement.row() for measurement in measurements], COLUMNS)
+        for measurement in measurements:
+            if measurement.note:
+                print(f"  {measurement.what}: {measurement.note}")
 
 
 def as_json(measurements: Sequence[Measurement]) -> dict[str, Any]:

@@ -1,18 +1,45 @@
-"""Helpers for benchmark commands: temporary directories, SIGTERM handling and --only parsing."""
+"""Helpers for benchmark commands: temporary data, profiling, SIGTERM handling and --only parsing."""
 
 from __future__ import annotations
 
+import cProfile
+import shutil
 import signal
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 
+from plait.bench.harness.results import Measurement, print_results
 
-def create_temp_folder(prefix: str, data: Path) -> Path:
-    """Create a temporary directory inside `data`, creating `data` if necessary."""
+
+@contextmanager
+def benchmark_run(
+    prefix: str, data: Path, profiles: Path | None, json: bool
+) -> Iterator[tuple[Path, list[Measurement]]]:
+    """Yield a temporary directory inside `data` and a list of results, which is printed even after a failure."""
+    if profiles is not None:
+        profiles.mkdir(parents=True, exist_ok=True)
     data.mkdir(parents=True, exist_ok=True)
-    return Path(tempfile.mkdtemp(prefix=prefix, dir=data))
+    folder = Path(tempfile.mkdtemp(prefix=prefix, dir=data))
+    measurements: list[Measurement] = []
+    try:
+        yield folder, measurements
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+        print_results(measurements, json)
+
+
+@contextmanager
+def profiled(path: str) -> Iterator[None]:
+    """Write a cProfile of the block to `path`, unless `path` is empty."""
+    profile = cProfile.Profile()
+    try:
+        with profile if path else nullcontext():
+            yield
+    finally:
+        if path:
+            profile.dump_stats(path)
 
 
 @contextmanager

@@ -11,6 +11,7 @@ import sys
 
 import msgspec
 
+from plait.bench.harness.run import profiled
 from plait.bench.raft.plan import NodeConfig
 from plait.config import logging
 from plait.serve import _enable_gc, _set_up_allocator, _use_server_packages
@@ -23,25 +24,13 @@ def main() -> None:
     _use_server_packages()
     _set_up_allocator()
     logging.configure("console", "warning")
-    if not config.profile:
-        _run(config)
-        return
-    import cProfile
+    with profiled(config.profile):
+        import trio
 
-    profile = cProfile.Profile()
-    try:
-        profile.runcall(_run, config)
-    finally:
-        profile.dump_stats(config.profile)
+        from plait.bench.raft.node import serve
 
-
-def _run(config: NodeConfig) -> None:
-    import trio
-
-    from plait.bench.raft.node import serve
-
-    _enable_gc()
-    trio.run(serve, config)
+        _enable_gc()
+        trio.run(serve, config)
 
 
 if __name__ == "__main__":

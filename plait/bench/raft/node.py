@@ -149,20 +149,16 @@ class RequestHandlers:
         return {"leading": self._role_counts.leading, "fenced": self._role_counts.fenced}
 
     async def status(self, group: int) -> dict[str, Any]:
-        """Return the status of a group's local replica."""
         found = self._groups[group]
         machine = self._machines[group]
         return {
             "ready": found.ready,
-            "term": found.term,
-            "asleep": found.quiesced,
             "applied": found.applied_index,
             "count": machine.count,
             "bytes": machine.bytes,
         }
 
     async def quiesced_count(self) -> int:
-        """Return the number of quiesced groups on this node."""
         return sum(group.quiesced for group in self._groups.values())
 
     async def cpu(self) -> float:

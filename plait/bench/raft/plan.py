@@ -45,6 +45,26 @@ RAFT_TARGETS = RaftTargets()
 RAFT_WORKLOAD = RaftWorkload()
 
 
+@dataclass(frozen=True, kw_only=True)
+class Sizes:
+    """Size flags of `plait bench raft`. The field docstrings are their help text."""
+
+    rounds: int = 9
+    """Rounds of the batched and single parts. The median is reported."""
+    batches: int = 150
+    """Number of 64 KiB batches per round."""
+    singles: int = 150
+    """Number of sequential single-entry proposals per round."""
+    groups: int = 1_000
+    """Number of Raft groups in the idle part."""
+    idle_s: float = 10.0
+    """Seconds over which idle CPU use is measured."""
+    start_groups: int = 10_000
+    """Number of Raft groups in the start part."""
+    kills: int = 20
+    """Number of leader kills in the failover part."""
+
+
 class NodeConfig(msgspec.Struct, frozen=True):
     """Startup parameters of a node process, passed as JSON on its command line."""
 

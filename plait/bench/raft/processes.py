@@ -37,7 +37,7 @@ class NodeProcess:
         self.port = 0
         """Assigned at the first start and reused on restarts."""
         self._folder = folder
-        self._log = folder / "said"
+        self._log = folder / "node.log"
         self._profiles = profiles
         self._starts = 0
         self._process: trio.Process | None = None
@@ -121,7 +121,6 @@ class NodeProcess:
         self._process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Continue a paused process."""
         assert self._process is not None, "not started"
         self._process.send_signal(signal.SIGCONT)
 
@@ -168,21 +167,17 @@ class Cluster:
         self._nursery = nursery
 
     async def start(self) -> None:
-        """Start and connect all nodes."""
         await self._each(lambda node: node.start(self._nursery))
         await self._each(self._connect)
 
     async def restart(self, node: NodeProcess) -> None:
-        """Restart and reconnect a killed node."""
         await node.start(self._nursery)
         await self._connect(node)
 
     async def stop(self) -> None:
-        """Stop all nodes gracefully."""
         await self._each(lambda node: node.stop())
 
     async def kill(self) -> None:
-        """Kill all nodes with SIGKILL."""
         for node in self.nodes.values():
             await node.kill()
 

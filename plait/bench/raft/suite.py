@@ -5,14 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
 from statistics import median, quantiles
 
 import trio
 
 from plait.bench.harness.results import Measurement
-from plait.bench.raft.plan import RAFT_TARGETS, RAFT_WORKLOAD
+from plait.bench.raft.plan import RAFT_TARGETS, RAFT_WORKLOAD, Sizes
 from plait.bench.raft.processes import Cluster, NodeFailed, NodeProcess, cluster
 from plait.cli.common.output import Progress
 
@@ -29,19 +28,6 @@ BUSY_S = 0.3
 FAILOVER_TIMEOUT_S = 30.0
 POLL_S = 0.02
 """Polling interval for leaders, and so the resolution of the measured startup time."""
-
-
-@dataclass(frozen=True)
-class Sizes:
-    """The size flags of `plait bench raft`."""
-
-    rounds: int
-    batches: int
-    singles: int
-    groups: int
-    idle_s: float
-    start_groups: int
-    kills: int
 
 
 class RaftSuite:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -12,8 +11,8 @@ from cyclopts import App, Parameter
 
 from plait.bench.cluster.command import cluster
 from plait.bench.harness.broker_process import BrokerFailed
-from plait.bench.harness.results import Measurement, print_results
-from plait.bench.harness.run import create_temp_folder, sigterm_interrupts
+from plait.bench.harness.results import Measurement
+from plait.bench.harness.run import benchmark_run, sigterm_interrupts
 from plait.bench.raft.command import raft
 from plait.bench.single.suite import LoadFailed, Suite
 from plait.cli.common.session import usage_error
@@ -68,25 +67,19 @@ def bench(
         if only or backlog is not None:
             return usage_error("the start and backlog parts start their own broker; remove --server")
         parts = [part for part in parts if part not in NEED_OWN_BROKER]
-    if profile is not None:
-        profile.mkdir(parents=True, exist_ok=True)
-    folder = create_temp_folder("plait-bench-", data)
-    suite = Suite(folder, server, profile, scale)
-    measurements: list[Measurement] = []
-    try:
-        for part in parts:
-            for measurement in _measure(suite, part, backlog or 5_000_000):
-                measurements.append(measurement)
-        suite.close()
-    except (BrokerFailed, LoadFailed) as error:
-        exit_codes.print_error(
-            f"the measurement failed: {error}\nbroker log:\n{suite.broker_log_tail()}", multiline=True
-        )
-        return exit_codes.FAILED
-    finally:
-        suite.kill()
-        shutil.rmtree(folder, ignore_errors=True)
-        print_results(measurements, json)
+    with benchmark_run("plait-bench-", data, profile, json) as (folder, measurements):
+        suite = Suite(folder, server, profile, scale)
+        try:
+            for part in parts:
+                measurements.extend(_measure(suite, part, backlog or 5_000_000))
+            suite.close()
+        except (BrokerFailed, LoadFailed) as error:
+            exit_codes.print_error(
+                f"the measurement failed: {error}\nbroker log:\n{suite.broker_log_tail()}", multiline=True
+            )
+            return exit_codes.FAILED
+        finally:
+            suite.kill()
     return exit_codes.DONE
 
 

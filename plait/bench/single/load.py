@@ -8,8 +8,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from statistics import median
 from typing import Any
 
@@ -18,6 +17,7 @@ import msgspec
 
 from plait import Client, Consumer, Queue, connect
 from plait.bench.harness.broker_process import cpu_seconds
+from plait.bench.harness.run import profiled
 from plait.bench.single.plan import WORKLOAD
 
 REPORT_EVERY = 10_000
@@ -62,17 +62,13 @@ class Stopwatch:
 
     def __init__(self, broker_pid: int) -> None:
         self._pid = broker_pid
-        self.begin()
-
-    def begin(self) -> None:
-        """Reset all timers."""
         self._broker_cpu_s = cpu_seconds(self._pid) if self._pid else 0.0
         self._client_cpu_s = time.process_time()
-        self._begun = time.perf_counter()
+        self._started_s = time.perf_counter()
 
     def end(self, records: int) -> Result:
-        """Return the times elapsed since `begin`."""
-        seconds = time.perf_counter() - self._begun
+        """Return the times elapsed since the stopwatch was created."""
+        seconds = time.perf_counter() - self._started_s
         broker = cpu_seconds(self._pid) - self._broker_cpu_s if self._pid else 0.0
         return Result(records, seconds, broker, time.process_time() - self._client_cpu_s)
 
@@ -160,13 +156,11 @@ class Drain:
                 await self._acknowledge(consumer)
 
     async def _acknowledge(self, consumer: Consumer) -> None:
-        since_flush = 0
         async for message in consumer:
             if self._started is None:
                 self._started = Stopwatch(self.job.broker_pid)
             message.ack_soon()
             self.acknowledged += 1
-            since_flush += 1
             if self.acknowledged % REPORT_EVERY == 0:
                 progress(self.acknowledged)
             if self.acknowledged % WORKLOAD.refill == 0:
@@ -260,11 +254,9 @@ SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[Result]]] = {
 }
 
 
-@asynccontextmanager
-async def connected(job: Job) -> AsyncIterator[Client]:
+def connected(job: Job) -> connect:
     """Open a new connection to the job's broker."""
-    async with connect(job.server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S) as client:
-        yield client
+    return connect(job.server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S)
 
 
 async def _main(job: Job) -> Result:
@@ -275,15 +267,7 @@ async def _main(job: Job) -> Result:
 def main() -> None:
     """Run the job given on the command line and print its result."""
     job = msgspec.json.decode(sys.argv[1], type=Job)
-    profile_file = sys.argv[2] if len(sys.argv) > 2 else ""
-    if profile_file:
-        import cProfile
-
-        profile = cProfile.Profile()
-        with profile:
-            result = anyio.run(_main, job, backend="trio")
-        profile.dump_stats(profile_file)
-    else:
+    with profiled(sys.argv[2] if len(sys.argv) > 2 else ""):
         result = anyio.run(_main, job, backend="trio")
     sys.stdout.write(msgspec.json.encode(result).decode() + "\n")
 

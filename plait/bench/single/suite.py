@@ -139,7 +139,10 @@ class Suite:
                 results.append(
                     self._load("hold", f"{length:,} waiting", name=name, records=records, waiting=length)
                 )
-        middle = {length: sorted(results, key=_rate)[len(results) // 2] for length, results in done.items()}
+        middle = {
+            length: sorted(results, key=lambda each: each.rate)[len(results) // 2]
+            for length, results in done.items()
+        }
         for length, result in middle.items():
             yield Measurement(
                 what=f"queue held at {length:,}", measured=result.rate, unit="lease+ack/s", note=_cpu(result)
@@ -172,17 +175,14 @@ class Suite:
         )
 
     def close(self) -> None:
-        """Stop the broker, if one is running."""
         if self._broker is not None:
             broker, self._broker = self._broker, None
             broker.stop()
 
     def broker_log_tail(self) -> str:
-        """Return the end of the broker's log, for error reports."""
         return "" if self._broker is None else self._broker.log_tail()
 
     def kill(self) -> None:
-        """Kill the broker, if one is running."""
         if self._broker is not None:
             self._broker.kill()
 
@@ -247,10 +247,6 @@ def _follow_progress(process: subprocess.Popen[bytes], bar: Progress) -> bytes:
         else:
             last = line
     return last
-
-
-def _rate(done: Result) -> float:
-    return done.rate
 
 
 def _cpu(done: Result) -> str:
