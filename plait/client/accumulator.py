@@ -192,7 +192,7 @@ class Accumulator:
         self._owners: dict[Batch, OpenBatch] = {}
         self._space: Future[None] | None = None
         self._identity: tuple[int, int] | None = options.transaction
-        self._cluster_id = _cluster_of(connection)
+        self._cluster_id = connection.cluster_id
         self._identity_requested = False
         self._due: dict[PartitionBuffer, None] = {}
         self._linger_armed = False
@@ -302,11 +302,10 @@ class Accumulator:
 
     def on_connect(self) -> None:
         """Resume sending, with a new producer id if the cluster has changed."""
-        if self._cluster_id != _cluster_of(self._connection) and self.options.transaction is None:
-            self._cluster_id, self._identity = _cluster_of(self._connection), None
-            for (
-                buffer
-            ) in self._buffers.values():  # the new cluster may issue the same producer id to another client
+        if self._cluster_id != self._connection.cluster_id and self.options.transaction is None:
+            self._cluster_id, self._identity = self._connection.cluster_id, None
+            # The new cluster may issue the same producer id to another client.
+            for buffer in self._buffers.values():
                 buffer.identity = None
                 buffer.sequencer.forget_identity()
         self.pump()
@@ -356,7 +355,7 @@ class Accumulator:
 
     def _select_connection(self, buffer: PartitionBuffer) -> bool:
         """Switch the partition to its target connection if idle, and return whether it may send."""
-        if not buffer.target.ready or _cluster_of(buffer.target) != self._cluster_id:
+        if not buffer.target.ready or buffer.target.cluster_id != self._cluster_id:
             buffer.target = self._connection
         if buffer.target is not buffer.via and buffer.sequencer.idle:
             buffer.via = buffer.target
@@ -479,9 +478,8 @@ class Accumulator:
         for buffer in self._buffers.values():
             if buffer.open is None or buffer.due:
                 continue
-            if (
-                buffer.open.opened_s + self.options.linger_s <= now_s
-            ):  # same sum as the timer's, so it rounds alike
+            # Use the same sum as the timer, so that both round alike.
+            if buffer.open.opened_s + self.options.linger_s <= now_s:
                 buffer.due = True
                 self._pump(buffer)
             elif oldest_s is None or buffer.open.opened_s < oldest_s:
@@ -520,14 +518,10 @@ class Accumulator:
             )
 
 
-def _cluster_of(connection: Connection) -> str:
-    return connection.welcome.cluster_id if connection.welcome is not None else ""
-
-
 def _wait_ms(via: Connection, batch: Batch) -> int:
     """Return how long the broker may hold a batch under backpressure, or -1 for the broker's default."""
     left_s = (batch.deadline_s - anyio.current_time()) * WAIT_SHARE
-    if via.welcome is None or not via.welcome.has(FEATURE_WAIT) or not left_s < WAIT_S_MAX:
+    if not via.supports(FEATURE_WAIT) or not left_s < WAIT_S_MAX:
         return -1
     return max(0, int(left_s * 1_000))
 

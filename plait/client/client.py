@@ -124,8 +124,7 @@ class Client:
     @property
     def cluster_id(self) -> str:
         """The id of the cluster that the client is connected to."""
-        welcome = self._connection.welcome
-        return welcome.cluster_id if welcome is not None else ""
+        return self._connection.cluster_id
 
     async def queue(self, /, name: str, *, create: bool = True, **settings: Any) -> Queue:
         """Return the named queue, creating it with `settings` if it does not exist.

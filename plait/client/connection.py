@@ -149,7 +149,6 @@ class Connection:
 
     @property
     def up(self) -> bool:
-        """Whether the client is connected."""
         return self._core is not None
 
     @property
@@ -175,6 +174,15 @@ class Connection:
     def deadline_at_s(self) -> float:
         """The deadline, on the event loop's clock, of an operation that starts now."""
         return anyio.current_time() + self.deadline_s
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster id in the most recent handshake, or "" before the first."""
+        return self.welcome.cluster_id if self.welcome is not None else ""
+
+    def supports(self, feature: str) -> bool:
+        """Return whether the broker advertised `feature` in the most recent handshake."""
+        return self.welcome is not None and self.welcome.has(feature)
 
     def new_tag(self) -> int:
         """Allocate a consumer tag."""
@@ -425,7 +433,7 @@ class Connection:
             received_s = self._last_received_s
             await anyio.sleep(max(0.0, received_s + quiet_s - anyio.current_time()))
             if self._last_received_s == received_s:  # do not check the clock: a sleep may end slightly early
-                self.post(Ping(0), _ignore)
+                self.post(Ping(0), ignore_reply)
                 await anyio.sleep(dead_s - quiet_s)
                 if self._last_received_s == received_s:
                     self._record_error(TimedOut(f"the broker has been silent for {dead_s:g} s"))
@@ -437,7 +445,7 @@ class Connection:
         timeout_ms = self.welcome.limits.get("heartbeat_timeout_ms") if self.welcome is not None else None
         while isinstance(timeout_ms, int) and timeout_ms > 0:
             await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
-            self.post(Ping(0), _ignore)
+            self.post(Ping(0), ignore_reply)
 
     def _on_connect(self, core: ConnectionCore[Callback]) -> None:
         assert core.welcome is not None, "connected without a WELCOME"
@@ -508,5 +516,5 @@ def _timeout_error(waited_s: float, read_only: bool) -> PlaitError:
     return OutcomeUnknown(f"No response within {waited_s:g} s: the request may or may not have been carried out.")
 
 
-def _ignore(reply: Reply) -> None:
+def ignore_reply(reply: Reply) -> None:
     """Discard a response."""

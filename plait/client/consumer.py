@@ -20,7 +20,7 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from plait.client.backoff import Backoff
-from plait.client.connection import Connection, Reply, closed_error
+from plait.client.connection import Connection, Reply, closed_error, ignore_reply
 from plait.client.flow import PREFETCH_BYTES, FlowControl
 from plait.client.future import Future
 from plait.client.leases import Lease, LeaseTracker, Settlement
@@ -133,7 +133,7 @@ class Attachment:
             return False
         lease, run = self._runs.popleft()
         self._flow.remove(len(run.body))
-        self.current = _leased(run, lease)
+        self.current = map(Leased, iterate_run(run), repeat(lease))
         return True
 
     async def wait(self) -> None:
@@ -147,7 +147,7 @@ class Attachment:
             self._verify()
         elif self._attached and self._probed:
             self._probed = False
-            self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), _ignore)
+            self.connection.post(Settle(0, self.tag, 0, "extend", self.lease_ms, []), ignore_reply)
         self._wake = anyio.Event()
         await self._wake.wait()
 
@@ -200,7 +200,7 @@ class Attachment:
                 self._close()
                 return
             self._attached = True
-            options = {**self.options, "probe": True} if self._supports_seen else self.options
+            options = {**self.options, "probe": True} if self.connection.supports(FEATURE_SEEN) else self.options
             self.connection.post(
                 Consume(0, self.tag, self.queue, self._subscription, self.prefetch, self.lease_ms, options),
                 self._on_consume_response,
@@ -294,7 +294,7 @@ class Attachment:
                         settlement.span_ms,
                         [(lease_id, first, last) for lease_id, first, last in ranges],
                     ),
-                    lambda reply, settlement=settlement: self._on_settle_response(settlement, reply),  # type: ignore[misc]  # bound now
+                    partial(self._on_settle_response, settlement),
                 )
         self._end_if_abandoned()
 
@@ -327,7 +327,7 @@ class Attachment:
     def _tick(self, awake_s: float) -> None:
         if not self.closed:
             self._awake_s = awake_s
-            if not self._auto_extend and not self.has_claimed and self._supports_seen:
+            if not self._auto_extend and not self.has_claimed and self.connection.supports(FEATURE_SEEN):
                 self._release_unseen(awake_s + self.lease_ms / 2000)
             interval_s = max(TICK_MIN_S, self.lease_ms / 1000 / EXTENSIONS_PER_LEASE)
             self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
@@ -349,7 +349,7 @@ class Attachment:
 
     def release(self, lease: Lease, offset: int) -> None:
         """Requeue a record, uncounted if the broker supports that."""
-        self.tracker.settle(lease, offset, "release" if self._supports_seen else "return")
+        self.tracker.settle(lease, offset, "release" if self.connection.supports(FEATURE_SEEN) else "return")
 
     def _check_awake(self, late_s: float) -> None:
         """Detect a blocked event loop. Deliveries may then be stale until a round trip has drained the socket."""
@@ -396,14 +396,10 @@ class Attachment:
 
     # Shutdown
 
-    @property
-    def _supports_seen(self) -> bool:
-        return self.connection.welcome is not None and self.connection.welcome.has(FEATURE_SEEN)
-
     def _cancel_request(self) -> Cancel:
         """Build CANCEL. Without `seen` the broker assumes a crash, and isolates messages to find a poison one."""
         self.drop_runs()
-        if not self._supports_seen or (self.failed and self.tracker.open_records > 1):
+        if not self.connection.supports(FEATURE_SEEN) or (self.failed and self.tracker.open_records > 1):
             return Cancel(0, self.tag)
         return Cancel(0, self.tag, [(partition, *last) for partition, last in sorted(self._seen.items())])
 
@@ -432,7 +428,7 @@ class Attachment:
             self.closed = True
             self._collect()
             if self.connection.up:
-                self.connection.post(self._cancel_request(), _ignore)
+                self.connection.post(self._cancel_request(), ignore_reply)
             self._close()
 
     def _close(self) -> None:
@@ -583,10 +579,6 @@ def check_prefetch(prefetch: int) -> None:
         raise SettingInvalid(f"prefetch must be an integer of at least 0, got {prefetch!r}.")
 
 
-def _leased(run: RecordRun, lease: Lease) -> Iterator[Leased]:
-    return map(Leased, iterate_run(run), repeat(lease))
-
-
 def _unsent_error() -> LeaseLost:
     return LeaseLost(
         "The connection was lost before this settlement was sent, so the messages will be redelivered. "
@@ -599,7 +591,3 @@ def _leader_changed_error() -> LeaseLost:
         "The queue's leader changed before this settlement was applied, so the messages will be "
         "redelivered. Make processing idempotent."
     )
-
-
-def _ignore(reply: Reply) -> None:
-    """Discard a response."""

@@ -142,24 +142,11 @@ class Fetcher:
             self._connection.post(self._fetch(), lambda reply: self._on_response(reply, request_id))
 
     def _fetch(self) -> Request:
-        arguments = (
-            self._topic.wire_name,
-            self.partition,
-            self.position,
-            FETCH_BYTES,
-            FETCH_WAIT_MS,
-            self._nearest,
-        )
-        record_filter = self._reader.filter
-        return (
-            Fetch(0, *arguments) if record_filter is None else FetchMatching(0, *arguments, record_filter.plain())
-        )
-
-    @property
-    def _nearest(self) -> bool:
-        """Whether follower reads are both requested and supported by the broker."""
-        welcome = self._connection.welcome
-        return self._reader.nearest and welcome is not None and welcome.has(FEATURE_NEAREST)
+        nearest = self._reader.nearest and self._connection.supports(FEATURE_NEAREST)
+        arguments = self._topic.wire_name, self.partition, self.position, FETCH_BYTES, FETCH_WAIT_MS, nearest
+        if (record_filter := self._reader.filter) is not None:
+            return FetchMatching(0, *arguments, record_filter.plain())
+        return Fetch(0, *arguments)
 
     def take(self) -> Chunk | None:
         """Remove and return the oldest buffered chunk, if any."""

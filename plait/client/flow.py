@@ -45,8 +45,7 @@ class FlowControl:
 
     def _throttle(self, throttled: bool) -> None:
         self._throttled = throttled
-        welcome = self._connection.welcome
-        if self._connection.up and welcome is not None and welcome.has(FEATURE_FLOW):
+        if self._connection.up and self._connection.supports(FEATURE_FLOW):
             # FLOW fails only for a consumer that has ended, which is reported separately.
             self._connection.post(Flow(0, self._tag, throttled), lambda _: None)
 

@@ -292,11 +292,6 @@ class GroupSubscription(Subscription):
             await self._membership.leave()
         await super()._end()
 
-    def _stop_fetching(self) -> None:
-        self._current, self._slices = iter(()), iter(())
-        if self._fetching is not None:
-            self._fetching.close()
-
     def _commit_request(self, positions: list[tuple[int, int]]) -> Commit | MemberCommit:
         assert self._membership is not None, "started"
         membership = self._membership

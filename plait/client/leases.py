@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from plait.client.future import Future
-from plait.wire.errors import LeaseLost, PlaitError
+from plait.wire.errors import LeaseLost
 
 SETTLE_FRAME_RANGES_MAX = 2_000
 """Maximum ranges per SETTLE frame."""
@@ -150,7 +150,6 @@ class LeaseTracker:
         self.subscription = ""
         """The shared subscription's name, if `source` is a topic."""
         self.namespace = ""
-        """The consumer's namespace."""
         self.lost_records = 0
         """The number of unawaited settlements that failed because the lease was lost."""
         self._dirty = dirty
@@ -316,6 +315,5 @@ def _covered(lease: Lease, action: str) -> Settlement:
 def lost_settlement(lease: Lease, offset: int, action: str) -> Settlement:
     """Return a settlement that has failed with LeaseLost."""
     settlement = Settlement(lease.partition, action)
-    error: PlaitError = lease_lost(lease.partition, offset, action)
-    settlement.future.reject(error)
+    settlement.future.reject(lease_lost(lease.partition, offset, action))
     return settlement

@@ -10,6 +10,7 @@ sending its last successful heartbeat, and the broker from receiving that heartb
 from __future__ import annotations
 
 import weakref
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import anyio
@@ -91,11 +92,8 @@ class Membership:
         self._closed = True
         self._scope.cancel()
         if self.generation and self._connection.up:
-            with anyio.move_on_after(LEAVE_S):
-                try:
-                    await self._connection.request(lambda: Leave(0, self._group, self.member), Empty)
-                except PlaitError:
-                    return  # the session will expire
+            with anyio.move_on_after(LEAVE_S), suppress(PlaitError):
+                await self._connection.request(lambda: Leave(0, self._group, self.member), Empty)
 
     def abandon(self) -> None:
         """Leave the group without waiting for the response."""
@@ -183,7 +181,6 @@ class Membership:
         self._changed.set()
 
     async def _apply_assignments(self) -> None:
-        """Apply each assignment change to the subscription."""
         while True:
             await self._changed.wait()
             self._changed = anyio.Event()

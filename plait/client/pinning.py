@@ -31,10 +31,8 @@ class PinnedTopic:
 
         def describe() -> Describe:
             nonlocal cluster_id
-            welcome = self._connection.welcome
-            assert welcome is not None, "requests are built while connected"
-            cluster_id = welcome.cluster_id
-            return Describe(0, self.name, welcome.has(FEATURE_ID))
+            cluster_id = self._connection.cluster_id
+            return Describe(0, self.name, self._connection.supports(FEATURE_ID))
 
         found = (await self._connection.request(describe, Described)).description
         current = PinnedName(self.name, cluster_id, found["id"])

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from plait.client.connection import Connection
@@ -20,8 +21,6 @@ if TYPE_CHECKING:
 
 CLAIM_RECORDS = 100
 """Default limit of `Consumer.claim`."""
-
-
 REDRIVE_POLL_S = 0.1
 """Polling interval while waiting for a redrive."""
 
@@ -47,22 +46,17 @@ Redriven = RedriveStatus  # compatibility alias
 
 async def delete(connection: Connection, name: str) -> None:
     """Delete a topic or queue by id, so that a retry cannot delete a newer one with the same name."""
-    if not _supports_ids(connection):  # an older broker deletes by name, so a retry is unsafe
+    if not connection.supports(FEATURE_ID):  # an older broker deletes by name, so a retry is unsafe
         await connection.request(lambda: Delete(0, name), Empty, idempotent=False)
         return
-    found = await connection.request(lambda: Describe(0, name, _supports_ids(connection)), Described)
+    found = await connection.request(lambda: Describe(0, name, connection.supports(FEATURE_ID)), Described)
     with suppress(NotFound):  # deleted by an earlier attempt whose response was lost
         await connection.request(lambda: Delete(0, name, _topic_id(connection, found.description)), Empty)
 
 
-def _supports_ids(connection: Connection) -> bool:
-    """Return whether the broker accepts topic ids in requests."""
-    return connection.welcome is not None and connection.welcome.has(FEATURE_ID)
-
-
 def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
     """Return the topic id for a retriable request. Raises Unavailable if the broker does not support ids."""
-    if not _supports_ids(connection):
+    if not connection.supports(FEATURE_ID):
         raise Unavailable(
             "The client reconnected to a broker of an older version, which cannot detect whether "
             f"{found['name']!r} was recreated; nothing was done. Try again."
@@ -103,7 +97,7 @@ def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
     """Purge a queue by id up to its described end offsets, so that a retry cannot remove newer messages."""
     before = [(each["partition"], each["end"]) for each in queue.details["partitions_detail"]]
-    supports_ids = _supports_ids(connection)
+    supports_ids = connection.supports(FEATURE_ID)
 
     def build_request() -> Purge:
         return Purge(0, queue.name, before, leased, _topic_id(connection, queue.details) if supports_ids else 0)
@@ -125,12 +119,8 @@ async def claim(
     for partition, ranges in _claim_chunks(partitions, positions):
         while len(claimed) < limit:
             left = limit - len(claimed)
-            response = await attachment.connection.request(
-                lambda partition=partition, ranges=ranges, left=left: Claim(  # type: ignore[misc]  # bound now
-                    0, attachment.tag, partition, ranges, round(idle_s * 1_000), left, counts
-                ),
-                Described,
-            )
+            request = partial(Claim, 0, attachment.tag, partition, ranges, round(idle_s * 1_000), left, counts)
+            response = await attachment.connection.request(request, Described)
             found = [
                 (partition, offset)
                 for first, last in response.description["ranges"]

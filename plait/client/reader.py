@@ -194,6 +194,9 @@ class Reader:
     async def aclose(self) -> None:
         """Stop fetching."""
         self._closed = True
+        self._stop_fetching()
+
+    def _stop_fetching(self) -> None:
         self._current, self._slices = iter(()), iter(())
         if self._fetching is not None:
             self._fetching.close()
@@ -282,21 +285,24 @@ class Reader:
 
 async def locate(connection: Connection, name: str | PinnedTopic, partition: int, position: Position) -> Located:
     """Resolve a position to an offset, along with the partition's start and end. Raises PlaitError."""
-    at: str | int
-    if position == "beginning":
-        at = "start"
-    elif isinstance(position, datetime):
-        if position.tzinfo is None:
-            raise BadRequest(
-                "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
-            )
-        at = max(0, int(position.timestamp() * 1000))
-    elif position == "end" or (type(position) is int and position >= 0):
-        at = "end"
-    else:
-        raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')
+    start, at_ms = encode_position(position)
+    keyword = "start" if start == "beginning" else "end"
+    at = at_ms if at_ms >= 0 else keyword
     topic = PinnedTopic(connection, name) if isinstance(name, str) else name
     located = await connection.request(lambda: Locate(0, topic.wire_name, partition, at), Located)
     if type(position) is int:
         return Located(position, located.start, located.end)
     return located
+
+
+def encode_position(position: Position) -> tuple[str | int, int]:
+    """Encode a position as (keyword or offset, Unix milliseconds or -1). Raises BadRequest."""
+    if isinstance(position, datetime):
+        if position.tzinfo is None:
+            raise BadRequest(
+                "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
+            )
+        return "beginning", max(0, int(position.timestamp() * 1000))
+    if position in ("beginning", "end") or (type(position) is int and position >= 0):
+        return position, -1
+    raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')

@@ -43,7 +43,7 @@ class SeekWatcher:
         """Return committed offsets by partition and start watching. Pass them through `corrected` before use."""
         connection = self._connection
         self._moved.clear()
-        if connection.welcome is None or not connection.welcome.has(FEATURE_SEEK):
+        if not connection.supports(FEATURE_SEEK):
             committed = await connection.request(
                 lambda: Committed(0, self._name, self._topic.wire_name), Positions
             )
@@ -76,10 +76,9 @@ class SeekWatcher:
         self._connection.listeners.pop(self, None)
 
     def _poll(self) -> None:
-        welcome = self._connection.welcome
-        if self._in_flight or self._closed or not self._connection.ready or welcome is None:
+        if self._in_flight or self._closed or not self._connection.ready:
             return
-        if welcome.has(FEATURE_SEEK):
+        if self._connection.supports(FEATURE_SEEK):
             self._in_flight = True
             request = Position(0, self._name, self._topic.wire_name, self.seek_epoch, SEEK_WAIT_MS)
             self._connection.post(request, self._on_response)

@@ -66,7 +66,6 @@ class Batch:
         self.failed = False
         """Whether failure was already reported to the producer, so a late response is ignored."""
         self.last_error: PlaitError | None = None
-        """The error of the latest attempt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +137,6 @@ class Sequencer:
             batch.sequence = None
 
     def add(self, batch: Batch) -> None:
-        """Append a batch to the send queue."""
         self._count += 1
         batch.number = self._count
         self._waiting.append(batch)
@@ -263,7 +261,7 @@ class Sequencer:
     def _requeue_retries(self) -> None:
         """Requeue rejected batches in their original order once nothing is in flight."""
         if self._retries and not self._in_flight:
-            self._retries.sort(key=_number)
+            self._retries.sort(key=lambda batch: batch.number)
             self._waiting.extendleft(reversed(self._retries))
             self._retries.clear()
 
@@ -271,10 +269,6 @@ class Sequencer:
 def _too_late_to_retry(batch: Batch, now_s: float) -> bool:
     refused = batch.last_error is not None and not batch.maybe_stored
     return refused and batch.deadline_s - now_s < LAST_TRY_S
-
-
-def _number(batch: Batch) -> int:
-    return batch.number
 
 
 def _unknown(batch: Batch) -> OutcomeUnknown:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from plait.client.browse import Browsable
 from plait.client.consumer import PREFETCH_RECORDS, Attachment, Consumer, check_prefetch
 from plait.client.dead_letter import check_dead_letter, warn_if_missing
 from plait.client.flow import PREFETCH_BYTES, check_prefetch_bytes
-from plait.client.reader import Position
+from plait.client.reader import Position, encode_position
 from plait.wire.errors import AlreadyExists, BadRequest, NameInvalid, NotFound
 from plait.wire.filters import Filter
 from plait.wire.messages import Described, Empty, Listed, Positions, Subscriptions
@@ -158,7 +157,7 @@ class SubscriptionAdmin:
         See `delete_subscription` for `kind`. Raises NotFound.
         """
         shared = await self._kind_of(name, kind) == "shared"
-        at, at_ms = _encode_position(to)
+        at, at_ms = encode_position(to)
         request = Seek(0, self.name, name, shared, -1 if partition is None else partition, at, at_ms)
         response = await self._connection.request(lambda: request, Positions, idempotent=False)
         return dict(response.positions)
@@ -191,18 +190,5 @@ def _settings(from_: Position, options: SharedOptions) -> dict[str, Any]:
     record_filter = settings.get("filter")
     if record_filter is not None:
         settings["filter"] = Filter.plain(record_filter)
-    at, at_ms = _encode_position(from_)
+    at, at_ms = encode_position(from_)
     return {**settings, "start": at, **({"start_ms": at_ms} if at_ms >= 0 else {})}
-
-
-def _encode_position(position: Position) -> tuple[str | int, int]:
-    """Encode a position as (keyword or offset, Unix milliseconds or -1). Raises BadRequest."""
-    if isinstance(position, datetime):
-        if position.tzinfo is None:
-            raise BadRequest(
-                "A time position must be an aware datetime: use datetime.now(UTC), not datetime.now()."
-            )
-        return "beginning", max(0, int(position.timestamp() * 1000))
-    if position in ("beginning", "end") or (type(position) is int and position >= 0):
-        return position, -1
-    raise BadRequest(f'A position must be an offset, a datetime, "beginning" or "end", got {position!r}.')

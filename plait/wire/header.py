@@ -73,7 +73,6 @@ class BatchHeader:
 
     @property
     def last_offset(self) -> int:
-        """Offset of the last record."""
         return self.base_offset + self.last_offset_delta
 
     @property

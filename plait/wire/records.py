@@ -70,18 +70,15 @@ class RecordRun:
     append_time: bool
     """Whether the broker assigned the timestamp."""
     first_delta: int
-    """Offset of the run's first record, relative to `base_offset`."""
     count: int
     body: Buffer
 
     @property
     def first_offset(self) -> int:
-        """Offset of the run's first record."""
         return self.base_offset + self.first_delta
 
     @property
     def last_offset(self) -> int:
-        """Offset of the run's last record."""
         return self.base_offset + self.first_delta + self.count - 1
 
 

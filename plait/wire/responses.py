@@ -87,7 +87,6 @@ class Failed:
     details: dict[str, Any]
 
     def error(self) -> PlaitError:
-        """Build the exception for this response."""
         return from_wire(self.code, self.message, self.details)
 
 
@@ -119,7 +118,6 @@ class ConsumerGone:
     message: str
 
     def error(self) -> PlaitError:
-        """Build the exception for this notice."""
         return from_wire(self.code, self.message, {})
 
 
