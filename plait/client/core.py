@@ -62,7 +62,6 @@ class ConnectionCore(Generic[T]):
         """Queue HELLO as the first outgoing frame."""
         self.welcome: Welcome | None = None
         """The handshake response. No request may be sent while this is None."""
-        self.outgoing_bytes = 0
         self._reader = FrameReader(INCOMING_FRAME_BYTES_MAX)
         self._outgoing: list[Buffer] = []
         self._pending: dict[int, T] = {}
@@ -99,7 +98,6 @@ class ConnectionCore(Generic[T]):
             return None
         data = b"".join(self._outgoing)
         self._outgoing.clear()
-        self.outgoing_bytes = 0
         return data
 
     def feed(self, data: bytes) -> list[Event[T]]:
@@ -127,9 +125,7 @@ class ConnectionCore(Generic[T]):
         return tokens
 
     def _send(self, request: Request, payload: Sequence[Buffer]) -> None:
-        frame = encode_frame(request.head(), payload)
-        self._outgoing += frame
-        self.outgoing_bytes += sum(map(len, frame))
+        self._outgoing += encode_frame(request.head(), payload)
 
     def _on_welcome(self, response: Welcome) -> Welcome:
         if self.welcome is not None or not VERSION_MIN <= response.version <= VERSION_MAX:

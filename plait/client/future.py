@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Generic, TypeVar
 
 import anyio
@@ -13,14 +12,13 @@ T = TypeVar("T")
 class Future(Generic[T]):
     """A result that is set once. Later calls to `resolve` or `reject` are ignored."""
 
-    __slots__ = ("_callbacks", "_event", "_value", "done", "error")
+    __slots__ = ("_event", "_value", "done", "error")
 
     def __init__(self) -> None:
         self.done = False
         self.error: Exception | None = None
         self._value: T | None = None
         self._event: anyio.Event | None = None
-        self._callbacks: list[Callable[[Future[T]], None]] | None = None
 
     def resolve(self, value: T) -> None:
         if not self.done:
@@ -31,15 +29,6 @@ class Future(Generic[T]):
         if not self.done:
             self.error = error
             self._finish()
-
-    def then(self, callback: Callable[[Future[T]], None]) -> None:
-        """Call `callback` with this future on completion, or immediately if already done."""
-        if self.done:
-            callback(self)
-        elif self._callbacks is None:
-            self._callbacks = [callback]
-        else:
-            self._callbacks.append(callback)
 
     async def wait_done(self) -> None:
         """Wait for completion without raising the future's error."""
@@ -59,6 +48,3 @@ class Future(Generic[T]):
         self.done = True
         if self._event is not None:
             self._event.set()
-        callbacks, self._callbacks = self._callbacks, None
-        for callback in callbacks or ():
-            callback(self)
