@@ -15,7 +15,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -202,7 +202,7 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
     except KeyboardInterrupt:  # interrupted before the event loop started
         return exit_codes.INTERRUPTED
     except (*expected, BaseExceptionGroup) as error:
-        causes = list(_causes(error))
+        causes = list(exit_codes.leaf_exceptions(error))
         if any(isinstance(cause, KeyboardInterrupt) for cause in causes):
             return exit_codes.INTERRUPTED
         if not all(isinstance(cause, expected) for cause in causes):
@@ -217,7 +217,7 @@ def _run(settings: Settings, plan: StartupPlan) -> int:
 async def _serve(settings: Settings, plan: StartupPlan) -> None:
     import trio
 
-    from gateways.native import metrics as figures
+    from gateways.native import metrics as native_metrics
     from gateways.native.limits import GatewayLimits
     from gateways.native.server import NativeGateway
     from node.monitoring.collector import MetricsCollector
@@ -246,7 +246,7 @@ async def _serve(settings: Settings, plan: StartupPlan) -> None:
             native = join_address(*await gateway.start())
             nursery.start_soon(gateway.run, name="native gateway")
             metrics.node = node
-            metrics.sources.append(partial(figures.put, counters=gateway.counters))
+            metrics.sources.append(partial(native_metrics.put, counters=gateway.counters))
             _enable_gc()
             _announce(settings, node, native, http)
             await _run_until_signal(signals, node.removed.wait)
@@ -354,17 +354,17 @@ def node_settings(settings: Settings, plan: StartupPlan) -> NodeSettings:
         join=addresses.join,
         peer_listen=addresses.peer,
         peer_optional=addresses.standalone and not settings.peer,
-        peer=addresses.peer_advertised
-        if addresses.peer_advertised is not None and addresses.peer_advertised[1]
-        else None,
-        native=addresses.native_advertised
-        if addresses.native_advertised is not None and addresses.native_advertised[1]
-        else None,
+        peer=_with_fixed_port(addresses.peer_advertised),
+        native=_with_fixed_port(addresses.native_advertised),
         rack=settings.rack,
         secret=plan.secret,
         peers=PeerSettings(handshakes_max=plan.descriptors.transient),
         controller=ControllerSettings(dead_after_s * 1_000 if dead_after_s is not None else None),
     )
+
+
+def _with_fixed_port(address: Address | None) -> Address | None:
+    return address if address is not None and address[1] else None
 
 
 def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
@@ -448,15 +448,6 @@ def _run_profiled(settings: Settings, plan: StartupPlan, file: str) -> int:
         return profile.runcall(_run, settings, plan)
     finally:
         profile.dump_stats(file)
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield the leaf exceptions of nested exception groups."""
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _causes(inner)
-    else:
-        yield error
 
 
 def _format_error(error: BaseException, settings: Settings) -> str:

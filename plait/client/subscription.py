@@ -323,7 +323,6 @@ class Subscription(Reader):
         return replace(request, name=self._topic.wire_name)
 
     def _record_committed(self, positions: list[tuple[int, int]]) -> None:
-        """Record offsets as committed."""
         self._committed.update(positions)
 
 

@@ -24,7 +24,6 @@ class Timers:
             self._wake.set()
 
     def call_later(self, delay_s: float, call: Callable[[], None]) -> None:
-        """Call `call()` after `delay_s` seconds."""
         self.call_at(anyio.current_time() + delay_s, call)
 
     async def run(self) -> None:

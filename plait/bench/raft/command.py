@@ -11,7 +11,7 @@ from cyclopts import Parameter
 from plait.bench.harness.results import Measurement
 from plait.bench.harness.run import benchmark_run, select_parts, sigterm_interrupts
 from plait.bench.raft.plan import PARTS, Sizes
-from plait.cli.common.session import leaf_exceptions, usage_error
+from plait.cli.common.session import usage_error
 from plait.config import exit_codes
 
 
@@ -68,7 +68,7 @@ def _measure(
     try:
         trio.run(measure)
     except BaseException as error:  # trio wraps task errors in exception groups
-        causes = list(leaf_exceptions(error))
+        causes = list(exit_codes.leaf_exceptions(error))
         if any(isinstance(cause, KeyboardInterrupt) for cause in causes):
             return exit_codes.INTERRUPTED
         failed = next((cause for cause in causes if isinstance(cause, NodeFailed | OSError)), None)

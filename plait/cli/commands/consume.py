@@ -59,7 +59,7 @@ def consume(
     """
     try:
         start = parse_position(reading.from_) or "beginning"
-        read_options = {"from_": start, "filter": filters.filter(), "nearest": reading.nearest}
+        read_options: dict[str, Any] = {"from_": start, "filter": filters.filter(), "nearest": reading.nearest}
         reading.check()
         if max_ is not None and max_ < 1:
             raise ValueError(f"--max must be at least 1, got {max_}")

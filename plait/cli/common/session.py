@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -78,7 +78,7 @@ def usage_error(message: str) -> int:
 
 def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseException]) -> int:
     """Map an exception group to an exit code. Interruptions take precedence; unexpected errors are re-raised."""
-    causes = list(leaf_exceptions(group))
+    causes = list(exit_codes.leaf_exceptions(group))
     for cause in causes:
         if isinstance(cause, KeyboardInterrupt | BrokenPipeError):
             raise cause
@@ -93,14 +93,6 @@ def _handle_exception_group(options: Options, group: BaseExceptionGroup[BaseExce
             exit_codes.drop_output()
             return _report_error(options, exit_codes.FAILED, "io_error", f"input or output failed: {cause}")
     raise group
-
-
-def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from leaf_exceptions(inner)
-    else:
-        yield error
 
 
 def _report_error(options: Options, exit_code: int, code: str, message: str) -> int:
