@@ -21,7 +21,7 @@ from plait.wire.filters import Filter
 from replication.machine.interface import run_steps
 from replication.runtime.actor import Promise
 from tests.integration.nodes import running_node
-from tests.integration.test_native_bad_input import expect, house
+from tests.integration.test_native_bad_input import expect, served_broker
 
 
 def coordinators(node: Node) -> list[Coordinator]:
@@ -84,7 +84,7 @@ async def test_pending_requests_of_disconnected_clients_free_their_capacity(
 
 
 async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
-    async with house(tmp_path, BatchLimits()) as broker:
+    async with served_broker(tmp_path, BatchLimits()) as broker:
         publisher, batch = await broker.client(), encode_batch([b"x" * 100_000] * 10, 1_000)
         await expect(publisher, messages.Create(2, "queue", "jobs", {}))
         for number in range(40):
@@ -102,7 +102,7 @@ async def test_many_consumers_whose_client_does_not_read_take_little_memory(tmp_
 async def test_many_fetches_whose_client_does_not_read_take_little_memory(tmp_path: Path) -> None:
     """All fetches are sent before the first response, and each returns at least one batch."""
     limits, count = BatchLimits(max_record_bytes=150_000, max_batch_bytes=200_000), 200
-    async with house(tmp_path, limits, fetch_in_flight_bytes=2_000_000) as broker:
+    async with served_broker(tmp_path, limits, fetch_in_flight_bytes=2_000_000) as broker:
         publisher, batch = await broker.client(), encode_batch([b"x" * 150_000], 1_000)
         await expect(publisher, messages.Create(2, "topic", "events", {}))
         for number in range(count):
