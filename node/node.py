@@ -277,11 +277,11 @@ class Node:
     async def _connect_peers(self) -> None:
         """Record a new incarnation, connect to peers, and bootstrap the cluster if necessary."""
         settings, environment = self._settings, self._environment
-        mark = environment.random.getrandbits(TOKEN_BITS)
-        identity = await self._update_identity(lambda known: known.started(mark))
+        nonce = environment.random.getrandbits(TOKEN_BITS)
+        identity = await self._update_identity(lambda known: known.started(nonce))
         own = Identity(identity.cluster, identity.node_id, identity.starts, identity.start_nonces)
         peers = self.peers = Peers(environment, self.host, own, settings.peers, self._key)
-        peers.incarnations = {node: meeting.incarnation for node, meeting in identity.contacts.items()}
+        peers.incarnations = {node: contact.incarnation for node, contact in identity.contacts.items()}
         peers.save_incarnation = self._identity.record_contact
         peers.on_stale_disk = peers.on_removed = self._abort_startup
         peers.members_only = True
@@ -428,12 +428,12 @@ class Node:
     async def _open_replicas(self) -> None:
         environment, metadata = self._environment, self.metadata
         self.replicas = Replicas(self.groups, self._context(), metadata.catalogue, metadata.broadcast_commit)
-        self.replicas.on_assignment = self._placed
+        self.replicas.on_assignment = self._on_assignment
         metadata.on_change = self._apply_catalogue_change
         self.broker = self._make_broker()
         await self.replicas.open_all()
         environment.tasks.spawn("catalogue", self.replicas.follow_catalogue)
-        self._placed(METADATA_GROUP)
+        self._on_assignment(METADATA_GROUP)
 
     def _make_broker(self) -> Broker:
         """Build the routing layer and the broker facade."""
@@ -553,7 +553,7 @@ class Node:
     def _space_changed(self) -> None:
         self._leader_balancer.on_disk_alarm(self._disk_alarms.is_low)
 
-    def _placed(self, group: int) -> None:
+    def _on_assignment(self, group: int) -> None:
         self._reassigner.on_assignment(group)
         self._leader_balancer.reconcile()
 

@@ -75,7 +75,7 @@ if TYPE_CHECKING:
     from plait.wire.errors import WrongKind as WrongKind
     from plait.wire.filters import Filter as Filter
 
-_HOMES = {
+_EXPORTS = {
     "plait.client.queue_admin": ("RedriveStatus", "Redriven"),
     "plait.client.client": ("Backlog", "Client", "Description", "Queue", "Receipt", "Topic", "connect"),
     "plait.client.consumer": ("Consumer",),
@@ -118,18 +118,18 @@ _HOMES = {
     ),
     "plait.wire.filters": ("Filter",),
 }
-_HOME_OF = {name: home for home, names in _HOMES.items() for name in names}
+_MODULE_OF = {name: home for home, names in _EXPORTS.items() for name in names}
 
-__all__ = sorted(["__version__", "blocking", *_HOME_OF])
+__all__ = sorted(["__version__", "blocking", *_MODULE_OF])
 
 
 def __getattr__(name: str) -> object:
     if name == "blocking":
         return import_module("plait.blocking")
-    home = _HOME_OF.get(name)
-    if home is None:
+    module = _MODULE_OF.get(name)
+    if module is None:
         raise AttributeError(f"module 'plait' has no attribute {name!r}")
-    found: object = getattr(import_module(home), name)
+    found: object = getattr(import_module(module), name)
     globals()[name] = found
     return found
 

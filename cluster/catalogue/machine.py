@@ -517,7 +517,7 @@ class Catalogue:
         next_topic_id, next_group, self._next_producer = counters
         self._members.restore(*nodes)
         self._topics.restore(next_topic_id, next_group, topics)
-        self._assignments.become(assignments)
+        self._assignments.restore(assignments)
         self.features_used, settings, definitions, *sections = later or (FIRST_FEATURE, {}, EMPTY_DEFINITIONS)
         self.shared_settings.restore(settings)
         self.definitions.restore(*definitions)

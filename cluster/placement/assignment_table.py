@@ -79,7 +79,7 @@ class Assignments:
         """Return one snapshot row per assignment."""
         return list(self._encoded.values())
 
-    def become(self, encoded: Sequence[bytes]) -> None:
+    def restore(self, encoded: Sequence[bytes]) -> None:
         counts = (self._replicas, self._held, self._preferred)
         for index in (self._by_group, self._encoded, *counts, self._unsettled):
             index.clear()

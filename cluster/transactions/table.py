@@ -135,7 +135,7 @@ class TransactionTable:
         self.log_time_ms = 0
         self.active: dict[str, None] = {}
         """Ids whose transaction the leader must still time out or complete."""
-        self._moments: TableViews[str] = TableViews()
+        self._views: TableViews[str] = TableViews()
 
     def __len__(self) -> int:
         return len(self._by_name)
@@ -151,7 +151,7 @@ class TransactionTable:
     def apply(self, command: TableCommand) -> ProducerEpoch | Decision | None:
         """Apply a command and return its result. Raises PlaitError if the command is rejected."""
         self.log_time_ms = max(self.log_time_ms, command.log_time_ms)
-        self._moments.before_change(command.name)
+        self._views.before_change(command.name)
         try:
             return self._apply(command)
         finally:
@@ -260,7 +260,7 @@ class TransactionTable:
             idle_ms = TRANSACTION_IDLE_MS if len(self) < TRANSACTION_IDS_MAX else TRANSACTION_IDLE_MS_MIN
             if self._by_name[name].last_ms > self.log_time_ms - idle_ms:
                 break
-            self._moments.before_change(name)
+            self._views.before_change(name)
             del self._by_name[name], self._ended[name]
         if len(self) >= TRANSACTION_IDS_MAX:
             raise LimitReached(
@@ -271,7 +271,7 @@ class TransactionTable:
 
     def snapshot(self) -> Steps[bytes]:
         """Encode the table as of this call, in steps. Equal states give equal bytes."""
-        return _snapshot(self.log_time_ms, list(self._by_name), self._moments.begin(partial(_row, self._by_name)))
+        return _snapshot(self.log_time_ms, list(self._by_name), self._views.begin(partial(_row, self._by_name)))
 
     def restore(self, other: TransactionTable) -> None:
         """Take over the state of `other`, which must not be used afterwards."""
@@ -293,8 +293,8 @@ class TransactionTable:
         return table
 
 
-def _snapshot(log_time_ms: int, names: list[str], moment: TableView[str]) -> Steps[bytes]:
-    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, (yield from pack_rows(moment.rows(names)))])
+def _snapshot(log_time_ms: int, names: list[str], view: TableView[str]) -> Steps[bytes]:
+    return cbor2.dumps([SNAPSHOT_FORMAT, log_time_ms, (yield from pack_rows(view.rows(names)))])
 
 
 def _row(transactions: Mapping[str, Transaction], name: str) -> list[Any] | None:

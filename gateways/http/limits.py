@@ -16,7 +16,7 @@ IDLE_S = 60.0
 """Idle timeout between requests."""
 REQUEST_S = 5.0
 """Timeout from a request's first byte to its last. Exceeding it gives status 408."""
-ANSWER_S = 10.0
+RESPONSE_S = 10.0
 """Timeout for building a response, and separately for sending it."""
 
 
@@ -30,4 +30,4 @@ class HttpLimits:
     pipelined_max: int = PIPELINED_MAX
     idle_s: float = IDLE_S
     request_s: float = REQUEST_S
-    answer_s: float = ANSWER_S
+    answer_s: float = RESPONSE_S

@@ -276,10 +276,10 @@ class Connection:
     async def _write(self, session: Session, flushed: trio.Event, connection_scope: trio.CancelScope) -> None:
         """Send buffered output until the session is closing and the buffer is empty."""
         counters = self._owner.counters
-        outbox = session.write_buffer
+        buffer = session.write_buffer
         try:
             while True:
-                data = outbox.take()
+                data = buffer.take()
                 if data:
                     await self._send(data)
                     counters.bytes_sent += len(data)

@@ -25,14 +25,14 @@ def purge(session: Session, request: Purge, _: memoryview) -> None:
 def redrive(session: Session, request: Redrive, _: memoryview) -> None:
     """Start a redrive. Messages never leave the client's namespace, whatever their headers say."""
     names = session.namespace
-    order = RedriveSpec(
+    spec = RedriveSpec(
         request.token,
         names.qualify(request.target),
         names.qualify(request.origin),
         names.prefix,
         request.limit or NO_LIMIT,
     )
-    promise = session.broker.queues.redrive(names.qualify(request.name), order)
+    promise = session.broker.queues.redrive(names.qualify(request.name), spec)
     session.reply(request.correlation, promise)
 
 

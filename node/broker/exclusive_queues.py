@@ -45,7 +45,7 @@ class ExclusiveQueues(Actor):
         super().__init__(host, "exclusives")
         self._catalogue = catalogue
         self._identity = identity
-        self._newest_start = newest_start
+        self._min_live_incarnation = newest_start
         self._leads = leads
         self._submit = submit
         self._delete_if_drained = delete_if_drained
@@ -113,7 +113,7 @@ class ExclusiveQueues(Actor):
         if (node, incarnation) == self._identity():
             is_closed = name not in self._open
         else:
-            is_closed = self._leads() and incarnation < self._newest_start(node)
+            is_closed = self._leads() and incarnation < self._min_live_incarnation(node)
         if is_closed and name not in self._closed:
             self._closed[name] = self.host.clock.monotonic_ns() + DRAIN_TIMEOUT_MS * 1_000_000
             self.post(None, always=True)

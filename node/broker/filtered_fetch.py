@@ -34,7 +34,7 @@ async def fetch_filtered(
     """
     matcher = matcher_of(record_filter)
     deadline_ns = clock.monotonic_ns() + wait_ms * NS_PER_MS
-    time_slice = ScanPacer(tasks)
+    pacer = ScanPacer(tasks)
     while True:
         left_ms = max(0, (deadline_ns - clock.monotonic_ns()) // NS_PER_MS)
         found = await fetch(offset, left_ms).wait()
@@ -42,18 +42,18 @@ async def fetch_filtered(
         remaining_bytes = max_bytes
         for batch in found.batches:
             header = read_header(batch)
-            matching, offset = await filter_batch(batch, matcher, offset, remaining_bytes, time_slice)
+            matching, offset = await filter_batch(batch, matcher, offset, remaining_bytes, pacer)
             if matching is not None:
                 batches.append(matching)
                 remaining_bytes -= len(matching)
-            if remaining_bytes <= 0 or offset <= header.last_offset or time_slice.decoded_bytes >= SCAN_BYTES:
+            if remaining_bytes <= 0 or offset <= header.last_offset or pacer.decoded_bytes >= SCAN_BYTES:
                 break  # the next request continues from here
         else:
             offset = max(offset, found.next_offset)  # skip compacted and aborted records
         if (
             batches
             or not found.batches
-            or time_slice.decoded_bytes >= SCAN_BYTES
+            or pacer.decoded_bytes >= SCAN_BYTES
             or clock.monotonic_ns() >= deadline_ns
         ):
             return Fetched(found.start_offset, found.end_offset, offset, batches)

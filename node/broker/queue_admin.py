@@ -77,28 +77,28 @@ class QueueAdmin:
             )
         raise error
 
-    def redrive(self, name: str, order: RedriveSpec) -> Promise[list[RedriveProgress]]:
+    def redrive(self, name: str, spec: RedriveSpec) -> Promise[list[RedriveProgress]]:
         """Start moving dead letters back, and return each partition's progress.
 
         Each message goes exactly once to the target partition for its key. The token makes the request idempotent.
         Rejects with InUse while another redrive is running, or NotFound if the target does not exist.
         """
-        return spawn_request(self._tasks, "redrive", self._redrive(name, order))
+        return spawn_request(self._tasks, "redrive", self._redrive(name, spec))
 
-    async def _redrive(self, name: str, order: RedriveSpec) -> list[RedriveProgress]:
+    async def _redrive(self, name: str, spec: RedriveSpec) -> list[RedriveProgress]:
         queue = await self._queue(name)
-        if order.target == queue.name:
+        if spec.target == queue.name:
             raise BadRequest(f"cannot redrive {name} into itself; name another queue")
-        target = self._metadata.catalogue.topic(order.target) if order.target else queue
+        target = self._metadata.catalogue.topic(spec.target) if spec.target else queue
         if target is None or target.internal:
-            raise NotFound(f"there is no queue or topic {order.target!r}; nothing was moved")
-        if not order.token:
+            raise NotFound(f"there is no queue or topic {spec.target!r}; nothing was moved")
+        if not spec.token:
             raise BadRequest("a redrive needs a non-empty token to identify retries")
-        order = order._replace(shared_limit=order.limit < NO_LIMIT and len(queue.groups) > 1)
-        if order.shared_limit:
-            await self._check_no_redrive(queue, order.token)
-        command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(order)]
-        for begun, group in enumerate(queue.groups[:1] if order.shared_limit else queue.groups):
+        spec = spec._replace(shared_limit=spec.limit < NO_LIMIT and len(queue.groups) > 1)
+        if spec.shared_limit:
+            await self._check_no_redrive(queue, spec.token)
+        command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(spec)]
+        for begun, group in enumerate(queue.groups[:1] if spec.shared_limit else queue.groups):
             try:
                 await self._rpc.call(group, IdempotentCommandRpc(command)).wait()
             except PlaitError as error:

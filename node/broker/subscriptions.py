@@ -134,10 +134,10 @@ class TopicSubscriptions:
         return await attachment.attach(groups)
 
     def fetch(
-        self, fetch: FetchFrom, wanted: Filter, offset: int, max_bytes: int, wait_ms: int
+        self, fetch: FetchFrom, record_filter: Filter, offset: int, max_bytes: int, wait_ms: int
     ) -> Promise[Fetched]:
         """Filter the records that `fetch` returns; see `fetch_filtered`."""
-        found = fetch_filtered(fetch, wanted, offset, max_bytes, wait_ms, self._clock, self._tasks)
+        found = fetch_filtered(fetch, record_filter, offset, max_bytes, wait_ms, self._clock, self._tasks)
         return self._spawn_cancellable("fetch", found)
 
     def _spawn_cancellable(self, name: str, work: Awaitable[T]) -> Promise[T]:

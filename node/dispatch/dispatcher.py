@@ -48,8 +48,8 @@ class _ConsumerPool:
 
         The list is empty while other consumers have leases or grants, since requeuing those would break the order.
         """
-        takers = [consumer for consumer in self.consumers.values() if consumer.prefetch]
-        first = min(takers, key=lambda consumer: consumer.rank, default=None)
+        candidates = [consumer for consumer in self.consumers.values() if consumer.prefetch]
+        first = min(candidates, key=lambda consumer: consumer.rank, default=None)
         if first is None or self.selector.reserved_count != first.reserved:
             return []
         if any(name != first.consumer_id for name in self.shared.consumers()):
@@ -233,13 +233,13 @@ class Dispatcher:
 
     def fail(self, error: PlaitError) -> None:
         """Detach every consumer with `error`, because this replica has stopped leading."""
-        lines, self._pools = self._pools, {}
+        pools, self._pools = self._pools, {}
         self.soft.clear()
         self._in_flight.clear()
         self._pending.clear()
         self._held_back.clear()
         self._source.clear()
-        for pool in lines.values():
+        for pool in pools.values():
             pool.selector.reset()
             for consumer in pool.consumers.values():
                 self._close_consumer(consumer, error)

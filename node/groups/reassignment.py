@@ -59,7 +59,7 @@ class Reassigner(Actor):
             self._led.pop(group.group, None)
             self._pending.pop(group.group, None)
             if self._learners.pop(group.group, None) is not None:
-                group.pace(())
+                group.set_throttled(())
         if group.lost and group.group != METADATA_GROUP and self._lost.get(group.group) != group.replica:
             _logger.warning("replica is lost and asks for another in its place", group=group.group)
             self._lost[group.group] = group.replica
@@ -113,7 +113,7 @@ class Reassigner(Actor):
         """Update the learners' progress and throttle those that are still catching up."""
         tracker = self._learners[group.group]
         tracker.update(group.followers())
-        group.pace(tracker.catching_up)
+        group.set_throttled(tracker.catching_up)
         if not tracker.catching_up and group.group not in self._pending:
             del self._learners[group.group]
 

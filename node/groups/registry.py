@@ -65,7 +65,12 @@ class GroupRegistry:
         self._peers = peers
         self.throttle = Throttle(environment.clock, move_bytes_per_s)
         self.snapshots = SnapshotTransfers(
-            environment, peers, self._log_in_use, _group_of, pacing=self.throttle, is_paced=self._is_throttled
+            environment,
+            peers,
+            self._log_in_use,
+            _group_of,
+            throttle=self.throttle,
+            is_throttled=self._is_throttled,
         )
         self._in_use: dict[int, int] = {}  # log id of the open replica, by group
         self._replicas: dict[int, dict[int, None]] = {}  # replicas with a local log, by group
@@ -142,7 +147,9 @@ class GroupRegistry:
         opened = self.opened.get(group)
         if opened is None:
             return False
-        return any(on == node and opened.is_paced(replica) for replica, on in opened.membership.members().items())
+        return any(
+            on == node and opened.is_throttled(replica) for replica, on in opened.membership.members().items()
+        )
 
     def _log_in_use(self, group: int) -> GroupLog | None:
         number = self._in_use.get(group)

@@ -125,7 +125,7 @@ class Controller(Actor):
             self._rescan = False
             self._unscanned = iter(list(catalogue.assignments.items()))
             self._redirect_stuck_moves()
-        fleet = self._fleet()
+        load = self._cluster_load()
         moves_left = catalogue.settings.moves - len(catalogue.assignments.unsettled)
         for _ in range(SCAN_GROUPS):
             group, _former = next(self._unscanned, (None, None))
@@ -135,39 +135,39 @@ class Controller(Actor):
             if moves_left <= 0 or self._in_flight >= COMMANDS_MAX:
                 self._unscanned, self._rescan = None, True
                 return
-            moves_left -= self._rebalance(group, fleet)
+            moves_left -= self._rebalance(group, load)
 
     def _redirect_stuck_moves(self) -> None:
         """Redirect reassignments that cannot finish because a target node has died."""
-        fleet = self._fleet()
+        load = self._cluster_load()
         for group in list(self._catalogue.assignments.unsettled):
             assignment = self._catalogue.assignment(group)
             if assignment is None or self._in_flight >= COMMANDS_MAX:
                 continue
-            places = self._better_placement(group, assignment, fleet)
-            if places is not None and is_obsolete(assignment, places, fleet):
+            places = self._better_placement(group, assignment, load)
+            if places is not None and is_obsolete(assignment, places, load):
                 self._reassign(group, assignment, places)
 
-    def _rebalance(self, group: int, fleet: ClusterLoad) -> bool:
+    def _rebalance(self, group: int, load: ClusterLoad) -> bool:
         assignment = self._catalogue.assignment(group)
         if assignment is None or not assignment.settled:
             return False
-        places = self._better_placement(group, assignment, fleet)
+        places = self._better_placement(group, assignment, load)
         if places is not None:
             self._reassign(group, assignment, places)
         return places is not None
 
-    def _better_placement(self, group: int, assignment: Assignment, fleet: ClusterLoad) -> list[Placement] | None:
+    def _better_placement(self, group: int, assignment: Assignment, load: ClusterLoad) -> list[Placement] | None:
         if group == METADATA_GROUP:
-            return plan_metadata_reassignment(assignment, fleet)
+            return plan_metadata_reassignment(assignment, load)
         found = self._catalogue.partition_of(group)
-        return plan_reassignment(assignment, found[0].settings.replicas, fleet) if found is not None else None
+        return plan_reassignment(assignment, found[0].settings.replicas, load) if found is not None else None
 
     def _reassign(self, group: int, assignment: Assignment, places: list[Placement]) -> None:
         _logger.info("group is assigned anew", group=group, nodes=[place.node for place in places])
         self._propose(Reassign(group, assignment.epoch, [[node, int(votes)] for node, votes in places], [], 0))
 
-    def _fleet(self) -> ClusterLoad:
+    def _cluster_load(self) -> ClusterLoad:
         catalogue = self._catalogue
         nodes = catalogue.nodes()
         up = [node.node_id for node in nodes if self._is_up(node.node_id)]

@@ -147,7 +147,7 @@ class MetricsCollector:
             found.count(group, self._clock.monotonic_ns())
         page.put(metrics.REPLICAS, found.replicas)
         page.put(metrics.LEADERS, found.leaders)
-        page.put(metrics.QUIESCED, found.asleep)
+        page.put(metrics.QUIESCED, found.quiesced)
         page.put(metrics.FENCED, found.fenced)
         page.put(metrics.LAGGING, found.lagging)
         page.put(metrics.UNDER_REPLICATED, found.under_replicated)

@@ -65,7 +65,7 @@ class PartitionSum:
 class ReplicaSum:
     replicas: int = 0
     leaders: int = 0
-    asleep: int = 0
+    quiesced: int = 0
     fenced: int = 0
     lagging: int = 0
     under_replicated: int = 0
@@ -77,7 +77,7 @@ class ReplicaSum:
         """Add a replica and return the number of its lagging followers."""
         self.replicas += 1
         self.leaders += group.ready
-        self.asleep += group.quiesced
+        self.quiesced += group.quiesced
         self.fenced += group.role is Role.FENCED
         lagging = group.lagging(now_ns)
         self.lagging += lagging

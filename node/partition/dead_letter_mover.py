@@ -89,12 +89,12 @@ class DeadLetterMover:
     async def _move_all(self) -> None:
         try:
             while self._state.outbox and (term := self._term) and (target := self._current_target):
-                direction = self._state.outbox.target
+                replicated_target = self._state.outbox.target
                 try:
                     batch, moved = await pack_dead_letters(
                         self._source, self._state.outbox, self._origin, self._state.delivery_state
                     )
-                    if direction != self._state.outbox.target:
+                    if replicated_target != self._state.outbox.target:
                         continue  # the target changed while the batch was being built
                     if term == self._term and batch:
                         await self._send(target, self._origin.group, batch).wait()

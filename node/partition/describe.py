@@ -59,13 +59,13 @@ def partition_stats(partition: Partition) -> PartitionStats:
             "failure": "" if partition.group.role is not Role.FENCED else _failure(partition),
             **(_subscription_fields(partition) if state.topic_subscriptions else {}),
             **(_dead_letter_fields(partition) if state.is_queue else {}),
-            **_discards(partition),
+            **_discard_fields(partition),
         },
         shared,
     )
 
 
-def _discards(partition: Partition) -> dict[str, Any]:
+def _discard_fields(partition: Partition) -> dict[str, Any]:
     counts = partition.state.discards.snapshot()
     if partition.state.is_queue:
         return {"discarded": counts.get(QUEUE_SUBSCRIPTION, {})}

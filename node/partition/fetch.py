@@ -108,7 +108,7 @@ class FetchHandler:
             self._serve(request)
         elif request.wait_ms <= 0:
             request.promise.resolve(self._fetched(offset, []))
-        elif not self._has_room():
+        elif not self._has_capacity():
             request.promise.reject(
                 LimitReached(
                     f"{self._name} has {WAITING_FETCHES} fetches waiting; nothing was read; try again later"
@@ -166,7 +166,7 @@ class FetchHandler:
             assert isinstance(request.at, int), "parsed by the gateway"
             self._tasks.spawn(f"{self._name}/locate", self._search, request.at, request.promise)
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         """Return whether another fetch may wait, dropping abandoned fetches if the limit is reached."""
         if len(self._waiting) >= WAITING_FETCHES:
             self._waiting = [waiting for waiting in self._waiting if not waiting[2].promise.abandoned]

@@ -101,11 +101,11 @@ class FilterScanner:
         entries = self._log.cached_from_offset(first, FILTER_SCAN_BYTES)
         if entries is None:
             entries = await self._log.read_from_offset(first, FILTER_SCAN_BYTES)
-        offset, unmatched, time_slice = first, list[Range](), ScanPacer(self._tasks)
+        offset, unmatched, pacer = first, list[Range](), ScanPacer(self._tasks)
         for entry in entries:
             if entry.base_offset + entry.record_count > end:
                 break  # uncommitted, or beyond the start of an open transaction
-            for low, high in await unmatched_ranges(batch_of(entry.payload), self._matcher, time_slice):
+            for low, high in await unmatched_ranges(batch_of(entry.payload), self._matcher, pacer):
                 if high >= first:
                     extend(unmatched, max(low, first), high)
             offset = entry.base_offset + entry.record_count

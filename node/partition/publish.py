@@ -113,7 +113,7 @@ class PublishHandler:
         self._producers = SpeculativeProducers(state.producers)
         self._waiting: dict[int, Publish] = {}  # by admission ticket
         self._in_flight: dict[tuple[int, int, int], Publish] = {}  # by (producer, epoch, first sequence)
-        self._by_origin: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
+        self._by_forward_id: dict[ForwardId, Publish] = {}  # waiting or proposed publishes
         self.evict: Callable[[Evict], None] = lambda outcome: None
         self.proposed_next = state.next_offset  # the offset after the last proposed record
         self._unleasable: deque[int] = deque()  # base offsets of batches that cannot be leased until applied
@@ -165,7 +165,7 @@ class PublishHandler:
         else:
             self._waiting[outcome.ticket] = publish
             if publish.origin != NO_FORWARD_ID:
-                self._by_origin[publish.origin] = publish
+                self._by_forward_id[publish.origin] = publish
 
     def validator(self, publish: Publish) -> Callable[[int], list[OptionRun] | None] | None:
         """Return the potentially slow check to run before `offer`, or None if the batch needs none.
@@ -245,7 +245,7 @@ class PublishHandler:
         origin = publish.origin
         if origin == NO_FORWARD_ID:
             return False
-        first = self._by_origin.get(origin)
+        first = self._by_forward_id.get(origin)
         if first is not None:
             first.retries.append((publish.promise, False))
             return True
@@ -284,9 +284,9 @@ class PublishHandler:
         if publish.permit is not None:
             self._admission.release_permit(now_ns, publish.permit)
 
-    def _resume_waiting(self, answers: list[WaitResult], now_ns: int) -> None:
-        for answer in answers:
-            self._decide(self._waiting.pop(answer.ticket), answer.outcome, now_ns)
+    def _resume_waiting(self, results: list[WaitResult], now_ns: int) -> None:
+        for result in results:
+            self._decide(self._waiting.pop(result.ticket), result.outcome, now_ns)
 
     def _decide(self, publish: Publish, outcome: Admit | Evict | Refuse, now_ns: int) -> None:
         if isinstance(outcome, Refuse):
@@ -329,7 +329,7 @@ class PublishHandler:
         attributes = self._attributes(publish)
         payload = encode_batch(self.log_time_ms, publish.origin, parts, attributes)
         if publish.origin != NO_FORWARD_ID:
-            self._by_origin[publish.origin] = publish
+            self._by_forward_id[publish.origin] = publish
         self.proposals.append((Proposal(KIND_BATCH, self.proposed_next, header.count, payload), publish))
         self.proposed_next += header.count
 
@@ -419,22 +419,22 @@ class PublishHandler:
     def _forget(self, publish: Publish) -> None:
         if publish.header.producer_id >= 0 and self._in_flight.get(_key(publish.header)) is publish:
             del self._in_flight[_key(publish.header)]
-        if self._by_origin.get(publish.origin) is publish:
-            del self._by_origin[publish.origin]
+        if self._by_forward_id.get(publish.origin) is publish:
+            del self._by_forward_id[publish.origin]
 
 
 def _key(header: BatchHeader) -> tuple[int, int, int]:
     return header.producer_id, header.producer_epoch, header.base_sequence
 
 
-def _require_keys(batch: Buffer, header: BatchHeader, open_bytes: int) -> list[OptionRun] | None:
+def _require_keys(batch: Buffer, header: BatchHeader, max_decoded_bytes: int) -> list[OptionRun] | None:
     """Check that every record has a key, and return an empty list of delivery options.
 
     Return None if the batch has too many records to check on the event loop. Raises PlaitError.
     """
-    if header.count > INLINE_VALIDATE_RECORDS and open_bytes < DECODED_BYTES_MAX:
+    if header.count > INLINE_VALIDATE_RECORDS and max_decoded_bytes < DECODED_BYTES_MAX:
         return None
-    check_keys(batch, header, open_bytes)
+    check_keys(batch, header, max_decoded_bytes)
     return []
 
 

@@ -122,8 +122,8 @@ class RedriveMover:
         groups = topic.groups if topic is not None else ()
         if self._origin.group in groups[:-1]:
             following = groups[groups.index(self._origin.group) + 1]
-            order = redrive.spec._replace(limit=redrive.remaining)
-            command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(order)]
+            spec = redrive.spec._replace(limit=redrive.remaining)
+            command = [Command.REDRIVE, QUEUE_SUBSCRIPTION, list(spec)]
             await self._context.submit_to_leader(following, command).wait()
         if term == self._term:
             await self._submit([Command.REDRIVE_PASSED, QUEUE_SUBSCRIPTION, redrive.number]).wait()
@@ -138,7 +138,7 @@ class RedriveMover:
                 "the skipped messages form too many separate ranges: consume or purge some of them",
                 reason="ranges",
             )
-        number, at, order, left = redrive.number, redrive.scan_offset, redrive.spec, redrive.remaining
+        number, at, spec, left = redrive.number, redrive.scan_offset, redrive.spec, redrive.remaining
         first = max(at, shared.window.floor)
         until = min(redrive.end_offset, first + MOVE_RECORDS)
         picks: dict[str, list[Range]] = {}
@@ -146,12 +146,12 @@ class RedriveMover:
         for offset, origins, key in await _read(
             source, shared.window.free_ranges(first, until - 1) if first < until else []
         ):
-            if order.origin and order.origin not in origins[:1]:
+            if spec.origin and spec.origin not in origins[:1]:
                 continue
             if not left:
                 until = offset
                 break
-            target, reason = self._choose_target(order, origins)
+            target, reason = self._choose_target(spec, origins)
             if target is None:
                 skipped[reason] = skipped.get(reason, 0) + 1
                 continue
@@ -167,33 +167,33 @@ class RedriveMover:
             command = [Command.REDRIVE_STEP, QUEUE_SUBSCRIPTION, number, at, until, chosen, list(skipped.items())]
             await self._submit(command).wait()
 
-    def _choose_target(self, order: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
+    def _choose_target(self, spec: RedriveSpec, origins: Sequence[str]) -> tuple[Topic | None, str]:
         """Return a message's target queue, or None and the reason to skip it.
 
         `origins` lists the queues that dead-lettered the message, newest first. If this queue is among them, the
         preceding queue is a candidate too. Raises NotFound if an explicit target has been deleted.
         """
-        if order.target:
-            target = self._context.topic(order.target)
+        if spec.target:
+            target = self._context.topic(spec.target)
             if target is None:
-                raise NotFound(f"the redrive target {order.target} no longer exists")
+                raise NotFound(f"the redrive target {spec.target} no longer exists")
             return target, ""
         first_reason = ""
         before = [former for later, former in pairwise(origins) if later == self._origin.queue]
         for origin in (*origins[:1], *before):
-            queue, reason = self._source_queue(order, origin)
+            queue, reason = self._source_queue(spec, origin)
             if queue is not None:
                 return queue, ""
             first_reason = first_reason or reason
         return None, first_reason or NOT_A_DEAD_LETTER
 
-    def _source_queue(self, order: RedriveSpec, origin: str) -> tuple[Topic | None, str]:
+    def _source_queue(self, spec: RedriveSpec, origin: str) -> tuple[Topic | None, str]:
         """Return the queue named `origin`, or None and the reason why it is not a valid target.
 
         A producer can forge the origin header, so the queue must be in the requester's namespace and must use this
         queue as its dead-letter queue.
         """
-        queue = self._context.topic(origin) if origin.startswith(order.namespace) else None
+        queue = self._context.topic(origin) if origin.startswith(spec.namespace) else None
         if queue is None:
             return None, NO_QUEUE
         if queue.kind != "queue":  # every subscription would get the message again

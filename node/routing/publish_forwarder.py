@@ -275,12 +275,12 @@ class PublishQueue(Actor):
         forwarder, incarnation, now_ns = self._forwarder, self._forwarder.incarnation, self._forwarder.now_ns()
         attempt.then(partial(self._on_result, pending))
         if self._target == forwarder.node_id:
-            origin = (incarnation, pending.number)
+            forward_id = (incarnation, pending.number)
             publish = Publish(
                 pending.batch,
                 pending.header,
                 pending.client,
-                origin,
+                forward_id,
                 attempt,
                 wait_ms=pending.wait_left_ms(now_ns),
             )
@@ -413,8 +413,8 @@ class PublishQueue(Actor):
             return True
         self._expire_search(now_ns)
         if self._waiting:
-            rest_ms = step.backoff_ms if isinstance(step, Backoff) else 0
-            self.host.alarm(now_ns + rest_ms * NS_PER_MS, self, None)
+            backoff_ms = step.backoff_ms if isinstance(step, Backoff) else 0
+            self.host.alarm(now_ns + backoff_ms * NS_PER_MS, self, None)
         else:
             self._search = None
         return False

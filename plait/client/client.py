@@ -301,11 +301,13 @@ class Client:
             raise WrongKind(f"{result.name!r} is a {result.kind}, not a {kind}; nothing was done.")
         return result
 
-    def _accumulator(self, name: str, partitions: int, arranged: bool) -> Accumulator:
+    def _accumulator(self, name: str, partitions: int, group_by_priority: bool) -> Accumulator:
         """Return the accumulator shared by `publish` and `publish_many` calls for a topic or queue."""
         accumulator = self._accumulators.get(name)
-        if accumulator is None or accumulator.options.group_by_priority != arranged:
-            options = AccumulatorOptions(deadline_s=self._connection.deadline_s, group_by_priority=arranged)
+        if accumulator is None or accumulator.options.group_by_priority != group_by_priority:
+            options = AccumulatorOptions(
+                deadline_s=self._connection.deadline_s, group_by_priority=group_by_priority
+            )
             accumulator = self._accumulators[name] = Accumulator(
                 self._connection, self._leaders, name, partitions, options
             )
@@ -689,11 +691,11 @@ class connect:  # noqa: N801 - used like a function: `async with plait.connect(.
         self._name = name
         self._deadline_s = deadline_s
         self._connect_timeout_s = connect_timeout_s
-        self._outside = outside if outside is not None else ClientEnvironment()
+        self._environment = outside if outside is not None else ClientEnvironment()
         self._client: Client | None = None
 
     async def __aenter__(self) -> Client:
-        connection = Connection(self._addresses, self._name, self._namespace, self._deadline_s, self._outside)
+        connection = Connection(self._addresses, self._name, self._namespace, self._deadline_s, self._environment)
         self._group = anyio.create_task_group()
         await self._group.__aenter__()
         connection.spawn = self._spawn

@@ -100,7 +100,7 @@ class Group(Actor):
         snapshots: SnapshotFetcher | None = None,
         settings: RaftSettings | None = None,
         observer: Callable[[Group, RoleChange], None] | None = None,
-        pacing: Throttle | None = None,
+        throttle: Throttle | None = None,
     ) -> None:
         """Create a replica. `links` and `snapshots` may be None if the group will never have other members.
 
@@ -123,7 +123,7 @@ class Group(Actor):
         self._snapshots = snapshots
         self._settings = settings or RaftSettings()
         self._observer = observer
-        self._pacing = pacing
+        self._throttle = throttle
         self._retired = False  # the node is shutting down, so the replica must not become leader
         self._raft_log = ReplicaLog(log, self._on_synced)
         self.core: RaftCore | None = None
@@ -290,12 +290,12 @@ class Group(Actor):
         self._process_output()
         return promise
 
-    def pace(self, replicas: Collection[int]) -> None:
+    def set_throttled(self, replicas: Collection[int]) -> None:
         """Set the replicas that are being added, whose catch-up traffic is throttled."""
         if self.core is not None:
             self.core.throttled = replicas
 
-    def is_paced(self, replica: int) -> bool:
+    def is_throttled(self, replica: int) -> bool:
         return self.core is not None and replica in self.core.throttled
 
     def retire(self) -> None:
@@ -576,15 +576,15 @@ class Group(Actor):
 
     async def _load_entries(self, replica: int, first_index: int) -> None:
         """Read entries from disk for a follower, throttled if the follower is being added."""
-        pacing = self._pacing if self.is_paced(replica) else None
+        throttle = self._throttle if self.is_throttled(replica) else None
         chunk_bytes = self._settings.append_bytes
-        if pacing is not None:
-            chunk_bytes = pacing.rate.chunk_bytes(chunk_bytes)
+        if throttle is not None:
+            chunk_bytes = throttle.rate.chunk_bytes(chunk_bytes)
         try:
             entries = await self._log.read(first_index, chunk_bytes)
         except StorageDamaged:
             entries = []  # the log has already reported the damage
-        if pacing is not None and not await pacing.acquire((self.group, replica), payload_bytes_of(entries)):
+        if throttle is not None and not await throttle.acquire((self.group, replica), payload_bytes_of(entries)):
             return  # a duplicate request is already waiting
         self._call_core(RaftCore.loaded, replica, first_index, entries)
 

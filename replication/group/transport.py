@@ -24,7 +24,7 @@ class Links(Protocol):
     def on_woken(self, group: int) -> None:
         """Record that a replica is no longer quiesced."""
 
-    def may_campaign(self, group: int, turn: Callable[[], None]) -> bool:
+    def may_campaign(self, group: int, on_granted: Callable[[], None]) -> bool:
         """Try to take a campaign slot. If none is free, return False and call back when one is."""
 
     def end_campaign(self, group: int) -> None:

@@ -29,12 +29,12 @@ from replication.peers.settings import PeerSettings
 from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer
 
-ASK = 1
-MORE = 2
-ANSWER = 3
-MORE_ANSWER = 4
+REQUEST = 1
+MORE_REQUEST = 2
+RESPONSE = 3
+MORE_RESPONSE = 4
 FAILED = 5
-FORGET = 6
+CANCEL = 6
 
 HEADER_BYTES_MAX = 64 << 10
 """Maximum encoded size of a request or response header."""
@@ -54,12 +54,12 @@ ReceivedResponse = tuple[list[Any], memoryview]
 Serve = Callable[[str, list[Any], memoryview], Promise[Response]]
 
 _SHAPES: dict[int, tuple[type, ...]] = {
-    ASK: (int, int, str, bytes, int, int),
-    MORE: (int, int, int),
-    ANSWER: (int, int, bytes, int, int),
-    MORE_ANSWER: (int, int, int),
+    REQUEST: (int, int, str, bytes, int, int),
+    MORE_REQUEST: (int, int, int),
+    RESPONSE: (int, int, bytes, int, int),
+    MORE_RESPONSE: (int, int, int),
     FAILED: (int, int, str, str, dict),
-    FORGET: (int, int),
+    CANCEL: (int, int),
 }
 
 
@@ -96,7 +96,9 @@ class _Outgoing:
 
     def _first_item(self, chunk_bytes: int) -> list[Any]:
         assert self.first is not None
-        fields = [*self.first, self.total_bytes, chunk_bytes] if self.first[0] in (ASK, ANSWER) else self.first
+        fields = (
+            [*self.first, self.total_bytes, chunk_bytes] if self.first[0] in (REQUEST, RESPONSE) else self.first
+        )
         self.first = None
         return fields
 
@@ -182,7 +184,7 @@ class Channels:
         """
         encoded = _encode_head(head)
         assert 0 < len(channel) <= CHANNEL_LENGTH_MAX, "invalid channel name length"
-        outgoing = _Outgoing([ASK, self._number + 1, channel, encoded], MORE, payload)
+        outgoing = _Outgoing([REQUEST, self._number + 1, channel, encoded], MORE_REQUEST, payload)
         self._check_size(outgoing.total_bytes)
         busy_bytes = self._pending_bytes + outgoing.total_bytes
         full = len(self._pending) >= self._settings.requests_max or len(self._small) >= WAITING_MAX
@@ -238,7 +240,7 @@ class Channels:
             self._send_cancel(request_id)
 
     def _send_cancel(self, request_id: int) -> None:
-        self._queue(_Outgoing([FORGET, request_id], FORGET, ()))
+        self._queue(_Outgoing([CANCEL, request_id], CANCEL, ()))
 
     def _fail(self, request_id: int, reason: str) -> None:
         if self._pending[request_id].sent:
@@ -281,7 +283,7 @@ class Channels:
         before = outgoing.left_bytes
         item = outgoing.next_chunk(self._settings.chunk_bytes, parts)
         fields.append(item)
-        if not outgoing.left_bytes and outgoing.more == MORE_ANSWER:
+        if not outgoing.left_bytes and outgoing.more == MORE_RESPONSE:
             self._served_bytes -= self._serving.pop(outgoing.number, 0)
         head_bytes = sum(len(field) for field in item if type(field) is bytes)
         return left_bytes - (before - outgoing.left_bytes), left_heads - head_bytes - ITEM_BYTES
@@ -313,7 +315,7 @@ class Channels:
         if any(type(field) is int and not 0 <= field <= NUMBER_MAX for field in item):
             raise _malformed("an integer out of range")
         kind, request_id = item[:2]
-        if kind == FORGET:
+        if kind == CANCEL:
             self._on_cancel(request_id)
             return offset
         if kind == FAILED:
@@ -335,10 +337,10 @@ class Channels:
             response.abandon()
 
     def _receive_chunk(self, kind: int, request_id: int, item: list[Any], chunk: memoryview) -> None:
-        table = self._partial_requests if kind in (ASK, MORE) else self._partial_responses
-        if kind == ASK:
+        table = self._partial_requests if kind in (REQUEST, MORE_REQUEST) else self._partial_responses
+        if kind == REQUEST:
             self._start_request(request_id, item)
-        elif kind == ANSWER and request_id in self._pending:
+        elif kind == RESPONSE and request_id in self._pending:
             self._partial_responses[request_id] = _Incoming(
                 "", _decode_head(item[2]), self._checked_total(item[3])
             )
@@ -387,7 +389,7 @@ class Channels:
             return
         try:
             head, payload = promise.result()
-            outgoing = _Outgoing([ANSWER, request_id, _encode_head(head)], MORE_ANSWER, payload)
+            outgoing = _Outgoing([RESPONSE, request_id, _encode_head(head)], MORE_RESPONSE, payload)
             self._check_size(outgoing.total_bytes)
         except (PlaitError, TypeError, ValueError) as error:
             self._send_error(request_id, InternalError(f"the response cannot be sent: {error}"))

@@ -34,15 +34,15 @@ of the time for 650 entries of 100 bytes).
 
 KINDS: tuple[type[Any], ...] = (
     raft.VoteRequest,
-    raft.VoteAnswer,
+    raft.VoteResponse,
     raft.Append,
-    raft.AppendAnswer,
-    raft.Beat,
-    raft.BeatAnswer,
+    raft.AppendResponse,
+    raft.Heartbeat,
+    raft.HeartbeatResponse,
     raft.SnapshotOffer,
     raft.TimeoutNow,
-    raft.Sleep,
-    raft.SleepAnswer,
+    raft.Quiesce,
+    raft.QuiesceResponse,
     raft.Removed,
     raft.Lost,
 )
@@ -127,7 +127,7 @@ def decode_entries(group: int, previous_index: int, count: int, raw: memoryview)
     if count <= 0 or start > len(raw):
         raise _malformed("an entry count that does not fit its size")
     data = raw if len(raw) > COPY_BYTES * count else bytes(raw)
-    types, kinds, flags, spans, groups, indexes, terms, marks, lengths, _, _ = zip(
+    types, kinds, flags, record_counts, groups, indexes, terms, base_offsets, lengths, _, _ = zip(
         *decode_rows(raw, count), strict=True
     )
     if {*zip(types, flags, groups, strict=True)} != {(ENTRY, 0, group)}:
@@ -138,7 +138,7 @@ def decode_entries(group: int, previous_index: int, count: int, raw: memoryview)
     if ends[-1] != len(raw):
         raise _malformed("entry lengths that do not add up to the payload size")
     payloads = [data[begin:end] for begin, end in pairwise(ends)]
-    entries = map(Entry, indexes, terms, kinds, marks, spans, payloads)
+    entries = map(Entry, indexes, terms, kinds, base_offsets, record_counts, payloads)
     return EntryBatch(
         entries, EncodedEntries(group, bytes(data[:start]), (memoryview(data)[start:],), len(data) - start)
     )

@@ -94,9 +94,9 @@ class PeerLink(Actor):
         self.dialers = {kind: Dialer(self, kind, owner) for kind in KINDS}
         self._heard_ns = 0  # last receive time of the previous control connection
         self._peer_process: tuple[Incarnation, int] | None = None  # (incarnation, process) that last connected
-        self._beat_due_ns = 0
-        self._bulk_beat_due_ns = 0
-        self._beats_to_send = dict.fromkeys(KINDS, False)
+        self._heartbeat_due_ns = 0
+        self._bulk_heartbeat_due_ns = 0
+        self._heartbeats_to_send = dict.fromkeys(KINDS, False)
         self._tick_ns = 0  # when the current alarm is due
         self._unreachable: dict[int, None] = {}
         # Groups that sent appends in the current period and in the previous one.
@@ -162,13 +162,13 @@ class PeerLink(Actor):
         self._owner.counters.connections_made += 1
         if kind == CONTROL:
             self._heartbeats = HeartbeatState(*self._quiesced, self._settings.mismatch_beats)
-            self._beat_due_ns = now_ns
+            self._heartbeat_due_ns = now_ns
             if not self.up:
                 self.up = True
                 _logger.info("node is up", node=self.node, life=identity.incarnation.number)
                 self._owner.node_changed(self.node, True)
         else:
-            self._bulk_beat_due_ns = now_ns
+            self._bulk_heartbeat_due_ns = now_ns
         self._set_alarm()
 
     async def run(self, connection: Connection) -> None:
@@ -231,7 +231,7 @@ class PeerLink(Actor):
         kind = connection.kind
         if self.connections[kind] is not connection:
             return None
-        heartbeat, self._beats_to_send[kind] = self._beats_to_send[kind], False
+        heartbeat, self._heartbeats_to_send[kind] = self._heartbeats_to_send[kind], False
         if kind == CONTROL:
             return self._control_frame(heartbeat)
         found = self._channels.take()
@@ -325,27 +325,27 @@ class PeerLink(Actor):
 
     def _schedule_heartbeats(self, now_ns: int) -> None:
         control, bulk = self.connections[CONTROL], self.connections[BULK]
-        if control is not None and now_ns >= self._beat_due_ns:
-            self._beat_due_ns = _next_aligned_ns(now_ns, self._settings.beat_ms)
-            self._beats_to_send[CONTROL] = True
+        if control is not None and now_ns >= self._heartbeat_due_ns:
+            self._heartbeat_due_ns = _next_aligned_ns(now_ns, self._settings.beat_ms)
+            self._heartbeats_to_send[CONTROL] = True
             control.notify()
             self._heartbeats_until_rotation -= 1
             if not self._heartbeats_until_rotation:
                 self._heartbeats_until_rotation = RECENT_SENDER_HEARTBEATS
                 self._recent_senders = {}, self._recent_senders[0]
-        if bulk is not None and now_ns >= self._bulk_beat_due_ns:
-            self._bulk_beat_due_ns = _next_aligned_ns(now_ns, self._settings.bulk_beat_ms)
-            self._beats_to_send[BULK] = True
+        if bulk is not None and now_ns >= self._bulk_heartbeat_due_ns:
+            self._bulk_heartbeat_due_ns = _next_aligned_ns(now_ns, self._settings.bulk_beat_ms)
+            self._heartbeats_to_send[BULK] = True
             bulk.notify()
 
     def _set_alarm(self) -> None:
         due: list[int] = []
         if self.connections[CONTROL] is not None:
-            due.append(self._beat_due_ns)
+            due.append(self._heartbeat_due_ns)
         elif self.up:
             due.append(self._heard_ns + self._settings.silence_ms * NS_PER_MS)
         if self.connections[BULK] is not None:
-            due.append(self._bulk_beat_due_ns)
+            due.append(self._bulk_heartbeat_due_ns)
         deadline_ns = self._channels.next_deadline_ns()
         if deadline_ns is not None:
             due.append(deadline_ns)

@@ -25,18 +25,18 @@ from replication.raft.log import Log, Vote
 from replication.raft.membership import Membership
 from replication.raft.messages import (
     Append,
-    AppendAnswer,
-    Beat,
-    BeatAnswer,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
     Lost,
     Message,
+    Quiesce,
+    QuiesceResponse,
     Removed,
-    Sleep,
-    SleepAnswer,
     SnapshotOffer,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from replication.raft.output import Output, RoleState
 from replication.raft.progress import Progress
@@ -176,7 +176,7 @@ class RaftCore:
         """Nodes that the peer links report as down."""
 
         self._init_volatile_state()
-        elections.wait(self, now_ns, eager=eager)
+        elections.reset_timer(self, now_ns, eager=eager)
 
     def _init_volatile_state(self) -> None:
         """Initialize the leader-only state and the tracking of pending writes."""
@@ -214,7 +214,7 @@ class RaftCore:
     @property
     def membership(self) -> Membership:
         """The effective membership: the newest in the log, committed or not."""
-        return self.memberships[-1][1] if self.memberships else _NOBODY
+        return self.memberships[-1][1] if self.memberships else _NO_MEMBERS
 
     @property
     def membership_index(self) -> int:
@@ -250,7 +250,7 @@ class RaftCore:
             if not elections.on_higher_term(self, now_ns, message):
                 return
         elif message.term < self.term:
-            self._answer_old(message)
+            self._reply_to_stale(message)
             return
         _HANDLERS[type(message)](self, now_ns, message)
 
@@ -335,7 +335,7 @@ class RaftCore:
             if message.term == self.term:  # votes and acknowledgements of older terms are obsolete
                 self._output.messages.append(message)
         if self.role is Role.LEADER:
-            leader.advance(self, now_ns)
+            leader.advance_commit(self, now_ns)
         elif self.candidate == "real" and self.durable_term == self.term:
             elections.record_vote(self, now_ns, self.replica, granted=True)
 
@@ -408,7 +408,7 @@ class RaftCore:
         """Record that the whole log is readable again."""
         self.damaged = False
         if self.role is Role.FOLLOWER and self.election_ns is None and not self.asleep:
-            elections.wait(self, now_ns)
+            elections.reset_timer(self, now_ns)
         follower.report_status(self)
 
     @_input
@@ -480,7 +480,7 @@ class RaftCore:
         for written in self._pending_writes:
             written[1] = min(written[1], self.log.last_index)
 
-    def follow(self, now_ns: int, term: int, leader_id: int) -> None:
+    def become_follower(self, now_ns: int, term: int, leader_id: int) -> None:
         assert term >= self.term, "the term must not decrease"
         led = self.role is Role.LEADER
         if term > self.term:
@@ -490,7 +490,7 @@ class RaftCore:
         self.role, self.candidate, self.leader = Role.FOLLOWER, "", leader_id
         self.votes.clear()
         if led or self.election_ns is None:
-            elections.wait(self, now_ns)
+            elections.reset_timer(self, now_ns)
 
     def end_leadership(self) -> None:
         """Clear the leader-only state and fail pending reads."""
@@ -506,7 +506,7 @@ class RaftCore:
         self.dirty = False
         self.asleep = False
 
-    def committed(self, index: int) -> None:
+    def commit_to(self, index: int) -> None:
         assert self.commit <= index <= self.log.last_index, "the commit index must advance within the log"
         self.commit = index
         while len(self.memberships) > 1 and self.memberships[1][0] <= index:
@@ -524,30 +524,30 @@ class RaftCore:
         minimum_ns = self.settings.election_ms * NS_PER_MS
         return minimum_ns + self.random.randrange(minimum_ns)
 
-    def _answer_old(self, message: Message) -> None:
+    def _reply_to_stale(self, message: Message) -> None:
         """Send the current term to a stale sender, which would otherwise retry forever (as in etcd's PreVote)."""
         if isinstance(message, VoteRequest):
-            self.send(VoteAnswer(self.replica, message.source, self.term, granted=False, pre=message.pre))
-        elif isinstance(message, (Append, Beat, SnapshotOffer, Sleep)):
-            self.send(BeatAnswer(self.replica, message.source, self.term, read=0))
+            self.send(VoteResponse(self.replica, message.source, self.term, granted=False, pre=message.pre))
+        elif isinstance(message, (Append, Heartbeat, SnapshotOffer, Quiesce)):
+            self.send(HeartbeatResponse(self.replica, message.source, self.term, read=0))
 
 
-_NOBODY = Membership({})
+_NO_MEMBERS = Membership({})
 
-_KEEPS_QUIESCED = (Sleep, SleepAnswer, BeatAnswer)
+_KEEPS_QUIESCED = (Quiesce, QuiesceResponse, HeartbeatResponse)
 """Messages that do not wake a quiesced group: the quiescence handshake and late heartbeat responses."""
 
 _HANDLERS: dict[type, Callable[[RaftCore, int, Any], None]] = {
     VoteRequest: elections.on_vote_request,
-    VoteAnswer: elections.on_vote_answer,
+    VoteResponse: elections.on_vote_response,
     Append: follower.on_append,
-    AppendAnswer: leader.on_append_answer,
-    Beat: follower.on_heartbeat,
-    BeatAnswer: leader.on_beat_answer,
+    AppendResponse: leader.on_append_response,
+    Heartbeat: follower.on_heartbeat,
+    HeartbeatResponse: leader.on_heartbeat_response,
     SnapshotOffer: follower.on_snapshot_offer,
     TimeoutNow: follower.on_timeout_now,
-    Sleep: quiescence.on_sleep,
-    SleepAnswer: quiescence.on_sleep_answer,
+    Quiesce: quiescence.on_quiesce,
+    QuiesceResponse: quiescence.on_quiesce_response,
     Removed: conf_change.on_removed,
     Lost: follower.on_lost,
 }

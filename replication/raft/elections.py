@@ -13,13 +13,13 @@ from replication.machine.interface import Role
 from replication.raft import conf_change, leader
 from replication.raft.messages import (
     Append,
-    Beat,
+    Heartbeat,
     Message,
-    Sleep,
-    SleepAnswer,
+    Quiesce,
+    QuiesceResponse,
     SnapshotOffer,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from replication.raft.quorum import VoteResult, tally
 from replication.raft.settings import NS_PER_MS
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from replication.raft.core import RaftCore
 
 
-def wait(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
+def reset_timer(core: RaftCore, now_ns: int, *, eager: bool = False) -> None:
     """Restart the election timer. A sole voter times out immediately."""
     if _is_sole_voter(core):
         core.election_ns = now_ns
@@ -49,7 +49,7 @@ def on_election_timeout(core: RaftCore, now_ns: int) -> None:
     core.candidate = ""
     core.election_ns = None  # until a message restarts the timer
     if former_leader:  # the leader may be quiesced and assume that this replica is too
-        core.send(SleepAnswer(core.replica, former_leader, core.term, core.log.last_index, agreed=False))
+        core.send(QuiesceResponse(core.replica, former_leader, core.term, core.log.last_index, agreed=False))
 
 
 def may_campaign(core: RaftCore) -> bool:
@@ -71,7 +71,7 @@ def campaign(core: RaftCore, now_ns: int, *, transfer: bool = False) -> None:
     core.votes = {}
     core.election_ns = now_ns + core.election_timeout_ns()
     if transfer:
-        _campaign_really(core, transfer=True)
+        _become_candidate(core, transfer=True)
     else:
         core.candidate = "pre"
         _request_votes(core, core.term + 1, pre=True, transfer=False)
@@ -84,7 +84,7 @@ def record_vote(core: RaftCore, now_ns: int, voter: int, *, granted: bool) -> No
     result = tally(core.membership.voter_sets(), core.votes)
     if result is VoteResult.WON and core.candidate == "pre":
         if may_campaign(core):
-            _campaign_really(core, transfer=False)
+            _become_candidate(core, transfer=False)
         else:
             core.candidate = ""  # for example, damage was found during the pre-vote
     elif result is VoteResult.WON and core.candidate == "real":
@@ -98,25 +98,25 @@ def on_vote_request(core: RaftCore, now_ns: int, request: VoteRequest) -> None:
     granted = _would_vote(core, now_ns, request)
     if request.pre:
         term = request.term if granted else core.term
-        core.send(VoteAnswer(core.replica, request.source, term, granted, pre=True))
+        core.send(VoteResponse(core.replica, request.source, term, granted, pre=True))
         return
     if not granted:
-        core.send(VoteAnswer(core.replica, request.source, core.term, granted=False, pre=False))
+        core.send(VoteResponse(core.replica, request.source, core.term, granted=False, pre=False))
         return
     if core.vote == 0:
         core.vote, core.vote_unsaved = request.source, True
         core.candidate = ""
         core.write()
-        wait(core, now_ns)
-    core.send_durable(VoteAnswer(core.replica, request.source, core.term, granted=True, pre=False))
+        reset_timer(core, now_ns)
+    core.send_durable(VoteResponse(core.replica, request.source, core.term, granted=True, pre=False))
 
 
-def on_vote_answer(core: RaftCore, now_ns: int, answer: VoteAnswer) -> None:
+def on_vote_response(core: RaftCore, now_ns: int, response: VoteResponse) -> None:
     """Count a response if it belongs to the current election phase."""
-    if answer.pre and answer.granted and answer.term != core.term + 1:
+    if response.pre and response.granted and response.term != core.term + 1:
         return  # from an earlier pre-vote
-    if core.candidate == ("pre" if answer.pre else "real"):
-        record_vote(core, now_ns, answer.source, granted=answer.granted)
+    if core.candidate == ("pre" if response.pre else "real"):
+        record_vote(core, now_ns, response.source, granted=response.granted)
 
 
 def on_higher_term(core: RaftCore, now_ns: int, message: Message) -> bool:
@@ -126,12 +126,12 @@ def on_higher_term(core: RaftCore, now_ns: int, message: Message) -> bool:
             return True
         if _has_active_leader(core, now_ns, message):
             return False  # ignore candidates that would disrupt a healthy leader
-    elif isinstance(message, VoteAnswer) and message.pre and message.granted:
+    elif isinstance(message, VoteResponse) and message.pre and message.granted:
         if message.term == core.term + 1:
-            on_vote_answer(core, now_ns, message)
+            on_vote_response(core, now_ns, message)
         return False
-    from_leader = isinstance(message, (Append, Beat, SnapshotOffer, Sleep))
-    core.follow(now_ns, message.term, message.source if from_leader else 0)
+    from_leader = isinstance(message, (Append, Heartbeat, SnapshotOffer, Quiesce))
+    core.become_follower(now_ns, message.term, message.source if from_leader else 0)
     return True
 
 
@@ -161,7 +161,7 @@ def _is_sole_voter(core: RaftCore) -> bool:
     return list(membership.voters) == [core.replica] and not membership.joint and may_campaign(core)
 
 
-def _campaign_really(core: RaftCore, *, transfer: bool) -> None:
+def _become_candidate(core: RaftCore, *, transfer: bool) -> None:
     """Start a new term. The candidate counts its own vote and sends requests only once that vote is durable."""
     core.term += 1
     core.vote, core.vote_unsaved = core.replica, True

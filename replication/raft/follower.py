@@ -15,9 +15,9 @@ from replication.raft.log import last_possible_match
 from replication.raft.membership import Membership
 from replication.raft.messages import (
     Append,
-    AppendAnswer,
-    Beat,
-    BeatAnswer,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
     Lost,
     SnapshotOffer,
     TimeoutNow,
@@ -42,18 +42,20 @@ def on_append(core: RaftCore, now_ns: int, append: Append) -> None:
     if entries and not _merge_entries(core, now_ns, append, entries):
         return
     if append.commit > core.commit:
-        core.committed(max(core.commit, min(append.commit, last)))
-    answer = AppendAnswer(core.replica, append.source, core.term, append.sequence, True, last, 0, 0, core.damaged)
-    core.send_durable(answer)
+        core.commit_to(max(core.commit, min(append.commit, last)))
+    response = AppendResponse(
+        core.replica, append.source, core.term, append.sequence, True, last, 0, 0, core.damaged
+    )
+    core.send_durable(response)
 
 
-def on_heartbeat(core: RaftCore, now_ns: int, beat: Beat) -> None:
+def on_heartbeat(core: RaftCore, now_ns: int, beat: Heartbeat) -> None:
     """Advance the commit index from a heartbeat and respond."""
     if not accept_leader(core, now_ns, beat.source):
         return
     if core.commit < beat.commit <= core.log.last_index and core.installing is None:
-        core.committed(beat.commit)
-    core.send(BeatAnswer(core.replica, beat.source, core.term, beat.read))
+        core.commit_to(beat.commit)
+    core.send(HeartbeatResponse(core.replica, beat.source, core.term, beat.read))
 
 
 def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None:
@@ -73,9 +75,9 @@ def on_snapshot_offer(core: RaftCore, now_ns: int, offer: SnapshotOffer) -> None
         core.output.install = offer
         return
     if offer.index > core.commit:
-        core.committed(offer.index)
+        core.commit_to(offer.index)
     core.send_durable(
-        AppendAnswer(core.replica, offer.source, core.term, offer.sequence, True, offer.index, 0, 0, False)
+        AppendResponse(core.replica, offer.source, core.term, offer.sequence, True, offer.index, 0, 0, False)
     )
 
 
@@ -88,19 +90,19 @@ def installed(core: RaftCore, now_ns: int, index: int, membership: Membership) -
     core.memberships = [(index, membership), *later]
     conf_change.clear_removed_if_member(core)
     core.commit = max(core.commit, index)
-    core.committed(core.commit)
+    core.commit_to(core.commit)
     core.applied_index = max(core.applied_index, index)
     conf_change.on_membership_changed(core, now_ns)
     if core.election_ns is None and not core.asleep and core.role is Role.FOLLOWER:
-        elections.wait(core, now_ns)
+        elections.reset_timer(core, now_ns)
     report_status(core)
 
 
 def report_status(core: RaftCore) -> None:
     """Send the leader an unsolicited response with this replica's commit index and damage flag."""
     if core.role is Role.FOLLOWER and core.leader not in (0, core.replica) and core.installing is None:
-        answer = AppendAnswer(core.replica, core.leader, core.term, 0, True, core.commit, 0, 0, core.damaged)
-        core.send_durable(answer)
+        response = AppendResponse(core.replica, core.leader, core.term, 0, True, core.commit, 0, 0, core.damaged)
+        core.send_durable(response)
 
 
 def on_timeout_now(core: RaftCore, now_ns: int, request: TimeoutNow) -> None:
@@ -125,7 +127,7 @@ def accept_leader(core: RaftCore, now_ns: int, leader: int) -> bool:
         core.fence(now_ns, f"replicas {core.leader} and {leader} both lead term {core.term}")
         return False
     if core.candidate:
-        core.follow(now_ns, core.term, leader)
+        core.become_follower(now_ns, core.term, leader)
     core.leader = leader
     core.heard_ns = now_ns
     if core.down:  # the leader's node is up, whatever the peer links reported
@@ -168,7 +170,7 @@ def _reject(core: RaftCore, append: Append) -> None:
     hint = last_possible_match(core.log, min(append.previous_index, core.log.last_index), append.previous_term)
     term = core.log.term_at(hint)
     core.send(
-        AppendAnswer(
+        AppendResponse(
             core.replica,
             append.source,
             core.term,

@@ -15,9 +15,9 @@ from replication.raft import conf_change, elections, quiescence
 from replication.raft.log import last_possible_match
 from replication.raft.messages import (
     Append,
-    AppendAnswer,
-    Beat,
-    BeatAnswer,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
     Lost,
     SnapshotOffer,
     TimeoutNow,
@@ -71,12 +71,12 @@ def append(core: RaftCore, now_ns: int, entries: list[Entry]) -> None:
     core.dirty = bool(core.progress)
 
 
-def advance(core: RaftCore, now_ns: int) -> None:
+def advance_commit(core: RaftCore, now_ns: int) -> None:
     """Commit up to the quorum's durable index if that entry is of the current term (Raft paper, figure 8)."""
-    index = quorum_value(core.membership.voter_sets(), lambda voter: _has(core, voter))
+    index = quorum_value(core.membership.voter_sets(), lambda voter: _durable_index(core, voter))
     if index <= core.commit or core.log.term_at(index) != core.term:
         return
-    core.committed(index)
+    core.commit_to(index)
     while core.uncommitted and core.uncommitted[0][0] <= index:
         core.uncommitted_bytes -= core.uncommitted.popleft()[1]
     conf_change.committed(core, now_ns)
@@ -89,8 +89,8 @@ def tick(core: RaftCore, now_ns: int) -> None:
     if core.heartbeat_due_ns is None or now_ns < core.heartbeat_due_ns:
         return
     core.heartbeat_due_ns = now_ns + core.settings.beat_ms * NS_PER_MS
-    if not _hears_quorum(core, now_ns):
-        core.follow(now_ns, core.term, 0)
+    if not _quorum_is_active(core, now_ns):
+        core.become_follower(now_ns, core.term, 0)
         return
     if core.damaged and not core.transferring_to:
         _transfer_to_healthy_voter(core, now_ns)
@@ -157,36 +157,36 @@ def loaded(core: RaftCore, now_ns: int, progress: Progress, first_index: int, en
         core.output.checkpoint |= core.applied_index >= first_index  # a new snapshot would cover the entry
 
 
-def on_append_answer(core: RaftCore, now_ns: int, answer: AppendAnswer) -> None:
+def on_append_response(core: RaftCore, now_ns: int, response: AppendResponse) -> None:
     """Update a follower's progress from its acknowledgement or rejection."""
-    progress = core.progress.get(answer.source)
+    progress = core.progress.get(response.source)
     if core.role is not Role.LEADER or progress is None or progress.mode is ReplicationMode.LOST:
         return
     _mark_active(core, now_ns, progress)
     core.dirty = True
-    if answer.damaged and (not progress.damaged or answer.sequence == 0):
+    if response.damaged and (not progress.damaged or response.sequence == 0):
         progress.damaged_until = core.commit
-    progress.damaged = answer.damaged
-    if answer.success:
-        _on_accepted(core, now_ns, progress, answer)
+    progress.damaged = response.damaged
+    if response.success:
+        _on_accepted(core, now_ns, progress, response)
     else:
-        _on_rejected(core, progress, answer)
+        _on_rejected(core, progress, response)
 
 
-def on_beat_answer(core: RaftCore, now_ns: int, answer: BeatAnswer) -> None:
+def on_heartbeat_response(core: RaftCore, now_ns: int, response: HeartbeatResponse) -> None:
     """Record that a follower is active, and confirm any reads that its response completes."""
-    progress = core.progress.get(answer.source)
+    progress = core.progress.get(response.source)
     if core.role is not Role.LEADER or progress is None:
         return
     _mark_active(core, now_ns, progress)
-    if answer.read > progress.read:
-        progress.read = answer.read
+    if response.read > progress.read:
+        progress.read = response.read
         _confirm_reads(core)
 
 
 def flush(core: RaftCore) -> None:
     """Start a ReadIndex round and send pending entries. Called before the output is taken."""
-    if core.reads.asked and core.commit >= core.first_of_term:
+    if core.reads.has_queued and core.commit >= core.first_of_term:
         core.reads.begin(core.commit)
         for progress in core.progress.values():
             _send_heartbeat(core, progress)
@@ -209,7 +209,7 @@ def _mark_active(core: RaftCore, now_ns: int, progress: Progress) -> None:
         probe_now(core, progress)
 
 
-def _has(core: RaftCore, voter: int) -> int:
+def _durable_index(core: RaftCore, voter: int) -> int:
     """Return the last index known to be durable on a voter."""
     if voter == core.replica:
         return core.stable_index
@@ -217,40 +217,40 @@ def _has(core: RaftCore, voter: int) -> int:
     return progress.match if progress is not None and progress.mode is not ReplicationMode.LOST else 0
 
 
-def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, answer: AppendAnswer) -> None:
-    if answer.index > core.log.last_index:
+def _on_accepted(core: RaftCore, now_ns: int, progress: Progress, response: AppendResponse) -> None:
+    if response.index > core.log.last_index:
         return  # no append of this term ends there
-    advanced = progress.acknowledged(answer.index, now_ns)
+    advanced = progress.acknowledged(response.index, now_ns)
     if progress.mode is ReplicationMode.PROBE:
-        stale = 0 < answer.sequence <= progress.paused_sequence
+        stale = 0 < response.sequence <= progress.paused_sequence
         if not stale or progress.match == core.log.last_index:
             progress.replicate()
     elif progress.mode is ReplicationMode.SNAPSHOT and progress.match >= core.log.snapshot_index:
         progress.replicate()
     if advanced:
-        advance(core, now_ns)
+        advance_commit(core, now_ns)
         if core.role is Role.LEADER:
             _maybe_send_timeout_now(core, progress)
 
 
-def _on_rejected(core: RaftCore, progress: Progress, answer: AppendAnswer) -> None:
-    if answer.index <= progress.match:
-        known = answer.sequence > progress.confirmed_sequence  # sent after `match` was acknowledged
-        if known and not answer.damaged:
+def _on_rejected(core: RaftCore, progress: Progress, response: AppendResponse) -> None:
+    if response.index <= progress.match:
+        known = response.sequence > progress.confirmed_sequence  # sent after `match` was acknowledged
+        if known and not response.damaged:
             progress.mark_lost()
             core.send(Lost(core.replica, progress.replica, core.term, progress.match))
         return
     if progress.mode is ReplicationMode.REPLICATE:
-        if answer.sequence <= progress.paused_sequence:
+        if response.sequence <= progress.paused_sequence:
             return
         progress.probe()
-    elif progress.mode is not ReplicationMode.PROBE or answer.index != progress.next - 1:
+    elif progress.mode is not ReplicationMode.PROBE or response.index != progress.next - 1:
         return  # response to an earlier probe
-    agree = last_possible_match(core.log, min(answer.hint_index, core.log.last_index), answer.hint_term)
-    if not answer.damaged:  # always step back, even if the conflict is at our snapshot's last entry
-        agree = min(agree, answer.index - 1)
+    agree = last_possible_match(core.log, min(response.hint_index, core.log.last_index), response.hint_term)
+    if not response.damaged:  # always step back, even if the conflict is at our snapshot's last entry
+        agree = min(agree, response.index - 1)
     progress.next = max(agree, progress.match) + 1
-    same = progress.next == answer.index + 1  # a damaged follower cannot tell; delay repeating the probe
+    same = progress.next == response.index + 1  # a damaged follower cannot tell; delay repeating the probe
     progress.probed_ns = core.now_ns if same else None
 
 
@@ -368,7 +368,7 @@ def _send_offer(core: RaftCore, progress: Progress) -> None:
 
 def _send_heartbeat(core: RaftCore, progress: Progress) -> None:
     commit = min(core.commit, progress.match)
-    core.send(Beat(core.replica, progress.replica, core.term, commit, core.reads.round))
+    core.send(Heartbeat(core.replica, progress.replica, core.term, commit, core.reads.round))
 
 
 def _confirm_reads(core: RaftCore) -> None:
@@ -387,7 +387,7 @@ def is_active(core: RaftCore, now_ns: int, progress: Progress) -> bool:
     return progress.heard_ns > since_ns or (progress.asleep and progress.node not in core.down)
 
 
-def _hears_quorum(core: RaftCore, now_ns: int) -> bool:
+def _quorum_is_active(core: RaftCore, now_ns: int) -> bool:
     def heard(voter: int) -> bool:
         progress = core.progress.get(voter)
         return voter == core.replica or (progress is not None and is_active(core, now_ns, progress))
@@ -422,6 +422,6 @@ def step_down(core: RaftCore, now_ns: int) -> None:
     if successors:
         successor = max(successors, key=lambda progress: (not progress.damaged, progress.match))
         core.send(TimeoutNow(core.replica, successor.replica, core.term))
-    core.follow(now_ns, core.term, 0)
+    core.become_follower(now_ns, core.term, 0)
     if not elections.may_campaign(core):
         core.election_ns = None

@@ -29,7 +29,7 @@ class VoteRequest:
 
 
 @dataclass(slots=True)
-class VoteAnswer:
+class VoteResponse:
     source: int
     target: int
     term: int
@@ -52,7 +52,7 @@ class Append:
 
 
 @dataclass(slots=True)
-class AppendAnswer:
+class AppendResponse:
     source: int
     target: int
     term: int
@@ -70,7 +70,7 @@ class AppendAnswer:
 
 
 @dataclass(slots=True)
-class Beat:
+class Heartbeat:
     """A leader heartbeat. Responses confirm leadership for ReadIndex (dissertation 6.4)."""
 
     source: int
@@ -83,7 +83,7 @@ class Beat:
 
 
 @dataclass(slots=True)
-class BeatAnswer:
+class HeartbeatResponse:
     source: int
     target: int
     term: int
@@ -112,7 +112,7 @@ class TimeoutNow:
 
 
 @dataclass(slots=True)
-class Sleep:
+class Quiesce:
     """Asks a follower of an idle group to quiesce. Heartbeats stop until the group wakes."""
 
     source: int
@@ -123,7 +123,7 @@ class Sleep:
 
 
 @dataclass(slots=True)
-class SleepAnswer:
+class QuiesceResponse:
     source: int
     target: int
     term: int
@@ -155,15 +155,15 @@ class Lost:
 
 Message = (
     VoteRequest
-    | VoteAnswer
+    | VoteResponse
     | Append
-    | AppendAnswer
-    | Beat
-    | BeatAnswer
+    | AppendResponse
+    | Heartbeat
+    | HeartbeatResponse
     | SnapshotOffer
     | TimeoutNow
-    | Sleep
-    | SleepAnswer
+    | Quiesce
+    | QuiesceResponse
     | Removed
     | Lost
 )

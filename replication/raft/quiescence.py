@@ -1,6 +1,6 @@
 """Quiescence: idle Raft groups stop their heartbeats and timers.
 
-After several idle heartbeats with all live followers caught up, the leader sends Sleep, and quiesces once they all
+After several idle heartbeats with all live followers caught up, the leader sends Quiesce, and quiesces once they all
 agree. A new message or request wakes the group, as does a node going down or coming back.
 
 Quiesced replicas rely on the peer links to detect a failed leader or a lost quorum. Safety does not depend on
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from replication.machine.interface import Role
 from replication.raft import elections, follower
-from replication.raft.messages import Sleep, SleepAnswer
+from replication.raft.messages import Quiesce, QuiesceResponse
 from replication.raft.progress import Progress, ReplicationMode
 from replication.raft.settings import NS_PER_MS
 
@@ -31,7 +31,7 @@ def maybe_quiesce(core: RaftCore, now_ns: int) -> bool:
         return False
     awake = [progress for progress in _live_followers(core) if not progress.asleep]
     for progress in awake:
-        core.send(Sleep(core.replica, progress.replica, core.term, core.log.last_index))
+        core.send(Quiesce(core.replica, progress.replica, core.term, core.log.last_index))
     core.asleep = not awake
     return True
 
@@ -51,7 +51,7 @@ def wake(core: RaftCore, now_ns: int) -> None:
     core.asleep = False
     if core.role is not Role.LEADER:
         core.heard_ns = now_ns  # node heartbeats stood in for the leader's until now
-        elections.wait(core, now_ns)
+        elections.reset_timer(core, now_ns)
         return
     core.idle_heartbeats = 0
     core.heartbeat_due_ns = now_ns
@@ -74,7 +74,7 @@ def node_down(core: RaftCore, now_ns: int, node: int) -> None:
     core.election_ns = soon if core.election_ns is None else min(core.election_ns, soon)
 
 
-def on_sleep(core: RaftCore, now_ns: int, sleep: Sleep) -> None:
+def on_quiesce(core: RaftCore, now_ns: int, sleep: Quiesce) -> None:
     """Agree to quiesce if the log is complete, intact and durable."""
     if not follower.accept_leader(core, now_ns, sleep.source):
         return
@@ -85,23 +85,23 @@ def on_sleep(core: RaftCore, now_ns: int, sleep: Sleep) -> None:
         and core.installing is None
     )
     if agreed:
-        core.committed(max(core.commit, sleep.index))
+        core.commit_to(max(core.commit, sleep.index))
     core.asleep = agreed
-    core.send(SleepAnswer(core.replica, sleep.source, core.term, sleep.index, agreed))
+    core.send(QuiesceResponse(core.replica, sleep.source, core.term, sleep.index, agreed))
 
 
-def on_sleep_answer(core: RaftCore, now_ns: int, answer: SleepAnswer) -> None:
-    """Record a follower's response to Sleep, and quiesce once all live followers have agreed."""
-    progress = core.progress.get(answer.source)
+def on_quiesce_response(core: RaftCore, now_ns: int, response: QuiesceResponse) -> None:
+    """Record a follower's response to Quiesce, and quiesce once all live followers have agreed."""
+    progress = core.progress.get(response.source)
     if core.role is not Role.LEADER or progress is None:
         return
     progress.heard_ns = now_ns
     quiescing = core.idle_heartbeats > core.settings.quiet_beats
-    if core.asleep and not answer.agreed:
+    if core.asleep and not response.agreed:
         wake(core, now_ns)  # the follower is awake and needs heartbeats
         return
-    if not quiescing or answer.index != core.log.last_index or not answer.agreed:
-        if answer.agreed:
+    if not quiescing or response.index != core.log.last_index or not response.agreed:
+        if response.agreed:
             core.heartbeat_due_ns = now_ns  # the follower quiesced but the group did not; wake it with a heartbeat
         return
     progress.asleep = True

@@ -23,7 +23,7 @@ class PendingReads:
         return len(self._asked) + sum(len(tickets) for _, _, tickets in self._rounds)
 
     @property
-    def asked(self) -> bool:
+    def has_queued(self) -> bool:
         """Whether any reads are waiting for a round to start."""
         return bool(self._asked)
 

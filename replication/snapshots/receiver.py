@@ -68,18 +68,18 @@ class SnapshotTransfers:
         log_of: Callable[[int], GroupLog | None],
         group_of: Callable[[GroupLog], int] = lambda log: log.group,
         settings: TransferSettings | None = None,
-        pacing: Throttle | None = None,
-        is_paced: Callable[[int, int], bool] = lambda group, node: False,
+        throttle: Throttle | None = None,
+        is_throttled: Callable[[int, int], bool] = lambda group, node: False,
     ) -> None:
         """Start serving snapshot requests.
 
         `log_of` and `group_of` map between cluster-wide group ids and local logs. `is_paced(group, node)` is true
         for a replica that is being added, which `pacing` throttles.
         """
-        pacing = pacing or Throttle(environment.clock)
+        throttle = throttle or Throttle(environment.clock)
         settings = settings or TransferSettings()
         self.counters = TransferCounters()
-        self._sender = SnapshotSender(environment, log_of, settings, self.counters, pacing.rate, is_paced)
+        self._sender = SnapshotSender(environment, log_of, settings, self.counters, throttle.rate, is_throttled)
         self._peers = peers
         self._clock = environment.clock
         self._group_of = group_of

@@ -54,11 +54,11 @@ class SnapshotSender:
         settings: TransferSettings,
         counters: TransferCounters,
         rate: RateLimiter,
-        is_paced: Callable[[int, int], bool],
+        is_throttled: Callable[[int, int], bool],
     ) -> None:
         """Create the sender. `rate` applies to the replicas for which `is_paced(group, node)` is true."""
         self._rate = rate
-        self._is_paced = is_paced
+        self._is_throttled = is_throttled
         self._clock = environment.clock
         self._tasks = environment.tasks
         self._log_of = log_of
@@ -67,7 +67,7 @@ class SnapshotSender:
         idle_timeout_ns = 4 * settings.wait_ms * NS_PER_MS
         self._slots = TransferSlots(settings.transfers_max, settings.waiting_max, idle_timeout_ns)
         # Throttled transfers get separate slots so that they do not delay active replicas.
-        self._paced_slots = TransferSlots(settings.transfers_max, settings.waiting_max, idle_timeout_ns)
+        self._throttled_slots = TransferSlots(settings.transfers_max, settings.waiting_max, idle_timeout_ns)
         self._uploads: dict[tuple[int, int], _Upload] = {}
 
     def serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:
@@ -78,7 +78,7 @@ class SnapshotSender:
                 work = partial(self._read_state, index, position, size)
             case ["entries", int(group), int(index), int(offset), int(size), list(skip)] if size >= 0:
                 size = min(size, self._settings.chunk_bytes)
-                if self._is_paced(group, node):
+                if self._is_throttled(group, node):
                     size = self._rate.chunk_bytes(size)
                 work = partial(self._read_entries, index, offset, size, parse_ranges(skip))
             case _:
@@ -94,12 +94,12 @@ class SnapshotSender:
             log = self._log_of(key[1])
             if log is None or log.deleted:
                 raise NotFound(f"this node has no replica of group {key[1]}; nothing was sent")
-            paced = self._is_paced(key[1], key[0])
-            slots = self._paced_slots if paced else self._slots
+            throttled = self._is_throttled(key[1], key[0])
+            slots = self._throttled_slots if throttled else self._slots
             if not slots.try_acquire(key, self._clock.monotonic_ns()):
                 promise.resolve(self._wait_response())
-            elif paced:
-                promise.resolve(await self._paced(self._upload_for(key, log), size_bytes, work))
+            elif throttled:
+                promise.resolve(await self._respond_throttled(self._upload_for(key, log), size_bytes, work))
             else:
                 promise.resolve(await work(self._upload_for(key, log)))
         except PlaitError as error:
@@ -109,7 +109,9 @@ class SnapshotSender:
         finally:
             promise.reject(Unavailable("the node is shutting down"))  # ignored if the promise is already done
 
-    async def _paced(self, upload: _Upload, size_bytes: int, work: Callable[[_Upload], Any]) -> Response:
+    async def _respond_throttled(
+        self, upload: _Upload, size_bytes: int, work: Callable[[_Upload], Any]
+    ) -> Response:
         """Respond once the rate limit allows, or return "wait" if the delay would be too long."""
         now_ns = self._clock.monotonic_ns()
         if self._rate.wait_ns(now_ns) > self._settings.paced_ms * NS_PER_MS:
@@ -131,7 +133,7 @@ class SnapshotSender:
         upload = self._uploads.get(key)
         if upload is None or upload.log is not log:
             if upload is not None:
-                active = [slots for slots in (self._slots, self._paced_slots) if key in slots.active]
+                active = [slots for slots in (self._slots, self._throttled_slots) if key in slots.active]
                 self._end(upload)
                 for slots in active:
                     slots.active[key] = None
@@ -159,7 +161,7 @@ class SnapshotSender:
         if self._uploads.get(upload.key) is upload:
             del self._uploads[upload.key]
             self._slots.release(upload.key)
-            self._paced_slots.release(upload.key)
+            self._throttled_slots.release(upload.key)
 
     async def _read_state(self, index: int, position: int, size_bytes: int, upload: _Upload) -> Response:
         log = upload.log
@@ -193,6 +195,6 @@ class SnapshotSender:
             upload.until_ns = self._clock.monotonic_ns() + self._settings.linger_ms * NS_PER_MS
             if self._uploads.get(upload.key) is upload:  # the transfer may have expired during a slow read
                 self._slots.release(upload.key)
-                self._paced_slots.release(upload.key)
+                self._throttled_slots.release(upload.key)
         self._counters.entry_bytes_sent += sum(len(entry.payload) for entry in entries)
         return ["entries", index, next_offset], encode_entries(entries)

@@ -11,7 +11,7 @@ from replication.storage.file_frame import HEADER_BYTES
 from replication.storage.incarnation import read_incarnation
 from replication.storage.manifest import Manifest, read_manifest
 from replication.storage.recovery import DAMAGED_SUFFIX, RELINK_SUFFIX, file_numbers
-from replication.storage.wal_format import FILE_HEADER_PLACES, FILE_MAGIC, FORMAT_VERSION
+from replication.storage.wal_format import FILE_HEADER_POSITIONS, FILE_MAGIC, FORMAT_VERSION
 
 
 def check_directory(disk: Disk) -> Manifest | None:
@@ -61,7 +61,7 @@ def _version(disk: Disk, name: str, magic: bytes) -> int:
     """
     versions: list[int] = []
     with closing(disk.open(name)) as file:
-        for position in FILE_HEADER_PLACES if magic == FILE_MAGIC else (0, max(file.size() - HEADER_BYTES, 0)):
+        for position in FILE_HEADER_POSITIONS if magic == FILE_MAGIC else (0, max(file.size() - HEADER_BYTES, 0)):
             with suppress(OSError):  # recovery reports unreadable sectors
                 start = file.pread(len(magic) + 2, position)
                 if start.startswith(magic):

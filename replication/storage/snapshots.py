@@ -318,9 +318,9 @@ def _decode_extension(row: SnapshotRow, directory: memoryview, at: int) -> int:
     at += cuts * _CUT.size
     found: list[Damage] = []
     for _ in range(damages):
-        first, last, position, term, segment, flags, file_bytes, what_bytes = _DAMAGE.unpack_from(directory, at)
+        first, last, position, term, segment, flags, file_bytes, reason_bytes = _DAMAGE.unpack_from(directory, at)
         at += _DAMAGE.size
-        texts = bytes(directory[at : at + file_bytes + what_bytes])
+        texts = bytes(directory[at : at + file_bytes + reason_bytes])
         at += len(texts)
         file, reason = texts[:file_bytes].decode(), texts[file_bytes:].decode()
         lost, hidden = bool(flags & DAMAGE_LOST), bool(flags & DAMAGE_HIDDEN)

@@ -24,7 +24,7 @@ from replication.storage.wal_format import (
     BLOCK_HEADER_BYTES,
     ECHO_BLOCKS,
     ECHO_DELETED,
-    FILE_HEADER_PLACES,
+    FILE_HEADER_POSITIONS,
     FIRST_BLOCK,
     FLAG_SEAL,
     RECORD_BYTES,
@@ -432,7 +432,7 @@ class Wal:
         disk = self._environment.disk
         file, name = spare or self._create(f"{FOLDER}/{header.number:012d}.tmp", min_bytes)
         # separate writes, so that one misdirected write cannot lose both copies
-        for position in FILE_HEADER_PLACES:
+        for position in FILE_HEADER_POSITIONS:
             file.pwrite([encode_file_header(header)], position)
         if parts:
             file.pwrite(parts, FIRST_BLOCK)

@@ -26,7 +26,7 @@ SECTOR_BYTES = 4096
 """Block alignment, which keeps writes out of sectors that hold synced data."""
 FORMAT_VERSION = 1
 FILE_MAGIC = b"PLAITWAL"
-FILE_HEADER_PLACES = (0, SECTOR_BYTES)
+FILE_HEADER_POSITIONS = (0, SECTOR_BYTES)
 """Positions of the two copies of the file header."""
 FIRST_BLOCK = 2 * SECTOR_BYTES
 """Position of a file's first block."""
@@ -151,7 +151,7 @@ def encode_file_header(header: FileHeader) -> bytes:
 
 def decode_file_header(data: Buffer) -> FileHeader | None:
     """Decode an intact copy of the file header, or return None if both copies are damaged."""
-    for at in FILE_HEADER_PLACES:
+    for at in FILE_HEADER_POSITIONS:
         end = at + _FILE_HEADER.size
         if len(data) < end + _CRC.size:
             return None

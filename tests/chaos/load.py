@@ -19,7 +19,7 @@ from plait.client.client import Client, Queue, Topic
 from plait.client.producer import Producer
 from plait.wire.errors import PlaitError
 from tests.chaos.events import Events
-from tests.history.delivery_options import WISHERS, Wishes
+from tests.history.delivery_options import DELIVERY_PROGRAMS, DeliveryLedger
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
 from tests.history.programs import Consumer, Program, Streamer, programs_of, share_of
@@ -119,7 +119,7 @@ class Round:
         self.events = events
         self.topic = Book(f"events-{number}", events.break_promise)
         self.queue = Book(f"jobs-{number}", events.break_promise)
-        self.wishes = Wishes(f"wishes-{number}", events.break_promise)
+        self.wishes = DeliveryLedger(f"wishes-{number}", events.break_promise)
         self.wishes.expired_dead_letters = number % 2 == 0
         self.processed: dict[int, int] = {}
         self.grown = 0
@@ -187,7 +187,7 @@ class ClientMachine:
         workers = [Consumer(self, client) for _ in range(WORKERS)]
         for number, worker in enumerate(workers):
             worker.who += f".more.{number}"
-        wishers = [kind(self, client) for kind in share_of(self, WISHERS)]
+        wishers = [kind(self, client) for kind in share_of(self, DELIVERY_PROGRAMS)]
         return [*programs, *workers, *wishers, Plain(self, client)]
 
     async def _probers(self, client: Client) -> list[Program]:

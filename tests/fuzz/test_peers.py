@@ -37,7 +37,7 @@ from replication.peers.protocol import (
     unseal,
 )
 from replication.peers.settings import PeerSettings
-from replication.raft.messages import Append, Beat
+from replication.raft.messages import Append, Heartbeat
 from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 
@@ -246,7 +246,7 @@ def test_node_survives_malformed_heartbeats(
 def test_corrupt_frames_deliver_no_messages(data: st.DataObject) -> None:
     parts: list[Buffer] = []
     append = Append(1, 2, 3, 4, 3, [Entry(5, 3, 1, 9, 1, b"payload"), Entry(6, 3, 1, 10, 1, b"more")], 4, 1)
-    words = [None, encode_message(1, append, parts), encode_message(2, Beat(1, 2, 3, 4, 5), parts)]
+    words = [None, encode_message(1, append, parts), encode_message(2, Heartbeat(1, 2, 3, 4, 5), parts)]
     frame = bytes(seal(CONTROL_FRAME, words, parts))
     at = data.draw(st.integers(6, len(frame) - 1))
     new = data.draw(st.binary(min_size=1, max_size=3))

@@ -28,7 +28,7 @@ GIVEN_UP = ("max-deliveries", "rejected", "expired")
 
 
 @dataclass(slots=True)
-class Wishes(Book):
+class DeliveryLedger(Book):
     """Ledger of the queue with delivery options."""
 
     asked: dict[bytes, Delivery] = field(default_factory=dict)
@@ -96,7 +96,7 @@ class Wishes(Book):
 
     def handed(self, place: tuple[int, int], deliveries: int, consumer: str) -> None:
         """See Book."""
-        super(Wishes, self).handed(place, deliveries, consumer)
+        super(DeliveryLedger, self).handed(place, deliveries, consumer)
         if sum(each < deliveries for each in self.nacked.get(place, ())) >= DELIVERIES_MAX:
             self._tell(f"{place} is handed out for the {deliveries}th time")
         if deliveries > self._letter_deliveries.get(place, deliveries):
@@ -180,7 +180,7 @@ class OptionsPublisher(Program):
             await self.think()
             await self.publish(queue, book)
 
-    async def publish(self, queue: Queue, book: Wishes) -> None:
+    async def publish(self, queue: Queue, book: DeliveryLedger) -> None:
         """One, and wait for the answer."""
         value = self.begin(book)
         try:
@@ -192,7 +192,7 @@ class OptionsPublisher(Program):
             return
         book.stored(value)
 
-    def begin(self, book: Wishes) -> bytes:
+    def begin(self, book: DeliveryLedger) -> bytes:
         """A new value; the book knows what it asks for."""
         value = self.new_value()
         book.asked[value] = self._delivery()
@@ -213,7 +213,7 @@ class OptionsPublisher(Program):
 class BatchOptionsPublisher(OptionsPublisher):
     """Publishes batches with different delivery options for each message."""
 
-    async def publish(self, queue: Queue, book: Wishes) -> None:
+    async def publish(self, queue: Queue, book: DeliveryLedger) -> None:
         """Several, and wait for the answer."""
         values = [self.begin(book) for _ in range(self.random.randrange(2, 6))]
         try:
@@ -287,7 +287,11 @@ class OptionsConsumer(Program):
         book.done(place, message.deliveries)
 
 
-WISHERS: Mix = ((OptionsConsumer, OptionsPublisher), (OptionsConsumer, OptionsPublisher), (OptionsConsumer,))
+DELIVERY_PROGRAMS: Mix = (
+    (OptionsConsumer, OptionsPublisher),
+    (OptionsConsumer, OptionsPublisher),
+    (OptionsConsumer,),
+)
 
 
 def _number(message: Received, name: str) -> int:

@@ -19,7 +19,7 @@ from plait.wire.errors import AlreadyExists, LeaseLost, NotFound, PlaitError
 
 if TYPE_CHECKING:
     from plait.client.producer import Producer
-    from tests.history.delivery_options import Wishes
+    from tests.history.delivery_options import DeliveryLedger
     from tests.history.group_ledger import Sharing
     from tests.history.ledger import Book
 
@@ -81,7 +81,7 @@ class World(Protocol):
     """Of the topic of its name."""
     queue: Book
     """Of the queue of its name."""
-    wishes: Wishes | None
+    wishes: DeliveryLedger | None
     """Of the queue with messages that ask for something, if there is one."""
     processed: dict[int, int]
     """By partition, the offset behind the last one that the subscription was given."""

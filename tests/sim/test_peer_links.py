@@ -13,7 +13,7 @@ from replication.peers.channels import Response
 from replication.peers.incarnations import Incarnation
 from replication.peers.protocol import CONTROL
 from replication.peers.settings import PeerSettings
-from replication.raft.messages import Append, Beat
+from replication.raft.messages import Append, Heartbeat
 from replication.runtime.actor import Promise
 from tests.sampling import sampled
 from tests.sim.environment import SimClock
@@ -21,7 +21,7 @@ from tests.sim.pauses import Gate
 from tests.sim.peer_world import PORT, PeerWorld, Process, linked, play, until
 from tests.sim.run import Trace
 
-BEAT = Beat(1, 2, 5, 10, 0)
+BEAT = Heartbeat(1, 2, 5, 10, 0)
 
 
 def append(index: int, payload: bytes = b"x") -> Append:

@@ -26,7 +26,7 @@ class ClientProcess:
         command = [sys.executable, "-m", "plait.bench.cluster.load", msgspec.json.encode(job).decode()]
         if profile is not None:
             command.append(str(profile))
-        self.ticks: list[ProgressSample] = []
+        self.samples: list[ProgressSample] = []
         """Progress samples, complete once `wait_result` returns."""
         self._stderr = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `close`
         self._process = subprocess.Popen(
@@ -60,9 +60,9 @@ class ClientProcess:
         """Wait for the result, calling `advance` with each increment of progress. Raises LoadFailed."""
         done = 0
         while (line := self._line()).startswith(b'{"done"'):
-            self.ticks.append(msgspec.json.decode(line, type=ProgressSample))
-            advance(self.ticks[-1].done - done)
-            done = self.ticks[-1].done
+            self.samples.append(msgspec.json.decode(line, type=ProgressSample))
+            advance(self.samples[-1].done - done)
+            done = self.samples[-1].done
         if not line or self._process.wait() != 0:
             raise self._failure()
         return msgspec.json.decode(line, type=JobResult)
@@ -116,17 +116,17 @@ def cpu_cost(results: Sequence[JobResult], nodes_s: float) -> str:
     return f"a record took {nodes_us:.1f} us of processor time of all nodes and {clients_us:.1f} us of its client"
 
 
-def rate_between(ticks: Sequence[ProgressSample], begin_s: float, end_s: float) -> float:
+def rate_between(samples: Sequence[ProgressSample], begin_s: float, end_s: float) -> float:
     """Return a client's rate per second within an interval, from its progress samples."""
-    return (_done_at(ticks, end_s) - _done_at(ticks, begin_s)) / (end_s - begin_s)
+    return (_done_at(samples, end_s) - _done_at(samples, begin_s)) / (end_s - begin_s)
 
 
-def _done_at(ticks: Sequence[ProgressSample], at_s: float) -> float:
+def _done_at(samples: Sequence[ProgressSample], at_s: float) -> float:
     """Interpolate a client's progress at a given time."""
     before = ProgressSample(0, at_s)
-    for tick in ticks:
-        if tick.at_s >= at_s:
-            part = (at_s - before.at_s) / (tick.at_s - before.at_s) if tick.at_s > before.at_s else 1
-            return before.done + (tick.done - before.done) * part
-        before = tick
+    for sample in samples:
+        if sample.at_s >= at_s:
+            part = (at_s - before.at_s) / (sample.at_s - before.at_s) if sample.at_s > before.at_s else 1
+            return before.done + (sample.done - before.done) * part
+        before = sample
     return before.done

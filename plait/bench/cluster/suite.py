@@ -136,8 +136,8 @@ class ClusterSuite:
                     client.stop()
                 for client in streams:
                     client.wait_result()
-                before = sum(rate_between(client.ticks, started_s, joined_s) for client in streams)
-                during = sum(rate_between(client.ticks, joined_s, moved_s) for client in streams)
+                before = sum(rate_between(client.samples, started_s, joined_s) for client in streams)
+                during = sum(rate_between(client.samples, joined_s, moved_s) for client in streams)
         yield Measurement(what="publish, before a node joins", measured=before, unit="records/s")
         yield Measurement(
             what="publish while it joins / before",

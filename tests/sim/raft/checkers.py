@@ -17,14 +17,14 @@ from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import (
     Append,
-    AppendAnswer,
-    Beat,
+    AppendResponse,
+    Heartbeat,
     Message,
-    Sleep,
+    Quiesce,
     SnapshotOffer,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from tests.sim.raft.memory_log import MemoryLog
 from tests.sim.raft.replica import Replica
@@ -176,9 +176,9 @@ class Checkers:
             self._leader_speaks(replica, message)
             if kind is TimeoutNow:
                 self._hands_over(replica, message.target)
-        elif kind is AppendAnswer:
+        elif kind is AppendResponse:
             self._acknowledges(replica, message)  # type: ignore[arg-type]  # just looked
-        elif kind is VoteAnswer:
+        elif kind is VoteResponse:
             self._answers_vote(replica, message)  # type: ignore[arg-type]  # just looked
         elif kind is VoteRequest:
             self._asks_votes(replica, message)  # type: ignore[arg-type]  # just looked
@@ -199,7 +199,7 @@ class Checkers:
         if not self.replicas[heir].log.durable.holds(log.last_index, log.last_term):
             raise Violation("heirs have everything", f"{replica.id} hands over to {heir}, which lacks entries")
 
-    def _acknowledges(self, replica: Replica, message: AppendAnswer) -> None:
+    def _acknowledges(self, replica: Replica, message: AppendResponse) -> None:
         if not message.success:
             return
         durable, term = replica.log.durable, replica.log.term_at(message.index)
@@ -213,7 +213,7 @@ class Checkers:
                 "durable before said", f"{replica.id} acknowledges in term {message.term}, not on disk"
             )
 
-    def _answers_vote(self, replica: Replica, message: VoteAnswer) -> None:
+    def _answers_vote(self, replica: Replica, message: VoteResponse) -> None:
         if not message.granted:
             self.sometimes["pre-vote refused" if message.pre else "vote refused"] += 1
         elif message.pre:
@@ -272,7 +272,7 @@ class Checkers:
                 raise Violation("pre-votes change nothing", f"{replica.id} changes for one of {message.source}")
         elif isinstance(message, VoteRequest) and not message.pre:
             self._votes_where_it_may(replica, core, message)
-        elif isinstance(message, AppendAnswer) and core.role is Role.LEADER:
+        elif isinstance(message, AppendResponse) and core.role is Role.LEADER:
             self._match(replica, core, message.source)
         elif isinstance(message, TimeoutNow):
             self._bidden.add((replica.id, message.term))
@@ -480,4 +480,4 @@ class Checkers:
         self.sometimes["read lost"] += 1
 
 
-_SAID_BY_LEADERS = frozenset({Append, Beat, SnapshotOffer, Sleep, TimeoutNow})
+_SAID_BY_LEADERS = frozenset({Append, Heartbeat, SnapshotOffer, Quiesce, TimeoutNow})

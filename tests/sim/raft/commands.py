@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from plait.wire.errors import PlaitError
 from replication.machine.interface import Proposal, Role
 from replication.raft.core import RaftCore
-from replication.raft.messages import Message, VoteAnswer, VoteRequest
+from replication.raft.messages import Message, VoteRequest, VoteResponse
 from replication.raft.settings import NS_PER_MS, RaftSettings
 from tests.sim.raft import words
 from tests.sim.raft.replica import Replica
@@ -424,9 +424,9 @@ def candidate(player: Player, *numbers: str) -> None:
     cluster.quiet += 1
     for number in numbers:
         tick(player, number)
-    for which in [Which(one, 0, "VoteRequest") for one in ones] + [Which(0, one, "VoteAnswer") for one in ones]:
+    for which in [Which(one, 0, "VoteRequest") for one in ones] + [Which(0, one, "VoteResponse") for one in ones]:
         for message in cluster.matching(which):
-            if isinstance(message, (VoteRequest, VoteAnswer)) and message.pre:
+            if isinstance(message, (VoteRequest, VoteResponse)) and message.pre:
                 cluster.come(message)
     cluster.quiet -= 1
     for one in ones:

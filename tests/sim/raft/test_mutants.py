@@ -45,7 +45,13 @@ def test_mutant_is_caught(mutant: Mutant) -> None:
 
 def crashing(expression: str, layer: Layer = Layer.CORES) -> Mutant:
     """A mutant whose leaders evaluate `expression` when they advance the commit index."""
-    return Mutant("crashing", (), "Raises.", (edit(leader.advance, ("_has(core, voter)", expression)),), layer)
+    return Mutant(
+        "crashing",
+        (),
+        "Raises.",
+        (edit(leader.advance_commit, ("_durable_index(core, voter)", expression)),),
+        layer,
+    )
 
 
 def test_undefined_names_are_found_without_running_the_mutant() -> None:
@@ -106,7 +112,7 @@ def test_stale_mutant_raises_and_changes_nothing() -> None:
         "stale",
         (),
         "Mutates what is not there.",
-        (edit(follower.on_append, ("send_durable", "send")), edit(leader.advance, ("no such words", ""))),
+        (edit(follower.on_append, ("send_durable", "send")), edit(leader.advance_commit, ("no such words", ""))),
     )
     with pytest.raises(ValueError, match="no such words"), on(mutant):
         raise AssertionError("it is not switched on")

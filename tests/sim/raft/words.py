@@ -11,18 +11,18 @@ from replication.raft.log import Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import (
     Append,
-    AppendAnswer,
-    Beat,
-    BeatAnswer,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
     Lost,
     Message,
+    Quiesce,
+    QuiesceResponse,
     Removed,
-    Sleep,
-    SleepAnswer,
     SnapshotOffer,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from tests.sim.raft.replica import Replica
 
@@ -116,11 +116,11 @@ _REST: dict[type, Callable[[Any], str]] = {
     VoteRequest: lambda each: (
         f"log {each.last_index}/{each.last_term}" + " pre" * each.pre + " transfer" * each.transfer
     ),
-    VoteAnswer: lambda each: ("yes" if each.granted else "no") + " pre" * each.pre,
+    VoteResponse: lambda each: ("yes" if each.granted else "no") + " pre" * each.pre,
     Append: lambda each: (
         f"behind {each.previous_index}/{each.previous_term}: {of_entries(each.entries)}; commit {each.commit}"
     ),
-    AppendAnswer: lambda each: (
+    AppendResponse: lambda each: (
         (
             f"has {each.index}"
             if each.success
@@ -128,12 +128,12 @@ _REST: dict[type, Callable[[Any], str]] = {
         )
         + ", damaged" * each.damaged
     ),
-    Beat: lambda each: f"commit {each.commit}" + f" read {each.read}" * bool(each.read),
-    BeatAnswer: lambda each: f"read {each.read}" * bool(each.read),
+    Heartbeat: lambda each: f"commit {each.commit}" + f" read {each.read}" * bool(each.read),
+    HeartbeatResponse: lambda each: f"read {each.read}" * bool(each.read),
     SnapshotOffer: lambda each: f"of {each.index}/{each.index_term}",
     TimeoutNow: lambda each: "",
-    Sleep: lambda each: f"at {each.index}",
-    SleepAnswer: lambda each: ("yes" if each.agreed else "no") + f" at {each.index}",
+    Quiesce: lambda each: f"at {each.index}",
+    QuiesceResponse: lambda each: ("yes" if each.agreed else "no") + f" at {each.index}",
     Removed: lambda each: f"at {each.index}",
     Lost: lambda each: f"had {each.index}",
 }

@@ -16,7 +16,7 @@ from plait.wire.errors import NotLeader, Overloaded
 from replication.machine.interface import Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.membership import Membership
-from replication.raft.messages import Append, Beat, Message, Sleep, SnapshotOffer, VoteAnswer
+from replication.raft.messages import Append, Heartbeat, Message, Quiesce, SnapshotOffer, VoteResponse
 from replication.raft.output import RoleState
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.replica import Replica
@@ -37,7 +37,7 @@ INPUTS_MAX = 200_000
 SLICE_ENTRIES = 7
 """Entries applied in one turn."""
 
-_OF_LEADERS = (Append, Beat, Sleep, SnapshotOffer)
+_OF_LEADERS = (Append, Heartbeat, Quiesce, SnapshotOffer)
 
 Event = tuple[int, int, Replica | None, int, Callable[..., None], tuple[Any, ...]]
 """When, number, whose, for which of its lives (0: any), what."""
@@ -204,7 +204,7 @@ class World(Cluster):
         link = (message.source, message.target)
         random = self.random
         swarm = self.swarm
-        if type(message) is VoteAnswer and message.pre and message.granted:
+        if type(message) is VoteResponse and message.pre and message.granted:
             self._stands_by_its_leader(replica, message)
         if link in self.cut or (swarm.loss and random.random() < swarm.loss):
             return
@@ -221,7 +221,7 @@ class World(Cluster):
                 event = (due_ns, self._numbers, target, 0, self._deliver, (target, message))
                 heapq.heappush(self._heap, event)
 
-    def _stands_by_its_leader(self, replica: Replica, message: VoteAnswer) -> None:
+    def _stands_by_its_leader(self, replica: Replica, message: VoteResponse) -> None:
         """A replica that heard from its leader within the election timeout grants no vote (dissertation 9.6)."""
         core = replica.core
         if core is None or core.leader in (0, message.target):

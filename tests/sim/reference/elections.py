@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from replication.raft.messages import TimeoutNow, VoteAnswer, VoteRequest
+from replication.raft.messages import TimeoutNow, VoteRequest, VoteResponse
 from tests.sim.reference.facts import Broken, Reign, Replica, Terms, decoded, quorum
 from tests.sim.reference.step import LEADER, Step
 from tests.sim.reference.trace import Said, State
@@ -12,7 +12,7 @@ def _carries_term(message: Said | None) -> bool:
     """Its term is its sender's own (pre-votes ask about a term that nobody is in: dissertation 9.6)."""
     if isinstance(message, VoteRequest):
         return not message.pre
-    return message is not None and not (isinstance(message, VoteAnswer) and message.pre and message.granted)
+    return message is not None and not (isinstance(message, VoteResponse) and message.pre and message.granted)
 
 
 def term(step: Step) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from replication.machine.interface import KIND_MEMBERSHIP, KIND_NOOP
-from replication.raft.messages import Beat, Sleep, SnapshotOffer
+from replication.raft.messages import Heartbeat, Quiesce, SnapshotOffer
 from tests.sim.reference.facts import Broken, Made, Reign, Replica, Terms, decoded, quorum
 from tests.sim.reference.step import LEADER, Step
 from tests.sim.reference.trace import Append, Stamp, Write
@@ -196,7 +196,7 @@ def commit(step: Step) -> None:
         return
     if step.event.name != "installed":
         reign = step.reign
-        if reign is not None and not isinstance(step.message, Append | Beat | Sleep):
+        if reign is not None and not isinstance(step.message, Append | Heartbeat | Quiesce):
             _counted(step, reign)
         else:
             bound = min(replica.told.get(after.term, 0), replica.matched.get(after.term, 0))
@@ -216,8 +216,8 @@ def _told(step: Step) -> None:
         return
     if isinstance(message, Append):
         replica.told[message.term] = max(replica.told.get(message.term, 0), message.commit)
-    elif isinstance(message, Beat | Sleep):
-        told = message.commit if isinstance(message, Beat) else message.index
+    elif isinstance(message, Heartbeat | Quiesce):
+        told = message.commit if isinstance(message, Heartbeat) else message.index
         known = min(told, replica.log.last_index)
         if not group.agrees(group.reign(message.term), replica.log, known):
             found = f"not at {known}: {message}"
@@ -227,9 +227,9 @@ def _told(step: Step) -> None:
     elif isinstance(message, SnapshotOffer):
         replica.offered[message.term, message.sequence] = message.index
         _retains(replica, message)
-    if isinstance(message, Append | Beat | SnapshotOffer | Sleep):
+    if isinstance(message, Append | Heartbeat | SnapshotOffer | Quiesce):
         replica.heard_ns = step.event.time_ns
-    if isinstance(message, Beat):
+    if isinstance(message, Heartbeat):
         replica.beats.add((message.term, message.read))
 
 

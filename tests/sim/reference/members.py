@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from replication.machine.interface import KIND_MEMBERSHIP
 from replication.raft.membership import Membership
-from replication.raft.messages import Sleep
+from replication.raft.messages import Quiesce
 from tests.sim.reference.facts import Broken, Reign, decoded
 from tests.sim.reference.step import LEADER, Step
 from tests.sim.reference.trace import Append
@@ -56,7 +56,7 @@ def sleep(step: Step) -> None:
     """Only a group in which all that live have everything goes quiet (the core's own rule)."""
     replica, before, after, message = step.replica, step.before, step.after, step.message
     everything = after.last_index == after.commit
-    if isinstance(message, Sleep) and step.of_leader() and everything and after.last_index == message.index:
+    if isinstance(message, Quiesce) and step.of_leader() and everything and after.last_index == message.index:
         replica.sleeps.add((message.term, message.index))
     if step.event.name == "node_down":
         replica.down.add(step.event.arguments[0])
@@ -66,7 +66,7 @@ def sleep(step: Step) -> None:
         return
     source = "the core's rule for sleep"
     if after.role != LEADER:
-        if not isinstance(message, Sleep) or (message.term, message.index) not in replica.sleeps:
+        if not isinstance(message, Quiesce) or (message.term, message.index) not in replica.sleeps:
             raise Broken("a follower sleeps when told, with everything", source, f"{after}")
         return
     agreed = step.group.reign(after.term).agreed

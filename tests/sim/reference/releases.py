@@ -58,7 +58,7 @@ def _vote_request(group: Group, replica: Replica, number: int, message: messages
     _promise(group, replica, message.term, replica.id, message)
 
 
-def _vote_answer(group: Group, replica: Replica, number: int, message: messages.VoteAnswer) -> None:
+def _vote_answer(group: Group, replica: Replica, number: int, message: messages.VoteResponse) -> None:
     if message.granted and message.pre:
         if (message.term, message.target) not in replica.grants:
             raise Broken("a pre-vote is as true as a vote", "dissertation 9.6", f"{message}")
@@ -124,11 +124,13 @@ def _append(group: Group, replica: Replica, number: int, message: Append) -> Non
         raise Broken("a leader tells what it knows", "figure 2, AppendEntries, leaderCommit", f"{message}")
 
 
-def _beat(group: Group, replica: Replica, number: int, message: messages.Beat) -> None:
+def _beat(group: Group, replica: Replica, number: int, message: messages.Heartbeat) -> None:
     reign = _leading(group, replica, message)
     if message.commit > min(replica.state.commit, reign.acked.get(message.target, 0)):
         found = f"{message}, which has confirmed {reign.acked.get(message.target, 0)}"
-        raise Broken("a beat commits what its receiver has confirmed", "the core's rule for Beat.commit", found)
+        raise Broken(
+            "a beat commits what its receiver has confirmed", "the core's rule for Heartbeat.commit", found
+        )
     if message.read and message.read not in reign.rounds:
         if message.read < max(reign.rounds, default=0):
             raise Broken(
@@ -155,7 +157,7 @@ def _timeout_now(group: Group, replica: Replica, number: int, message: messages.
         raise Broken("office is handed to a voter that has everything", "dissertation 3.10", found)
 
 
-def _sleep(group: Group, replica: Replica, number: int, message: messages.Sleep) -> None:
+def _sleep(group: Group, replica: Replica, number: int, message: messages.Quiesce) -> None:
     reign = _leading(group, replica, message)
     acked = reign.acked.get(message.target, 0)
     if message.index > min(acked, replica.state.commit):
@@ -180,7 +182,7 @@ def _lost(group: Group, replica: Replica, number: int, message: messages.Lost) -
 # ---- what followers answer
 
 
-def _append_answer(group: Group, replica: Replica, number: int, message: messages.AppendAnswer) -> None:
+def _append_answer(group: Group, replica: Replica, number: int, message: messages.AppendResponse) -> None:
     _own_term(replica, message)
     if not message.success:
         return
@@ -201,7 +203,7 @@ def _append_answer(group: Group, replica: Replica, number: int, message: message
         raise Broken("what is confirmed is durable", "figure 2, persistent state: log[]", found)
 
 
-def _beat_answer(group: Group, replica: Replica, number: int, message: messages.BeatAnswer) -> None:
+def _beat_answer(group: Group, replica: Replica, number: int, message: messages.HeartbeatResponse) -> None:
     _own_term(replica, message)
     reign = group.reigns.get(message.term)
     to_leader = reign is not None and reign.leader == message.target
@@ -209,7 +211,7 @@ def _beat_answer(group: Group, replica: Replica, number: int, message: messages.
         raise Broken("who is answered has asked", "dissertation 6.4", f"{message}")
 
 
-def _sleep_answer(group: Group, replica: Replica, number: int, message: messages.SleepAnswer) -> None:
+def _sleep_answer(group: Group, replica: Replica, number: int, message: messages.QuiesceResponse) -> None:
     _own_term(replica, message)
     if message.agreed and (message.term, message.index) not in replica.sleeps:
         raise Broken("a follower sleeps when told, with everything", "the core's rule for sleep", f"{message}")
@@ -217,15 +219,15 @@ def _sleep_answer(group: Group, replica: Replica, number: int, message: messages
 
 _RULES: dict[type[Any], Callable[[Group, Replica, int, Any], None]] = {
     messages.VoteRequest: _vote_request,
-    messages.VoteAnswer: _vote_answer,
+    messages.VoteResponse: _vote_answer,
     Append: _append,
-    messages.AppendAnswer: _append_answer,
-    messages.Beat: _beat,
-    messages.BeatAnswer: _beat_answer,
+    messages.AppendResponse: _append_answer,
+    messages.Heartbeat: _beat,
+    messages.HeartbeatResponse: _beat_answer,
     messages.SnapshotOffer: _offer,
     messages.TimeoutNow: _timeout_now,
-    messages.Sleep: _sleep,
-    messages.SleepAnswer: _sleep_answer,
+    messages.Quiesce: _sleep,
+    messages.QuiesceResponse: _sleep_answer,
     messages.Removed: _removed,
     messages.Lost: _lost,
 }

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from replication.raft.messages import AppendAnswer, BeatAnswer, SleepAnswer, TimeoutNow, VoteAnswer
+from replication.raft.messages import AppendResponse, HeartbeatResponse, QuiesceResponse, TimeoutNow, VoteResponse
 from tests.sim.reference.facts import Broken, Group, Reign, Replica
 from tests.sim.reference.trace import Input, Said, Stamp, State, key
 
@@ -62,7 +62,7 @@ def heard(step: Step) -> None:
         return
     if message.target != replica.id or key(message) not in step.group.sent:
         raise Broken("a message is one that was sent to its receiver", "figure 2", f"{message} never was")
-    if isinstance(message, VoteAnswer) and message.granted:
+    if isinstance(message, VoteResponse) and message.granted:
         if message.pre and before.candidate == "pre" and message.term == before.term + 1:
             replica.pre_votes.add(message.source)
         elif not message.pre and before.candidate == "real" and message.term == before.term:
@@ -74,9 +74,9 @@ def heard(step: Step) -> None:
 
 
 def _answered(reign: Reign, message: Said) -> None:
-    if isinstance(message, AppendAnswer) and message.success:
+    if isinstance(message, AppendResponse) and message.success:
         reign.acked[message.source] = max(reign.acked.get(message.source, 0), message.index)
-    elif isinstance(message, BeatAnswer):
+    elif isinstance(message, HeartbeatResponse):
         reign.heard[message.source] = max(reign.heard.get(message.source, 0), message.read)
-    elif isinstance(message, SleepAnswer) and message.agreed:
+    elif isinstance(message, QuiesceResponse) and message.agreed:
         reign.agreed.add((message.source, message.index))

@@ -10,13 +10,13 @@ from typing import Any, TypeVar
 import pytest
 
 from replication.raft.messages import (
-    AppendAnswer,
-    Beat,
-    BeatAnswer,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
     SnapshotOffer,
     TimeoutNow,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from tests.sim.reference.model import Illegal
 from tests.sim.reference.trace import Append, Crashed, Event, Input, Said, Stamp, Started, Taken, Write
@@ -137,21 +137,21 @@ def other_entry(append: Append) -> dict[str, Any]:
     return {"entries": (first._replace(digest=1), *append.entries[1:])}
 
 
-def vote_before_sync(event: Taken, last: Input) -> VoteAnswer | None:
+def vote_before_sync(event: Taken, last: Input) -> VoteResponse | None:
     """It says that it voted as soon as it has."""
     voted = [write for write in last.writes if write.vote not in (0, event.replica)]
     if not voted or event.messages:
         return None
-    return VoteAnswer(event.replica, voted[-1].vote, voted[-1].term, granted=True, pre=False)
+    return VoteResponse(event.replica, voted[-1].vote, voted[-1].term, granted=True, pre=False)
 
 
-def answer_before_sync(event: Taken, last: Input) -> AppendAnswer | None:
+def answer_before_sync(event: Taken, last: Input) -> AppendResponse | None:
     """It confirms an append whose entries it has only just written."""
     append = last.arguments[0] if last.arguments else None
     if not isinstance(append, Append) or not last.writes or not append.entries or event.messages:
         return None
     head = event.replica, append.source, append.term, append.sequence
-    return AppendAnswer(*head, True, append.last_index, 0, 0, damaged=False)
+    return AppendResponse(*head, True, append.last_index, 0, 0, damaged=False)
 
 
 def hasty_office(event: Taken, last: Input) -> TimeoutNow | None:
@@ -161,11 +161,11 @@ def hasty_office(event: Taken, last: Input) -> TimeoutNow | None:
     return TimeoutNow(event.replica, event.messages[0].target, last.state.term)
 
 
-def follower_speaks(event: Taken, last: Input) -> Beat | None:
+def follower_speaks(event: Taken, last: Input) -> Heartbeat | None:
     """A follower sends a beat."""
     if not follows(last):
         return None
-    return Beat(event.replica, last.state.leader, last.state.term, 0, 0)
+    return Heartbeat(event.replica, last.state.leader, last.state.term, 0, 0)
 
 
 # ---- edits of lives
@@ -300,7 +300,7 @@ EDITS: list[tuple[str, Edit]] = [
     ),
     (
         "a beat commits what its receiver has confirmed",
-        saying(Beat, lambda _: True, lambda beat: {"commit": beat.commit + 1_000}),
+        saying(Heartbeat, lambda _: True, lambda beat: {"commit": beat.commit + 1_000}),
     ),
     (
         "a candidate says what its log is",
@@ -308,21 +308,24 @@ EDITS: list[tuple[str, Edit]] = [
     ),
     (
         "a pre-vote is as true as a vote",
-        saying(VoteAnswer, lambda answer: answer.pre and not answer.granted, lambda _: {"granted": True}),
+        saying(VoteResponse, lambda answer: answer.pre and not answer.granted, lambda _: {"granted": True}),
     ),
     (
         "a voter says what it did",
-        saying(VoteAnswer, lambda answer: not answer.pre, lambda _: {"target": 99, "granted": True}),
+        saying(VoteResponse, lambda answer: not answer.pre, lambda _: {"target": 99, "granted": True}),
     ),
     (
         "an answer covers what was asked, and no more",
-        saying(AppendAnswer, lambda answer: answer.success, lambda answer: {"index": answer.index + 1}),
+        saying(AppendResponse, lambda answer: answer.success, lambda answer: {"index": answer.index + 1}),
     ),
     (
         "who is answered has asked",
-        saying(BeatAnswer, lambda answer: answer.read > 0, lambda _: {"read": 99}),
+        saying(HeartbeatResponse, lambda answer: answer.read > 0, lambda _: {"read": 99}),
     ),
-    ("a message says who speaks", saying(BeatAnswer, lambda _: True, lambda answer: {"source": answer.target})),
+    (
+        "a message says who speaks",
+        saying(HeartbeatResponse, lambda _: True, lambda answer: {"source": answer.target}),
+    ),
     (
         "a leader offers a snapshot that it has",
         saying(SnapshotOffer, lambda _: True, lambda offer: {"index": offer.index + 1}),

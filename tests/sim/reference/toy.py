@@ -16,13 +16,13 @@ from replication.raft.log import Log, Vote
 from replication.raft.membership import Membership, decode_membership
 from replication.raft.messages import (
     Append,
-    AppendAnswer,
-    Beat,
-    BeatAnswer,
+    AppendResponse,
+    Heartbeat,
+    HeartbeatResponse,
     Message,
     SnapshotOffer,
-    VoteAnswer,
     VoteRequest,
+    VoteResponse,
 )
 from replication.raft.output import Output
 
@@ -102,7 +102,7 @@ class Toy:
 
     def step(self, now_ns: int, message: Message) -> None:
         """A message has come."""
-        granted = isinstance(message, VoteAnswer) and message.granted
+        granted = isinstance(message, VoteResponse) and message.granted
         if message.term > self.term:
             self._adopt(now_ns, message.term)
         if message.term == self.term or self._takes_old(message) or isinstance(message, VoteRequest):
@@ -113,8 +113,8 @@ class Toy:
 
     def _takes_old(self, message: Message) -> bool:
         return (
-            (self.bug == "votes of older terms" and isinstance(message, VoteAnswer))
-            or (self.bug == "acks of older terms" and isinstance(message, AppendAnswer))
+            (self.bug == "votes of older terms" and isinstance(message, VoteResponse))
+            or (self.bug == "acks of older terms" and isinstance(message, AppendResponse))
             or (
                 self.bug == "appends of older terms" and isinstance(message, Append) and self.role is Role.FOLLOWER
             )
@@ -276,13 +276,13 @@ class Toy:
             self.vote = message.source
             self._write(vote=True)
             self._wait(now_ns)
-        answer = VoteAnswer(self.replica, message.source, self.term, granted, pre=False)
+        answer = VoteResponse(self.replica, message.source, self.term, granted, pre=False)
         if granted and self.bug != "vote before sync":
             self._send_synced(answer)
         else:
             self.out.messages.append(answer)
 
-    def _vote_answer(self, now_ns: int, message: VoteAnswer) -> None:
+    def _vote_answer(self, now_ns: int, message: VoteResponse) -> None:
         if self.candidate and (message.granted or self.bug == "refusal taken for a vote"):
             self.votes.add(message.source)
             self._maybe_lead(now_ns)
@@ -328,9 +328,9 @@ class Toy:
         commit = min(self.commit, self.match.get(follower, 0))
         if self.bug == "beat tells all":
             commit = self.commit
-        self._send_leading(Beat(self.replica, follower, self.term, commit, self.round))
+        self._send_leading(Heartbeat(self.replica, follower, self.term, commit, self.round))
 
-    def _append_answer(self, now_ns: int, message: AppendAnswer) -> None:
+    def _append_answer(self, now_ns: int, message: AppendResponse) -> None:
         if self.role is not Role.LEADER:
             return
         follower = message.source
@@ -390,7 +390,7 @@ class Toy:
                 del self.reads[ticket]
                 self.out.reads.append((ticket, index))
 
-    def _beat_answer(self, now_ns: int, message: BeatAnswer) -> None:
+    def _beat_answer(self, now_ns: int, message: HeartbeatResponse) -> None:
         if self.role is Role.LEADER:
             self.heard[message.source] = max(self.heard.get(message.source, 0), message.read)
             self._answer_reads()
@@ -425,7 +425,7 @@ class Toy:
         self._accept(message.source, message.sequence, log.last_index if self.bug == "ack of the tail" else last)
 
     def _accept(self, leader: int, sequence: int, index: int) -> None:
-        answer = AppendAnswer(self.replica, leader, self.term, sequence, True, index, 0, 0, damaged=False)
+        answer = AppendResponse(self.replica, leader, self.term, sequence, True, index, 0, 0, damaged=False)
         if self.bug == "ack before sync":
             self.out.messages.append(answer)
         else:
@@ -434,12 +434,12 @@ class Toy:
     def _refuse(self, message: Append, hint: int) -> None:
         head = (self.replica, message.source, self.term, message.sequence)
         term = self.log.term_at(hint) or 0
-        self.out.messages.append(AppendAnswer(*head, False, message.previous_index, hint, term, damaged=False))
+        self.out.messages.append(AppendResponse(*head, False, message.previous_index, hint, term, damaged=False))
 
-    def _beat_heard(self, now_ns: int, message: Beat) -> None:
+    def _beat_heard(self, now_ns: int, message: Heartbeat) -> None:
         self._heard_leader(now_ns, message.source)
         self.commit = max(self.commit, min(message.commit, self.log.last_index))
-        self.out.messages.append(BeatAnswer(self.replica, message.source, self.term, message.read))
+        self.out.messages.append(HeartbeatResponse(self.replica, message.source, self.term, message.read))
 
     def _offered(self, now_ns: int, message: SnapshotOffer) -> None:
         self._heard_leader(now_ns, message.source)
@@ -463,11 +463,11 @@ class Toy:
 
 _HANDLERS: dict[type[Any], Callable[[Toy, int, Any], None]] = {
     VoteRequest: Toy._vote_request,
-    VoteAnswer: Toy._vote_answer,
+    VoteResponse: Toy._vote_answer,
     Append: Toy._append,
-    AppendAnswer: Toy._append_answer,
-    Beat: Toy._beat_heard,
-    BeatAnswer: Toy._beat_answer,
+    AppendResponse: Toy._append_answer,
+    Heartbeat: Toy._beat_heard,
+    HeartbeatResponse: Toy._beat_answer,
     SnapshotOffer: Toy._offered,
 }
 

@@ -67,14 +67,14 @@ class Append:
 Said = (
     Append
     | messages.VoteRequest
-    | messages.VoteAnswer
-    | messages.AppendAnswer
-    | messages.Beat
-    | messages.BeatAnswer
+    | messages.VoteResponse
+    | messages.AppendResponse
+    | messages.Heartbeat
+    | messages.HeartbeatResponse
     | messages.SnapshotOffer
     | messages.TimeoutNow
-    | messages.Sleep
-    | messages.SleepAnswer
+    | messages.Quiesce
+    | messages.QuiesceResponse
     | messages.Removed
     | messages.Lost
 )

@@ -10,7 +10,7 @@ from cluster.model.features import FEATURES
 from plait.wire.errors import PlaitError
 
 
-class House:
+class CatalogueHarness:
     """Applies encoded commands in log order. `refused` also asserts that nothing changed."""
 
     def __init__(self, founded: bool = True) -> None:
@@ -49,8 +49,8 @@ class House:
         return other
 
 
-def modern() -> House:
+def modern() -> CatalogueHarness:
     """A cluster whose nodes support the current feature level."""
-    harness = House()
+    harness = CatalogueHarness()
     harness.do(RegisterNode(1, "n1", 2, 1, "n1:1", "n1:2", "", FEATURES))
     return harness

@@ -9,7 +9,12 @@ from dataclasses import dataclass
 from random import Random
 
 from tests.history.admin_clients import Redriver
-from tests.history.delivery_options import WISHERS, BatchOptionsPublisher, OptionsConsumer, OptionsPublisher
+from tests.history.delivery_options import (
+    DELIVERY_PROGRAMS,
+    BatchOptionsPublisher,
+    OptionsConsumer,
+    OptionsPublisher,
+)
 from tests.history.programs import EVERYDAY, GROUP, SUBSCRIPTION, Consumer, Mix, Publisher, Streamer
 from tests.sim.cluster.plan import Plan
 
@@ -57,7 +62,7 @@ def workload_of(plan: Plan) -> Workload:
     return Workload(
         EVERYDAY,
         (SUBSCRIPTION, GROUP),
-        wishes=WISHERS if has_options else (),
+        wishes=DELIVERY_PROGRAMS if has_options else (),
         soft=seed % SOFT_EVERY == SOFT_EVERY - 3,
         audit=seed % AUDIT_EVERY == 1,
     )

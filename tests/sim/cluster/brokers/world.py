@@ -14,7 +14,7 @@ from cluster.placement.placer import REPLICAS_DEFAULT
 from node.partition.actor import Partition
 from tests.history.compaction_clients import TOMBSTONES_MS
 from tests.history.compaction_ledger import PRICES, Prices
-from tests.history.delivery_options import NAME, Wishes
+from tests.history.delivery_options import NAME, DeliveryLedger
 from tests.history.dispatch_clients import SERVED, Served, Sought
 from tests.history.group_ledger import Sharing
 from tests.history.ledger import Book
@@ -53,7 +53,7 @@ class BrokerWorld(Cluster):
         self.queue = Book("jobs", self.events.break_promise, soft=self.workload.soft)
         self.leases = LeaseChecker(self.events.break_promise)
         self.delivery_checker = DeliveryChecker(self.events.break_promise, self.events.reached, self.leases)
-        self.wishes = Wishes(NAME, self.events.break_promise) if self.workload.wishes else None
+        self.wishes = DeliveryLedger(NAME, self.events.break_promise) if self.workload.wishes else None
         """Of the queue with messages that ask for something; None: there is none in this run."""
         if self.wishes is not None:
             self.wishes.expired_dead_letters = Random(f"{plan.seed} letters").random() < 0.5

@@ -12,7 +12,7 @@ MUTANTS = (
         "the last consumer is the active one",
         (),
         "A queue with a single active consumer serves whoever came last.",
-        (edit(_ConsumerPool.active, ("min(takers", "max(takers")),),
+        (edit(_ConsumerPool.active, ("min(candidates", "max(candidates")),),
         Layer.QUEUES,
         workload="serving",
     ),

@@ -15,8 +15,8 @@ MUTANTS = (
             edit(
                 elections.on_vote_request,
                 (
-                    "core.send_durable(VoteAnswer(core.replica, request.source, core.term, granted=True",
-                    "core.send(VoteAnswer(core.replica, request.source, core.term, granted=True",
+                    "core.send_durable(VoteResponse(core.replica, request.source, core.term, granted=True",
+                    "core.send(VoteResponse(core.replica, request.source, core.term, granted=True",
                 ),
             ),
         ),
@@ -44,7 +44,7 @@ MUTANTS = (
         "A candidate writes its new term, and that it voted for nobody in it.",
         (
             edit(
-                elections._campaign_really,
+                elections._become_candidate,
                 ("core.write()", "core.vote = 0; core.write(); core.vote = core.replica"),
             ),
         ),
@@ -53,13 +53,13 @@ MUTANTS = (
         "term never written",
         (1,),
         "A replica that hears of a later term takes it over in memory only.",
-        (edit(RaftCore.follow, ("            self.write()\n", "")),),
+        (edit(RaftCore.become_follower, ("            self.write()\n", "")),),
     ),
     Mutant(
         "vote forgotten at stepping down",
         (3,),
         "Whoever becomes a follower in its own term may vote once more.",
-        (edit(RaftCore.follow, ("self.votes.clear()", "self.votes.clear(); self.vote = 0")),),
+        (edit(RaftCore.become_follower, ("self.votes.clear()", "self.votes.clear(); self.vote = 0")),),
     ),
     Mutant(
         "votes for everybody who asks",
@@ -110,7 +110,7 @@ MUTANTS = (
         "refusal counted as a vote",
         (5,),
         "Any answer of a voter is taken for its vote.",
-        (edit(elections.on_vote_answer, ("granted=answer.granted)", "granted=True)")),),
+        (edit(elections.on_vote_response, ("granted=response.granted)", "granted=True)")),),
     ),
     Mutant(
         "vote counted twice",
@@ -155,7 +155,7 @@ MUTANTS = (
         "pre-votes of an older round count",
         (31,),
         "An answer to an earlier pre-vote, for another term, helps a candidate.",
-        (edit(elections.on_vote_answer, ("answer.term != core.term + 1", "False")),),
+        (edit(elections.on_vote_response, ("response.term != core.term + 1", "False")),),
     ),
     Mutant(
         "no pre-vote",
@@ -165,8 +165,8 @@ MUTANTS = (
             edit(
                 elections.campaign,
                 (
-                    "    if transfer:\n        _campaign_really(core, transfer=True)",
-                    "    if True:\n        _campaign_really(core, transfer=transfer)",
+                    "    if transfer:\n        _become_candidate(core, transfer=True)",
+                    "    if True:\n        _become_candidate(core, transfer=transfer)",
                 ),
             ),
         ),
@@ -180,7 +180,7 @@ MUTANTS = (
                 elections.on_higher_term,
                 (
                     "        if message.pre:\n",
-                    "        if message.pre:\n            core.follow(now_ns, message.term, 0)\n",
+                    "        if message.pre:\n            core.become_follower(now_ns, message.term, 0)\n",
                 ),
             ),
         ),
@@ -192,7 +192,7 @@ MUTANTS = (
         (
             edit(
                 elections.on_vote_request,
-                ("    if request.pre:\n", "    if request.pre:\n        wait(core, now_ns)\n"),
+                ("    if request.pre:\n", "    if request.pre:\n        reset_timer(core, now_ns)\n"),
             ),
         ),
     ),
@@ -206,7 +206,7 @@ MUTANTS = (
         "leader does not watch its quorum",
         (33, 34),
         "A leader that nobody answers leads on.",
-        (edit(leader.tick, ("if not _hears_quorum(core, now_ns):", "if False:")),),
+        (edit(leader.tick, ("if not _quorum_is_active(core, now_ns):", "if False:")),),
     ),
     Mutant(
         "messages of older terms taken in",
@@ -216,8 +216,8 @@ MUTANTS = (
             edit(
                 RaftCore.step,
                 (
-                    "            self._answer_old(message)\n            return\n",
-                    "            self._answer_old(message)\n",
+                    "            self._reply_to_stale(message)\n            return\n",
+                    "            self._reply_to_stale(message)\n",
                 ),
             ),
         ),
@@ -228,7 +228,7 @@ MUTANTS = (
         "A leader that learns a later term writes and sends in it, as if it led it.",
         (
             edit(
-                RaftCore.follow,
+                RaftCore.become_follower,
                 (
                     "        self.end_leadership()\n",
                     "        if led:\n            self.vote, self.leader = self.replica, self.replica\n"
@@ -244,7 +244,7 @@ MUTANTS = (
         (
             edit(
                 RaftCore.step,
-                ("            self._answer_old(message)\n            return\n", "            return\n"),
+                ("            self._reply_to_stale(message)\n            return\n", "            return\n"),
             ),
         ),
     ),
@@ -287,7 +287,7 @@ MUTANTS = (
                 follower.accept_leader,
                 (
                     '        core.fence(now_ns, f"replicas',
-                    '        core.follow(now_ns, core.term, leader); (f"replicas',
+                    '        core.become_follower(now_ns, core.term, leader); (f"replicas',
                 ),
             ),
         ),

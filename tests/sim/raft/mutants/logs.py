@@ -23,7 +23,7 @@ MUTANTS = (
         "leader counts what is not on its disk",
         (4, 9),
         "A leader counts its own entries before they are synced.",
-        (edit(leader._has, ("return core.stable_index", "return core.log.last_index")),),
+        (edit(leader._durable_index, ("return core.stable_index", "return core.log.last_index")),),
     ),
     Mutant(
         "write of a truncated entry counts",
@@ -52,7 +52,7 @@ MUTANTS = (
         "A leader commits what a majority has, of whatever term (the paper's figure 8).",
         (
             edit(
-                leader.advance,
+                leader.advance_commit,
                 ("index <= core.commit or core.log.term_at(index) != core.term", "index <= core.commit"),
             ),
         ),
@@ -156,7 +156,7 @@ MUTANTS = (
                 RaftCore.step,
                 (
                     "elif message.term < self.term:",
-                    "elif message.term < self.term and not isinstance(message, AppendAnswer):",
+                    "elif message.term < self.term and not isinstance(message, AppendResponse):",
                 ),
             ),
         ),
@@ -165,7 +165,7 @@ MUTANTS = (
         "late refusal taken for loss",
         (18,),
         "A refusal that was sent before the follower caught up makes the leader believe that it lost entries.",
-        (edit(leader._on_rejected, ("known = answer.sequence > progress.confirmed_sequence", "known = True")),),
+        (edit(leader._on_rejected, ("known = response.sequence > progress.confirmed_sequence", "known = True")),),
     ),
     Mutant(
         "quorum from an unsorted list",
@@ -212,7 +212,7 @@ MUTANTS = (
         "What was committed still counts as waiting: the leader refuses everything at last.",
         (
             edit(
-                leader.advance,
+                leader.advance_commit,
                 ("core.uncommitted_bytes -= core.uncommitted.popleft()[1]", "core.uncommitted.popleft()"),
             ),
         ),

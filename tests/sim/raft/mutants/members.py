@@ -42,8 +42,8 @@ MUTANTS = (
             edit(
                 RaftCore.membership,
                 (
-                    "return self.memberships[-1][1] if self.memberships else _NOBODY",
-                    "known = [one for at, one in self.memberships if at <= max(self.commit, 1)] or [_NOBODY]\n"
+                    "return self.memberships[-1][1] if self.memberships else _NO_MEMBERS",
+                    "known = [one for at, one in self.memberships if at <= max(self.commit, 1)] or [_NO_MEMBERS]\n"
                     "        return known[-1]",
                 ),
             ),

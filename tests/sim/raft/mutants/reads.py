@@ -29,7 +29,7 @@ MUTANTS = (
         (
             edit(
                 leader.flush,
-                ("if core.reads.asked and core.commit >= core.first_of_term:", "if core.reads.asked:"),
+                ("if core.reads.has_queued and core.commit >= core.first_of_term:", "if core.reads.has_queued:"),
             ),
         ),
     ),
@@ -86,7 +86,7 @@ MUTANTS = (
         (
             edit(quiescence._idle, ("progress.match == last", "True")),
             edit(
-                quiescence.on_sleep,
+                quiescence.on_quiesce,
                 ("core.stable_index == core.log.last_index == sleep.index", "True"),
                 ("max(core.commit, sleep.index)", "core.commit"),
             ),
@@ -173,7 +173,7 @@ MUTANTS = (
         "conflict with the snapshot's own entry asked about for ever",
         (29, 55),
         "A leader does not offer its snapshot to whoever contradicts the last entry that is in it.",
-        (edit(leader._on_rejected, ("if not answer.damaged:", "if False:")),),
+        (edit(leader._on_rejected, ("if not response.damaged:", "if False:")),),
     ),
     Mutant(
         "no snapshot offered",

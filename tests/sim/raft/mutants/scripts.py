@@ -43,10 +43,10 @@ MUTANTS = (
         "A leader takes what a replica says that has left for the word of another one.",
         (
             edit(
-                leader.on_append_answer,
+                leader.on_append_response,
                 (
-                    "progress = core.progress.get(answer.source)",
-                    "progress = core.progress.get(answer.source, ([None, *core.progress.values()])[-1])",
+                    "progress = core.progress.get(response.source)",
+                    "progress = core.progress.get(response.source, ([None, *core.progress.values()])[-1])",
                 ),
             ),
         ),
@@ -56,7 +56,7 @@ MUTANTS = (
         "loss not noticed",
         (63,),
         "A leader ignores that a follower does not have what it had acknowledged.",
-        (edit(leader._on_rejected, ("if known and not answer.damaged:", "if False:")),),
+        (edit(leader._on_rejected, ("if known and not response.damaged:", "if False:")),),
         Layer.SCRIPTS,
     ),
     Mutant(
@@ -65,10 +65,10 @@ MUTANTS = (
         "What a majority of the others has on disk is not committed before the leader has it, too.",
         (
             edit(
-                leader.advance,
+                leader.advance_commit,
                 (
-                    "lambda voter: _has(core, voter))",
-                    "lambda voter: min(_has(core, voter), core.stable_index))",
+                    "lambda voter: _durable_index(core, voter))",
+                    "lambda voter: min(_durable_index(core, voter), core.stable_index))",
                 ),
             ),
         ),

@@ -16,7 +16,7 @@ from cluster.model.definition_commands import (
     SetPermissions,
 )
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 SECRET = hash_password("open sesame", b"salt", 1_000)
 
@@ -26,7 +26,7 @@ def user(name: str = "kim", password: str = SECRET, *tags: str, keep: bool = Fal
 
 
 @pytest.fixture
-def harness() -> House:
+def harness() -> CatalogueHarness:
     return modern()
 
 

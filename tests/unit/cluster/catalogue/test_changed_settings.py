@@ -9,10 +9,10 @@ import pytest
 from cluster.model.commands import ChangeTopic, CreateTopic
 from cluster.model.features import EXTENDED_OPERATIONS_FEATURE
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 
-def harness_with_queue(**settings: Any) -> House:
+def harness_with_queue(**settings: Any) -> CatalogueHarness:
     harness = modern()
     harness.value(CreateTopic("queue", "orders", settings, 4))
     return harness
@@ -65,6 +65,6 @@ def test_invalid_change_is_rejected_atomically(
 
 
 def test_change_requires_feature_level() -> None:
-    harness = House()
+    harness = CatalogueHarness()
     harness.value(CreateTopic("queue", "orders", {}, 4))
     harness.refused(ChangeTopic("orders", {"lease_ms": 900}, 5), errors.Unavailable)

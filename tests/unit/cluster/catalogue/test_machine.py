@@ -21,12 +21,12 @@ from cluster.model.commands import (
 )
 from cluster.model.nodes import Node
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House
+from tests.unit.cluster.logged_catalogue import CatalogueHarness
 
 
 @pytest.fixture
-def harness() -> House:
-    return House()
+def harness() -> CatalogueHarness:
+    return CatalogueHarness()
 
 
 def test_bootstrap_gives_the_cluster_its_id_and_its_own_topic(harness):
@@ -40,7 +40,7 @@ def test_bootstrap_gives_the_cluster_its_id_and_its_own_topic(harness):
 
 
 def test_bootstrap_sets_the_coordinator_count():
-    harness = House(founded=False)
+    harness = CatalogueHarness(founded=False)
     harness.refused(Bootstrap("here", 1, {1: 0}, 0), errors.BadRequest)
     harness.refused(Bootstrap("here", 1, {1: 0}, c.COORDINATORS_MAX + 1), errors.BadRequest)
     harness.do(Bootstrap("here", 1, {1: 0}, 8))
@@ -66,7 +66,7 @@ def test_second_bootstrap_has_no_effect(harness):
 
 
 def test_nothing_works_before_bootstrap():
-    harness = House(founded=False)
+    harness = CatalogueHarness(founded=False)
     harness.refused(CreateTopic("queue", "q", {}, 1), errors.Unavailable)
     harness.refused(RegisterNode(1, "n", 1), errors.Unavailable)
 
@@ -214,7 +214,7 @@ def test_restore_replaces_existing_state(harness):
     harness.value(CreateTopic("topic", "t", {}, 1))
     harness.value(RegisterNode(7, "a", 10))
     ahead = harness.catalogue.snapshot()
-    other = House()
+    other = CatalogueHarness()
     other.value(CreateTopic("queue", "q", {"partitions": 3}, 1))
     other.value(RegisterNode(8, "b", 10))
     other.catalogue.restore(ahead)

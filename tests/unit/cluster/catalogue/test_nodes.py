@@ -22,12 +22,12 @@ from cluster.model.commands import (
     encode_command,
 )
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House
+from tests.unit.cluster.logged_catalogue import CatalogueHarness
 
 
 @pytest.fixture
-def harness() -> House:
-    harness = House(founded=False)
+def harness() -> CatalogueHarness:
+    harness = CatalogueHarness(founded=False)
     harness.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
     for node in (1, 2, 3):
         harness.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
@@ -38,7 +38,7 @@ def add(disk: int, stamp_ms: int = 5) -> AddNode:
     return AddNode(disk, "new", "new:2", "new:1", "rack", 1, stamp_ms)
 
 
-def wanted(harness: House, group: int) -> list[int]:
+def wanted(harness: CatalogueHarness, group: int) -> list[int]:
     assignment = harness.catalogue.assignment(group)
     assert assignment is not None
     return sorted(assignment.nodes)

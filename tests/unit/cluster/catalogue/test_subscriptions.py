@@ -18,23 +18,23 @@ from cluster.model.subscription_commands import (
     Unsubscribe,
 )
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 
 @pytest.fixture
-def harness() -> House:
+def harness() -> CatalogueHarness:
     harness = modern()
     harness.value(CreateTopic("topic", "events", {"partitions": 3}, 3))
     harness.value(CreateTopic("queue", "jobs", {}, 3))
     return harness
 
 
-def found(harness: House, name: str = "billing") -> Subscription | None:
+def found(harness: CatalogueHarness, name: str = "billing") -> Subscription | None:
     topic = harness.catalogue.topic("events")
     return harness.catalogue.subscriptions.get(topic.topic_id, name) if topic is not None else None
 
 
-def test_subscription_records_its_id_and_initial_partition_count(harness: House) -> None:
+def test_subscription_records_its_id_and_initial_partition_count(harness: CatalogueHarness) -> None:
     assert harness.changes(Subscribe("events", "billing", {"max_deliveries": 3}, 5))
     first = found(harness)
     assert first is not None
@@ -50,7 +50,7 @@ def test_subscription_records_its_id_and_initial_partition_count(harness: House)
     harness.restored()
 
 
-def test_create_is_idempotent_and_rejects_different_settings(harness: House) -> None:
+def test_create_is_idempotent_and_rejects_different_settings(harness: CatalogueHarness) -> None:
     assert harness.changes(Subscribe("events", "billing", {"max_deliveries": 3, "start": "end"}, 5))
     for same in ({}, {"max_deliveries": 3}, {"start": 17}, {"start_ms": 5}):
         assert not harness.changes(Subscribe("events", "billing", same, 6))
@@ -79,12 +79,12 @@ def test_create_is_idempotent_and_rejects_different_settings(harness: House) -> 
     ],
 )
 def test_invalid_command_changes_nothing(
-    harness: House, command: c.Command, error: type[errors.PlaitError]
+    harness: CatalogueHarness, command: c.Command, error: type[errors.PlaitError]
 ) -> None:
     harness.refused(command, error)
 
 
-def test_deleting_a_topic_deletes_its_subscriptions(harness: House) -> None:
+def test_deleting_a_topic_deletes_its_subscriptions(harness: CatalogueHarness) -> None:
     harness.value(Subscribe("events", "billing", {}, 5))
     harness.value(Subscribe("events", "passing", {"durable": False}, 5))
     harness.value(DeleteTopic("events", 0, 6))
@@ -92,7 +92,7 @@ def test_deleting_a_topic_deletes_its_subscriptions(harness: House) -> None:
     assert list(harness.catalogue.subscriptions.unused(lambda consumer: False)) == []
 
 
-def test_ephemeral_subscription_is_deleted_when_last_consumer_cancels(harness: House) -> None:
+def test_ephemeral_subscription_is_deleted_when_last_consumer_cancels(harness: CatalogueHarness) -> None:
     harness.value(Subscribe("events", "billing", {"durable": False}, 5))
     number = harness.catalogue.version
     assert harness.changes(RegisterConsumer(number, "1.1.1", 6))
@@ -106,7 +106,7 @@ def test_ephemeral_subscription_is_deleted_when_last_consumer_cancels(harness: H
     assert found(harness) is None
 
 
-def test_ephemeral_subscription_has_a_grace_period_after_disconnect(harness: House) -> None:
+def test_ephemeral_subscription_has_a_grace_period_after_disconnect(harness: CatalogueHarness) -> None:
     harness.value(Subscribe("events", "billing", {"durable": False}, 5))
     number = harness.catalogue.version
     catalogue = harness.catalogue
@@ -121,7 +121,7 @@ def test_ephemeral_subscription_has_a_grace_period_after_disconnect(harness: Hou
     assert found(harness) is None
 
 
-def test_consumers_of_dead_or_restarted_nodes_do_not_keep_a_subscription(harness: House) -> None:
+def test_consumers_of_dead_or_restarted_nodes_do_not_keep_a_subscription(harness: CatalogueHarness) -> None:
     harness.value(Subscribe("events", "billing", {"durable": False}, 5))
     number = harness.catalogue.version
     catalogue = harness.catalogue
@@ -135,17 +135,17 @@ def test_consumers_of_dead_or_restarted_nodes_do_not_keep_a_subscription(harness
     assert harness.changes(ExpireSubscription(number, 1, 11))
 
 
-def test_subscription_limits_are_enforced(harness: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subscription_limits_are_enforced(harness: CatalogueHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subscriptions, "SUBSCRIPTIONS_TOPIC_MAX", 1)
     harness.value(Subscribe("events", "one", {}, 5))
     harness.refused(Subscribe("events", "two", {}, 5), errors.LimitReached)
 
 
-def test_snapshot_keeps_old_format_without_subscriptions(harness: House) -> None:
+def test_snapshot_keeps_old_format_without_subscriptions(harness: CatalogueHarness) -> None:
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.FIRST_SNAPSHOT_FORMAT
     command = Subscribe("events", "one", {}, 5)
     assert feature_of(command) == EXTENDED_OPERATIONS_FEATURE
-    old = House()
+    old = CatalogueHarness()
     old.refused(command, errors.Unavailable)
     harness.value(command)
     assert cbor2.loads(harness.catalogue.snapshot())[0] == c.SECTIONS_SNAPSHOT_FORMAT

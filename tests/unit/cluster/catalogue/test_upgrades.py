@@ -21,7 +21,7 @@ from cluster.model.commands import (
 from cluster.model.definition_commands import ChangeClusterSettings, CreateVirtualHost, DeclareExchange, PutUser
 from cluster.model.features import ATTRIBUTES_FEATURE, DEFINITIONS_FEATURE, EXTENDED_OPERATIONS_FEATURE, FEATURES
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 FORMAT_2 = Path(__file__).parents[1] / "snapshots" / "format-2.cbor"
 """A snapshot that the version before feature 3 has written, of a cluster with nodes, moves and deleted topics."""
@@ -81,7 +81,7 @@ def test_older_nodes_can_read_snapshots_until_something_new_is_used(command: Com
 
 
 def test_new_features_are_enabled_after_the_last_node_upgrades():
-    harness = House()
+    harness = CatalogueHarness()
     harness.catalogue.restore(FORMAT_2.read_bytes())
     harness.index = harness.catalogue.applied_index
     for node in (1, 2, 3):

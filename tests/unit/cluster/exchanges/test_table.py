@@ -22,7 +22,7 @@ from cluster.model.definition_commands import (
 )
 from cluster.model.field_tables import ARGUMENTS_BYTES_MAX
 from plait.wire import errors
-from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 
 
 def exchange(name: str, type_: str = "direct", host: str = "/", **fields: Any) -> DeclareExchange:
@@ -46,19 +46,19 @@ def delete(name: str, host: str = "/", *, if_unused: bool = False) -> DeleteExch
     return DeleteExchange(host, name, if_unused, 7)
 
 
-def names(harness: House, host: str = "/") -> list[str]:
+def names(harness: CatalogueHarness, host: str = "/") -> list[str]:
     """The exchanges that were declared."""
     found = harness.catalogue.definitions.exchanges.all(host)
     return [each.name for each in found if each.name not in PREDECLARED]
 
 
-def bound(harness: House) -> list[tuple[str, str, str]]:
+def bound(harness: CatalogueHarness) -> list[tuple[str, str, str]]:
     found = harness.catalogue.definitions.exchanges.bindings.all("/")
     return [(each.source, each.destination, each.routing_key) for each in found]
 
 
 @pytest.fixture
-def harness() -> House:
+def harness() -> CatalogueHarness:
     harness = modern()
     for kind, name in (("queue", "orders"), ("queue", "audit"), ("topic", "events")):
         harness.value(CreateTopic(kind, name, {}, 3))

@@ -14,7 +14,7 @@ from cluster.model.subscription_commands import RegisterConsumer, Subscribe, Unr
 from node.broker.ephemeral_subscriptions import GRACE_PERIOD_MS, EphemeralSubscriptions
 from plait.wire.errors import Unavailable
 from replication.runtime.actor import Host, Promise, rejected
-from tests.unit.cluster.logged_catalogue import House, modern
+from tests.unit.cluster.logged_catalogue import CatalogueHarness, modern
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 ALMOST_S = GRACE_PERIOD_MS / 1_000 - 2
@@ -24,7 +24,7 @@ class Cluster:
     """A catalogue that this node leads, with a subscription that is not durable."""
 
     def __init__(self, host: Host) -> None:
-        self.metadata: House = modern()
+        self.metadata: CatalogueHarness = modern()
         self.metadata.value(CreateTopic("topic", "events", {}, 3))
         self.metadata.value(Subscribe("events", "passing", {"durable": False}, 4))
         self.metadata.value(Subscribe("events", "lasting", {}, 4))

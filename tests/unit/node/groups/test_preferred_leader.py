@@ -15,7 +15,7 @@ from replication.group.driver import Group
 from replication.raft.follower_lag import FollowerStatus
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host, Promise
-from tests.unit.cluster.logged_catalogue import House as Definitions
+from tests.unit.cluster.logged_catalogue import CatalogueHarness as Definitions
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 ME, OTHER, THIRD = 1, 2, 3

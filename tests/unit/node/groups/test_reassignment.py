@@ -17,8 +17,8 @@ from plait.wire.errors import PlaitError, Unavailable
 from replication.group.driver import Group
 from replication.runtime.actor import Host, Promise, rejected
 from tests.sim.environment import sim_environment
-from tests.unit.cluster.logged_catalogue import House
-from tests.unit.replication.group.test_failed_disk import Told
+from tests.unit.cluster.logged_catalogue import CatalogueHarness
+from tests.unit.replication.group.test_failed_disk import RecordingMachine
 from tests.unit.replication.runtime.test_actor import TrioClock
 from tests.unit.replication.storage.world import new_disk, opened
 
@@ -27,7 +27,7 @@ class Cluster:
     """A three-node catalogue and the first replica of one Raft group."""
 
     def __init__(self, group: Group, replicas: int) -> None:
-        self.metadata = House(founded=False)
+        self.metadata = CatalogueHarness(founded=False)
         self.metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
         for node in (1, 2, 3):
             self.metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))
@@ -70,7 +70,7 @@ async def cluster(replicas: int = 3) -> AsyncIterator[Cluster]:
         host = Host(TrioClock(), lambda actor, error: None)
         nursery.start_soon(host.run)
         tasks = sim_environment(nursery, 1, disk).environment.tasks
-        yield Cluster(Group(host, 9, 1, store.create(9), Told(), tasks, Random(1)), replicas)
+        yield Cluster(Group(host, 9, 1, store.create(9), RecordingMachine(), tasks, Random(1)), replicas)
         nursery.cancel_scope.cancel()
 
 
@@ -127,7 +127,7 @@ async def test_stuck_groups_do_not_starve_others(autojump_clock: MockClock) -> N
         )
         reassigner = StuckReassigner(it.group.host, it.metadata.catalogue, it.node, it.submit)
         for number in topic.groups:
-            group = Group(it.group.host, number, 1, it.group._log, Told(), it.group._tasks, Random(1))
+            group = Group(it.group.host, number, 1, it.group._log, RecordingMachine(), it.group._tasks, Random(1))
             reassigner.on_leadership(group, True)
         await trio.sleep(10)
         assert stepped == set(topic.groups)

@@ -15,13 +15,13 @@ from plait.wire.errors import Unavailable
 from replication.group.driver import Group
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host, Promise, rejected
-from tests.unit.cluster.catalogue.test_machine import House
+from tests.unit.cluster.catalogue.test_machine import CatalogueHarness
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 
 def unsettled() -> tuple[Catalogue, Group]:
     """Return a group that finished its reassignment and a catalogue that has not recorded it."""
-    metadata = House(founded=False)
+    metadata = CatalogueHarness(founded=False)
     metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
     for node in (1, 2, 3):
         metadata.do(RegisterNode(node, f"n{node}", 2, 1, f"n{node}:1", f"n{node}:2", "", 1))

@@ -24,7 +24,7 @@ from cluster.model.commands import (
 from cluster.placement.assignment import Assignment
 from node.metadata.controller import Controller, ControllerSettings
 from replication.runtime.actor import Host, Promise, rejected
-from tests.unit.cluster.logged_catalogue import House
+from tests.unit.cluster.logged_catalogue import CatalogueHarness
 from tests.unit.replication.runtime.test_actor import TrioClock
 
 
@@ -32,7 +32,7 @@ class Cluster:
     """A four-node catalogue led by node 1. The test completes reassignments."""
 
     def __init__(self, host: Host) -> None:
-        self.metadata = House(founded=False)
+        self.metadata = CatalogueHarness(founded=False)
         self.metadata.do(Bootstrap("here", 1, {1: 11, 2: 22, 3: 33}))
         self.metadata.do(AddNode(44, "n4", "n4:2", "n4:1", "", 1, 2))
         for node in (1, 2, 3, 4):

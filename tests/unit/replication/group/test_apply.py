@@ -13,14 +13,14 @@ from replication.machine.interface import Entry, Proposal
 from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from tests.sim.environment import sim_environment
-from tests.unit.replication.group.test_failed_disk import Told
+from tests.unit.replication.group.test_failed_disk import RecordingMachine
 from tests.unit.replication.runtime.test_actor import TrioClock
 from tests.unit.replication.storage.world import new_disk, opened
 
 QUICK, SLOW = 1, 2
 
 
-class SlowMachine(Told):
+class SlowMachine(RecordingMachine):
     """Needs the whole time of a turn for a slow entry, and none for others."""
 
     def __init__(self, clock: MockClock) -> None:

@@ -21,7 +21,7 @@ from tests.unit.replication.runtime.test_actor import TrioClock
 from tests.unit.replication.storage.world import batch, new_disk, opened
 
 
-class Told:
+class RecordingMachine:
     """A state machine that keeps what it is told of its role."""
 
     def __init__(self) -> None:
@@ -68,7 +68,7 @@ async def test_write_after_disk_failure_finishes_before_replica_stops(
         nursery.start_soon(run, store)
         host = Host(TrioClock(), lambda actor, error: None)
         nursery.start_soon(host.run)
-        machine = Told()
+        machine = RecordingMachine()
         tasks = sim_environment(nursery, 1, disk).environment.tasks
         group = Group(host, 1, 1, store.create(1), machine, tasks, Random(1))
         await group.open(Membership({1: 1}))

@@ -17,7 +17,7 @@ from replication.runtime.actor import Host
 from replication.storage.log import GroupLog
 from replication.storage.store import Store
 from tests.sim.environment import sim_environment
-from tests.unit.replication.group.test_failed_disk import Told
+from tests.unit.replication.group.test_failed_disk import RecordingMachine
 from tests.unit.replication.runtime.test_actor import TrioClock
 from tests.unit.replication.storage.world import append, batch, new_disk, opened
 
@@ -67,7 +67,9 @@ class UnreadableSnapshots:
 
 
 @asynccontextmanager
-async def replica(links: Links, store: Store | None = None) -> AsyncIterator[tuple[Store, Group, Told]]:
+async def replica(
+    links: Links, store: Store | None = None
+) -> AsyncIterator[tuple[Store, Group, RecordingMachine]]:
     """Replica 1 of group 1; with that store it is there already."""
     if store is None:
         async with opened(new_disk()) as store:
@@ -78,7 +80,7 @@ async def replica(links: Links, store: Store | None = None) -> AsyncIterator[tup
     async with trio.open_nursery() as nursery:
         host = Host(TrioClock(), lambda actor, error: None)
         nursery.start_soon(host.run)
-        machine = Told()
+        machine = RecordingMachine()
         tasks = sim_environment(nursery, 1, new_disk()).environment.tasks
         group = Group(host, 1, 1, store.log(1), machine, tasks, Random(1), links, UnreadableSnapshots())
         await group.open(THREE)

@@ -7,7 +7,7 @@ from trio.testing import MockClock
 
 from replication.group.driver import Group
 from replication.machine.interface import Entry
-from replication.raft.messages import Append, AppendAnswer, Message
+from replication.raft.messages import Append, AppendResponse, Message
 from replication.storage.damage import Damage
 from tests.unit.replication.group.test_fenced_replicas import Links, replica
 
@@ -19,10 +19,10 @@ class RecordingLinks(Links):
 
     def __init__(self) -> None:
         super().__init__()
-        self.answers: list[AppendAnswer] = []
+        self.answers: list[AppendResponse] = []
 
     def send(self, group_id: int, node_id: int, message: Message) -> None:
-        if isinstance(message, AppendAnswer):
+        if isinstance(message, AppendResponse):
             self.answers.append(message)
 
 

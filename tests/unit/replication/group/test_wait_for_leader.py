@@ -13,7 +13,7 @@ from replication.raft.membership import Membership
 from replication.runtime.actor import Host
 from replication.storage.store import Store
 from tests.sim.environment import sim_environment
-from tests.unit.replication.group.test_failed_disk import Told
+from tests.unit.replication.group.test_failed_disk import RecordingMachine
 from tests.unit.replication.runtime.test_actor import TrioClock
 from tests.unit.replication.storage.world import new_disk, opened
 
@@ -22,7 +22,7 @@ def _group(nursery: trio.Nursery, store: Store) -> Group:
     host = Host(TrioClock(), lambda actor, error: None)
     nursery.start_soon(host.run)
     tasks = sim_environment(nursery, 1, new_disk()).environment.tasks
-    return Group(host, 1, 1, store.create(1), Told(), tasks, Random(1))
+    return Group(host, 1, 1, store.create(1), RecordingMachine(), tasks, Random(1))
 
 
 async def test_wait_returns_when_a_leader_is_known(autojump_clock: MockClock) -> None:

@@ -23,7 +23,7 @@ from replication.peers.codec import (
 )
 from replication.peers.protocol import CONTROL_FRAME, seal, unseal
 from replication.raft import messages as raft
-from replication.raft.messages import Append, Beat, Lost, Message, VoteAnswer
+from replication.raft.messages import Append, Heartbeat, Lost, Message, VoteResponse
 from replication.runtime.environment import Buffer
 from replication.storage.entry_batch import EntryBatch, encode_entry_batch
 from replication.storage.wal_format import HARD_STATE, RECORD_BYTES, encode_control_record, encode_entries
@@ -82,16 +82,16 @@ def test_message_tags_are_unique_and_stable() -> None:
     found = [kind.__name__ for kind in raft.Message.__args__]
     assert sorted(found) == sorted(kind.__name__ for kind in KINDS)
     assert [kind.__name__ for kind in KINDS] == [
-        *("VoteRequest", "VoteAnswer", "Append", "AppendAnswer", "Beat", "BeatAnswer"),
-        *("SnapshotOffer", "TimeoutNow", "Sleep", "SleepAnswer", "Removed", "Lost"),
+        *("VoteRequest", "VoteResponse", "Append", "AppendResponse", "Heartbeat", "HeartbeatResponse"),
+        *("SnapshotOffer", "TimeoutNow", "Quiesce", "QuiesceResponse", "Removed", "Lost"),
     ]
 
 
 def test_message_field_layout() -> None:
     entries = [Entry(8, 5, 1, 100, 10, b"abc"), Entry(9, 6, 255, -1, 0, b"")]
     batch: list[Addressed] = [
-        (70, Beat(1, 2, 5, 10, 3)),
-        (71, VoteAnswer(3, 4, 9, granted=True, pre=False)),
+        (70, Heartbeat(1, 2, 5, 10, 3)),
+        (71, VoteResponse(3, 4, 9, granted=True, pre=False)),
         (72, Append(1, 2, 6, 7, 5, entries, 4, 11)),
         (73, Append(1, 2, 6, 7, 5, [], 4, 12)),
         (74, Lost(1, 2, 3, 4)),
@@ -130,7 +130,7 @@ def test_decoding_is_independent_of_chunking(batches: list[list[Addressed]], dat
 def test_messages_decode_byte_by_byte() -> None:
     batch: list[Addressed] = [
         (1, Append(1, 2, 3, 4, 3, [Entry(5, 3, 1, 9, 1, b"payload")], 4, 1)),
-        (2, Beat(1, 2, 3, 4, 5)),
+        (2, Heartbeat(1, 2, 3, 4, 5)),
     ]
     reader = FrameReader()
     frame = frame_of(batch)

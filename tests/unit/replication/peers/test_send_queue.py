@@ -7,7 +7,7 @@ from random import Random
 from replication.machine.interface import Entry
 from replication.peers.send_queue import FRAME_MESSAGES_MAX, SendQueue
 from replication.peers.settings import PeerSettings
-from replication.raft.messages import Append, Beat, Message, SnapshotOffer
+from replication.raft.messages import Append, Heartbeat, Message, SnapshotOffer
 
 SMALL = PeerSettings(queue_messages=10, queue_bytes=1_000, frame_bytes=300, payload_bytes_max=5_000)
 
@@ -16,7 +16,7 @@ def append(size_bytes: int, index: int = 1) -> Append:
     return Append(1, 2, 3, index - 1, 3, [Entry(index, 3, 1, 0, 1, bytes(size_bytes))], 0, index)
 
 
-BEAT = Beat(1, 2, 3, 4, 5)
+BEAT = Heartbeat(1, 2, 3, 4, 5)
 OFFER = SnapshotOffer(1, 2, 3, 4, 3, 6)
 
 
@@ -86,13 +86,15 @@ def test_each_priority_level_keeps_its_order() -> None:
             if random.random() < 0.3:
                 taken += outbox.take()
             message = (
-                Beat(1, 2, 3, number, 0) if random.random() < 0.5 else append(random.randrange(400), number + 1)
+                Heartbeat(1, 2, 3, number, 0)
+                if random.random() < 0.5
+                else append(random.randrange(400), number + 1)
             )
             if outbox.post(number, message):
                 posted.append((number, message))
         while more := outbox.take():
             taken += more
-        for kind in (Beat, Append):
+        for kind in (Heartbeat, Append):
             assert [item for item in taken if type(item[1]) is kind] == [
                 item for item in posted if type(item[1]) is kind
             ]

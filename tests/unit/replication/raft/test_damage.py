@@ -10,7 +10,7 @@ from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote, last_possible_match
 from replication.raft.membership import Membership
-from replication.raft.messages import Append, AppendAnswer, Beat, Message, SnapshotOffer, VoteAnswer
+from replication.raft.messages import Append, AppendResponse, Heartbeat, Message, SnapshotOffer, VoteResponse
 from replication.raft.settings import NS_PER_MS, RaftSettings
 from tests.sim.raft.memory_log import MemoryLog, Snapshot
 
@@ -51,10 +51,10 @@ def append(term: int, previous: tuple[int, int], terms: list[int]) -> Append:
     return Append(1, 2, term, *previous, entries, 0, 7)
 
 
-def answer(core: RaftCore) -> AppendAnswer:
+def answer(core: RaftCore) -> AppendResponse:
     messages = core.take().messages
     assert len(messages) == 1
-    assert isinstance(messages[0], AppendAnswer)
+    assert isinstance(messages[0], AppendResponse)
     return messages[0]
 
 
@@ -108,7 +108,7 @@ def test_damaged_replica_votes_but_never_campaigns() -> None:
     requests = [each for each in leader.take().messages if each.target == 2]
     core.step(61 * SECOND_NS, requests[0])
     (vote,) = core.take().messages
-    assert isinstance(vote, VoteAnswer)
+    assert isinstance(vote, VoteResponse)
     assert vote.granted
 
 
@@ -118,11 +118,11 @@ def leading() -> tuple[RaftCore, MemoryLog]:
     core = core_of(log)
     core.tick(60 * SECOND_NS)
     for pre in (True, False):
-        core.step(60 * SECOND_NS, VoteAnswer(3, 1, 2, granted=True, pre=pre))
+        core.step(60 * SECOND_NS, VoteResponse(3, 1, 2, granted=True, pre=pre))
         core.persisted(60 * SECOND_NS, core.io)
     assert core.role is Role.LEADER
     for other in (2, 3):
-        core.step(60 * SECOND_NS, AppendAnswer(other, 1, 2, 1, True, log.last_index, 0, 0, False))
+        core.step(60 * SECOND_NS, AppendResponse(other, 1, 2, 1, True, log.last_index, 0, 0, False))
     core.applied(60 * SECOND_NS, core.commit)
     while log.pending:
         core.persisted(60 * SECOND_NS, log.sync_one())
@@ -134,14 +134,14 @@ def leading() -> tuple[RaftCore, MemoryLog]:
 def beat(core: RaftCore, now_ns: int) -> list[Message]:
     """Advance by one heartbeat."""
     for other in (2, 3):
-        core.step(now_ns, AppendAnswer(other, 1, 2, 2, True, core.commit, 0, 0, other == 2))
+        core.step(now_ns, AppendResponse(other, 1, 2, 2, True, core.commit, 0, 0, other == 2))
     core.tick(now_ns)
-    return [each for each in core.take().messages if each.target == 2 and not isinstance(each, Beat)]
+    return [each for each in core.take().messages if each.target == 2 and not isinstance(each, Heartbeat)]
 
 
 def test_leader_offers_a_snapshot_covering_the_damage() -> None:
     core, log = leading()
-    core.step(61 * SECOND_NS, AppendAnswer(2, 1, 2, 0, True, core.commit, 0, 0, True))
+    core.step(61 * SECOND_NS, AppendResponse(2, 1, 2, 0, True, core.commit, 0, 0, True))
     core.take()
     core.tick(61 * SECOND_NS + SETTINGS.beat_ms * NS_PER_MS)
     output = core.take()
@@ -157,10 +157,10 @@ def test_a_follower_that_is_still_damaged_after_a_snapshot_gets_a_newer_one() ->
     log.compact(Snapshot(5, 2, THREE, 0))
     core.propose(61 * SECOND_NS, [Proposal(1, 0, 0, b"more")], 2)
     core.persisted(61 * SECOND_NS, core.io)
-    core.step(61 * SECOND_NS, AppendAnswer(3, 1, 2, 3, True, 6, 0, 0, False))
+    core.step(61 * SECOND_NS, AppendResponse(3, 1, 2, 3, True, 6, 0, 0, False))
     core.applied(61 * SECOND_NS, 6)
     core.take()
-    core.step(61 * SECOND_NS, AppendAnswer(2, 1, 2, 0, True, 6, 0, 0, True))
+    core.step(61 * SECOND_NS, AppendResponse(2, 1, 2, 0, True, 6, 0, 0, True))
     core.tick(61 * SECOND_NS + SETTINGS.beat_ms * NS_PER_MS)
     assert core.take().checkpoint
 
@@ -180,7 +180,7 @@ def test_follower_reports_damage_immediately_and_rejects_insufficient_snapshots(
     core.step(SECOND_NS, SnapshotOffer(1, 2, 1, 3, 1, 9))
     output = core.take()
     assert output.install is None
-    assert isinstance(output.messages[0], AppendAnswer)
+    assert isinstance(output.messages[0], AppendResponse)
     assert output.messages[0].damaged
     core.step(SECOND_NS, SnapshotOffer(1, 2, 1, 4, 1, 10))
     assert core.take().install is not None, "the one at the same index brings back a snapshot that has rotted"
@@ -196,7 +196,7 @@ def test_probe_of_damaged_follower_is_not_retried_immediately(index: int) -> Non
     core.dirty = True
     (question,) = [each for each in core.take().messages if isinstance(each, Append) and each.target == 2]
     core.step(
-        61 * SECOND_NS, AppendAnswer(2, 1, 2, question.sequence, False, question.previous_index, index, 1, True)
+        61 * SECOND_NS, AppendResponse(2, 1, 2, question.sequence, False, question.previous_index, index, 1, True)
     )
     assert not [each for each in core.take().messages if each.target == 2]
     assert progress.next == index + 1
@@ -220,7 +220,7 @@ def test_damage_found_during_a_pre_vote_ends_the_candidacy() -> None:
     core.tick(SECOND_NS)
     assert core.candidate == "pre"
     core.found_damage(SECOND_NS)
-    core.step(SECOND_NS, VoteAnswer(1, 2, 2, granted=True, pre=True))
+    core.step(SECOND_NS, VoteResponse(1, 2, 2, granted=True, pre=True))
     assert (core.candidate, core.term) == ("", 1)
     deadline_ns = core.next_deadline_ns()
     assert deadline_ns is not None
@@ -238,7 +238,7 @@ def test_reconnected_follower_is_probed_until_it_responds() -> None:
         assert len(questions) == 1, f"round {round_}"
         now_ns = 60 * SECOND_NS + round_ * SETTINGS.resend_ms * NS_PER_MS
         for step_ns in range(now_ns - 100 * NS_PER_MS, now_ns + 1, SETTINGS.beat_ms * NS_PER_MS):
-            core.step(step_ns, AppendAnswer(3, 1, 2, 2, True, core.commit, 0, 0, False))
+            core.step(step_ns, AppendResponse(3, 1, 2, 2, True, core.commit, 0, 0, False))
             core.tick(step_ns)
 
 
@@ -250,6 +250,6 @@ def test_snapshot_within_damage_keeps_later_acknowledged_entries(index_term: int
     core.step(SECOND_NS, SnapshotOffer(1, 2, 2, 5, index_term, 8))
     assert (core.take().install is not None) is taken, "a later term than all that is here contradicts the rest"
     core.step(SECOND_NS, append(2, (10, 1), []))
-    core.step(SECOND_NS, Beat(1, 2, 2, 5, 0))
+    core.step(SECOND_NS, Heartbeat(1, 2, 2, 5, 0))
     core.step(SECOND_NS, SnapshotOffer(1, 2, 2, 5, index_term, 9))
     assert core.installing is not None, "once it knows that this much is committed, the rest stays"

@@ -9,7 +9,7 @@ from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
-from replication.raft.messages import Append, AppendAnswer
+from replication.raft.messages import Append, AppendResponse
 from replication.raft.settings import RaftSettings
 
 SECOND_NS = 1_000_000_000
@@ -60,7 +60,7 @@ def test_a_learner_that_joins_an_idle_group_gets_the_whole_log() -> None:
     core.persisted(11 * SECOND_NS, core.io)
     (probe,) = [message for message in core.take().messages if isinstance(message, Append)]
     assert probe.previous_index == log.last_index
-    refusal = AppendAnswer(2, 1, core.term, probe.sequence, False, probe.previous_index, 0, 0, False)
+    refusal = AppendResponse(2, 1, core.term, probe.sequence, False, probe.previous_index, 0, 0, False)
     core.step(11 * SECOND_NS, refusal)
     (append,) = [message for message in core.take().messages if isinstance(message, Append)]
     assert [entry.index for entry in append.entries] == list(range(1, log.last_index + 1))

@@ -9,7 +9,7 @@ from replication.raft.core import RaftCore
 from replication.raft.leader import THROTTLE_LAG_ENTRIES
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
-from replication.raft.messages import Append, AppendAnswer
+from replication.raft.messages import Append, AppendResponse
 from replication.raft.settings import RaftSettings
 from tests.unit.replication.raft.test_new_members import SECOND_NS, ListLog
 
@@ -44,7 +44,7 @@ def refuse(core: RaftCore, probes: list[Append]) -> None:
     """The learners have nothing."""
     for probe in probes:
         index = probe.previous_index
-        core.step(NOW_NS, AppendAnswer(probe.target, 1, core.term, probe.sequence, False, index, 0, 0, False))
+        core.step(NOW_NS, AppendResponse(probe.target, 1, core.term, probe.sequence, False, index, 0, 0, False))
 
 
 def appends(core: RaftCore) -> tuple[dict[int, list[int]], list[tuple[int, int]]]:
@@ -86,7 +86,7 @@ def test_throttling_ends_when_the_follower_is_nearly_caught_up() -> None:
             for append in [each for each in output.messages if isinstance(each, Append) and each.target == 2]:
                 last = append.entries[-1].index
                 sent.append(append.entries[0].index)
-                core.step(NOW_NS, AppendAnswer(2, 1, core.term, append.sequence, True, last, 0, 0, False))
+                core.step(NOW_NS, AppendResponse(2, 1, core.term, append.sequence, True, last, 0, 0, False))
     assert loaded == sent[:-1], "all but the last"
     assert log.last_index - loaded[-1] >= THROTTLE_LAG_ENTRIES > log.last_index - sent[-1]
     core.propose(NOW_NS, [Proposal(1, 1, 1, b"new")], core.term)

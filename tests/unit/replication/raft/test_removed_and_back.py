@@ -8,7 +8,7 @@ from replication.machine.interface import KIND_MEMBERSHIP, Entry, Proposal, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
-from replication.raft.messages import Append, AppendAnswer, Removed
+from replication.raft.messages import Append, AppendResponse, Removed
 from replication.raft.progress import ReplicationMode
 from replication.raft.settings import RaftSettings
 from tests.unit.replication.raft.test_damage import THREE, leading
@@ -55,13 +55,13 @@ def test_responses_from_before_removal_do_not_signal_data_loss() -> None:
         core.take()
         for other, progress in core.progress.items():
             core.step(
-                61 * SECOND_NS, AppendAnswer(other, 1, 2, progress.sequence, True, log.last_index, 0, 0, False)
+                61 * SECOND_NS, AppendResponse(other, 1, 2, progress.sequence, True, log.last_index, 0, 0, False)
             )
 
     change({4: 4})
     core.propose(61 * SECOND_NS, [Proposal(1, 0, 0, b"more")], 2)
     core.take()
-    late = AppendAnswer(4, 1, 2, core.progress[4].sequence, False, 5, 3, 1, False)
+    late = AppendResponse(4, 1, 2, core.progress[4].sequence, False, 5, 3, 1, False)
     change({})
     change({4: 4})
     core.step(61 * SECOND_NS, late)

@@ -8,7 +8,7 @@ from replication.machine.interface import KIND_MEMBERSHIP, Entry, Role
 from replication.raft.core import RaftCore
 from replication.raft.log import Vote
 from replication.raft.membership import Membership
-from replication.raft.messages import Append, AppendAnswer, SnapshotOffer, VoteAnswer
+from replication.raft.messages import Append, AppendResponse, SnapshotOffer, VoteResponse
 from replication.raft.settings import NS_PER_MS, RaftSettings
 from tests.sim.raft.memory_log import MemoryLog, Snapshot
 
@@ -25,9 +25,9 @@ def leader_of_term_3() -> RaftCore:
     log.compact(Snapshot(4, 2, THREE, 0))
     core = RaftCore(1, log, Vote(2), [(4, THREE)], RaftSettings(), Random(1), 0)
     core.tick(NOW_NS)
-    core.step(NOW_NS, VoteAnswer(3, 1, 3, granted=True, pre=True))
+    core.step(NOW_NS, VoteResponse(3, 1, 3, granted=True, pre=True))
     core.persisted(NOW_NS, core.io)
-    core.step(NOW_NS, VoteAnswer(3, 1, 3, granted=True, pre=False))
+    core.step(NOW_NS, VoteResponse(3, 1, 3, granted=True, pre=False))
     assert core.role is Role.LEADER
     return core
 
@@ -36,7 +36,7 @@ def test_conflict_at_snapshot_index_triggers_a_snapshot_offer() -> None:
     core = leader_of_term_3()
     asked = [each for each in core.take().messages if isinstance(each, Append) and each.target == 2]
     assert [(each.previous_index, each.previous_term) for each in asked] == [(4, 2)]
-    core.step(NOW_NS, AppendAnswer(2, 1, 3, asked[0].sequence, False, 4, 4, 1, False))
+    core.step(NOW_NS, AppendResponse(2, 1, 3, asked[0].sequence, False, 4, 4, 1, False))
     answers = [each for each in core.take().messages if each.target == 2]
     assert len(answers) == 1
     assert isinstance(answers[0], SnapshotOffer)

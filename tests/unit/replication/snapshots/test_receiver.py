@@ -135,8 +135,8 @@ async def cluster(
                 store._logs.get,
                 group_of,
                 settings,
-                pacing=Throttle(environment.clock, lambda: rate),
-                is_paced=is_paced,
+                throttle=Throttle(environment.clock, lambda: rate),
+                is_throttled=is_paced,
             )
             nodes.append(Node(number, store, transfers))
         yield net, nodes

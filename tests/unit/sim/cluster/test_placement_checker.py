@@ -21,14 +21,14 @@ from cluster.model.commands import (
 )
 from replication.raft.membership import Membership
 from tests.sim.cluster.brokers.placement_checker import Standing, unrest
-from tests.unit.cluster.catalogue.test_machine import House
+from tests.unit.cluster.catalogue.test_machine import CatalogueHarness
 
 
 @dataclass
 class Scene:
     """Four nodes, a coordinator, and a topic of two partitions; everything is as it should be."""
 
-    house: House = field(default_factory=lambda: House(founded=False))
+    house: CatalogueHarness = field(default_factory=lambda: CatalogueHarness(founded=False))
     leaders: dict[int, Standing] = field(default_factory=dict)
     disks: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
 
