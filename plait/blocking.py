@@ -65,10 +65,10 @@ class _Wrapped(Generic[I]):
 
 
 def _call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-    """Wrap a coroutine method as a blocking method."""
+    """Wrap a coroutine method as a blocking method. A subclass's override takes precedence."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        result: T = self._portal.call(partial(method, self._inner, *args, **kwargs))
+        result: T = self._portal.call(partial(getattr(self._inner, method.__name__), *args, **kwargs))
         return result
 
     update_wrapper(call, method)

@@ -130,3 +130,14 @@ def test_blocking_client_supports_topics(plait_broker: PlaitBroker) -> None:
             for value in numbers(1000):
                 producer.send(value)
         assert [message.value for message in topic.read(to_end=True)] == numbers(1000)
+
+
+@pytest.mark.parametrize("group", [False, True])
+def test_closing_a_blocking_subscription_commits_its_offset(plait_broker, group):
+    with plait_broker.connect_blocking() as client:
+        topic = client.topic("events")
+        topic.publish_many([b"one", b"two"])
+        for expected in (b"one", b"two"):
+            subscription = topic.subscribe("audit", group=group, auto_commit_s=600)
+            assert next(subscription).value == expected
+            subscription.close()
