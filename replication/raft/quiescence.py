@@ -1,7 +1,7 @@
 """Quiescence: idle Raft groups stop their heartbeats and timers.
 
-After several idle heartbeats with all live followers caught up, the leader sends Quiesce, and quiesces once they all
-agree. A new message or request wakes the group, as does a node going down or coming back.
+After several idle heartbeats with all live followers caught up, the leader sends Quiesce, and quiesces once they
+all agree. A new message or request wakes the group, as does a node going down or coming back.
 
 Quiesced replicas rely on the peer links to detect a failed leader or a lost quorum. Safety does not depend on
 this, because reads and writes still need a quorum.

@@ -136,8 +136,9 @@ def test_blocking_client_supports_topics(plait_broker: PlaitBroker) -> None:
 def test_closing_a_blocking_subscription_commits_its_offset(plait_broker, group):
     with plait_broker.connect_blocking() as client:
         topic = client.topic("events")
-        topic.publish_many([b"one", b"two"])
+        topic.publish_many([b"one", b"two", b"three"])
         for expected in (b"one", b"two"):
             subscription = topic.subscribe("audit", group=group, auto_commit_s=600)
             assert next(subscription).value == expected
+            next(subscription)  # marks the previous message as processed
             subscription.close()

@@ -17,7 +17,7 @@ MUTANTS = (
         "acknowledged before it is on disk",
         (4, 9),
         "A follower answers an append as soon as its entries stand in the log.",
-        (edit(follower.on_append, ("core.send_durable(answer)", "core.send(answer)")),),
+        (edit(follower.on_append, ("core.send_durable(response)", "core.send(response)")),),
     ),
     Mutant(
         "leader counts what is not on its disk",
@@ -40,8 +40,8 @@ MUTANTS = (
             edit(
                 follower.on_append,
                 (
-                    "core.send_durable(answer)",
-                    "(core.send if core.stable_index >= last else core.send_durable)(answer)",
+                    "core.send_durable(response)",
+                    "(core.send if core.stable_index >= last else core.send_durable)(response)",
                 ),
             ),
         ),
@@ -136,7 +136,7 @@ MUTANTS = (
                 (
                     "    progress.next = max(agree, progress.match) + 1\n",
                     "    progress.match = max(agree, progress.match)\n    progress.next = progress.match + 1\n"
-                    "    advance(core, core.now_ns)\n",
+                    "    advance_commit(core, core.now_ns)\n",
                 ),
             ),
         ),
