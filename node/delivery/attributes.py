@@ -78,7 +78,7 @@ class AttributeIndex:
 
     @property
     def ranges(self) -> int:
-        """An upper bound on the window runs caused by attributes."""
+        """An upper bound on the extra offset ranges that attributes add to the in-flight window."""
         return 2 * (len(self._orderings) + len(self.schedule) + len(self.expiry))
 
     @property
@@ -110,7 +110,7 @@ class AttributeIndex:
         return heads
 
     def priority_runs(self, first: int, last: int) -> Iterator[tuple[int, int, int]]:
-        """Split a range into (first, last, priority) runs, omitting records blocked by their message group."""
+        """Split first..last into (first, last, priority) ranges, omitting records blocked by a message group."""
         for low, high, ordering in self._orderings.within(first, last):
             if first < low:
                 yield first, low - 1, 0
@@ -139,7 +139,7 @@ class AttributeIndex:
         return found
 
     def plain_from(self, first: int, last: int) -> int:
-        """Return where the range's suffix without priority, group or TTL starts, or `last` + 1 if it is empty."""
+        """Return the offset after the last record in first..last with a priority, group or TTL, else `first`."""
         return max(first, self._orderings.none_from(last), self.expiry.none_from(last))
 
     def subset(self, ranges: Iterable[Range], budget: int) -> AttributeIndex | None:
@@ -171,9 +171,9 @@ class AttributeIndex:
         return [garbage for table in tables for garbage in table.take_garbage()]
 
     def chunk_end(self, first: int, runs: int) -> int:
-        """Return the exclusive end of a range from `first` that is cheap to remove.
+        """Return the exclusive end offset of a chunk from `first` that is small enough to remove in one step.
 
-        The range has at most `runs` + 1 runs per table and GROUPED_RECORDS_MAX grouped records.
+        It spans about `runs` stored ranges per attribute table and at most GROUPED_RECORDS_MAX grouped records.
         """
         tables = (self._orderings, self.schedule, self.expiry)
         until = min(table.chunk_end(first, runs) for table in tables)
@@ -197,7 +197,7 @@ class AttributeIndex:
         self.records = 0
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Encode the current state in steps as [[ordering, ...], runs of ordering numbers, schedule, expiry]."""
+        """Encode the index for a snapshot, yielding between chunks so the event loop is not blocked."""
         return _snapshot(self._orderings.freeze(), self.schedule.snapshot(), self.expiry.snapshot())
 
     @classmethod

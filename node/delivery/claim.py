@@ -11,7 +11,7 @@ from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, normalize, subtract
 
 CLAIM_RUNS_MAX = 100
-"""Maximum runs that one claim takes, to stay well below 5 ms."""
+"""Maximum offset ranges that one claim takes over, so that it blocks the event loop for well under 5 ms."""
 
 
 def claim(
@@ -60,7 +60,7 @@ def claim(
 def _idle_runs(
     shared: SharedSubscription, since_ms: int, consumer: str, ranges: Iterable[Sequence[int]], limit: int
 ) -> list[Run]:
-    """Find up to `limit` records, in at most CLAIM_RUNS_MAX runs, leased to others at or before `since_ms`."""
+    """Find up to `limit` records that were leased to other consumers at or before `since_ms`."""
     found: list[Run] = []
     requested = normalize((first, last) for first, last in ranges)
     for first, last, state in (
@@ -80,7 +80,7 @@ def _held_within(shared: SharedSubscription, ranges: list[Range]) -> Iterator[Ru
 
 
 def _held_since(shared: SharedSubscription, since_ms: int, consumer: str) -> Iterator[Run]:
-    """Yield other consumers' runs in lease order. Lease ids grow with time, so stop at the first newer lease."""
+    """Yield the offset ranges leased to other consumers at or before `since_ms`, oldest lease first."""
     for lease in shared.window.leases.by_id.values():
         if lease.consumer != consumer:
             for first, last in lease.ranges:

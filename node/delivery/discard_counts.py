@@ -32,7 +32,7 @@ DISCARD_REASONS = (
 
 
 class DiscardCounts:
-    """The counters of one partition."""
+    """One partition's counts of records discarded without an ack, by subscription and reason."""
 
     def __init__(self, snapshot: Mapping[str, Mapping[str, int]]) -> None:
         self._totals = {name: Counter(counts) for name, counts in snapshot.items()}
@@ -54,7 +54,7 @@ class DiscardCounts:
                         self._totals.setdefault(name, Counter())[reason] += records
 
     def delete(self, name: str, shared: SharedSubscription, next_offset: int) -> None:
-        """Report the backlog of a deleted subscription and drop its totals."""
+        """Count a deleted subscription's backlog as discarded, and forget its totals."""
         shared.dropped_now[DELETED] += shared.backlog_records(next_offset)
         self.collect({name: shared}, replicated=False)
         self._totals.pop(name, None)
@@ -65,7 +65,7 @@ class DiscardCounts:
 
 
 def skipped_by_seek(shared: SharedSubscription, offset: int) -> int:
-    """Count the unsettled records before `offset`, except pending dead letters, which are still moved."""
+    """Count the unsettled records that a seek to `offset` discards. Pending dead letters are not discarded."""
     runs = shared.window.runs(0, offset - 1) if offset else []
     pending = record_state.DEAD_LETTER_PENDING
     delivered = sum(last - first + 1 for first, last, state in runs if state.kind != pending)

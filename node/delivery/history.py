@@ -149,7 +149,7 @@ class History:
         return sorted((each for each in found if each.at_ms >= now_ms - HISTORY_MS), key=lambda each: each.at_ms)
 
     def known_since(self, now_ms: int) -> tuple[int, int]:
-        """Return the log times since which (all acks, all other events) are known."""
+        """Return the log times from which the history is complete: (for acks, for all other events)."""
         since_ms = max(self.since_ms, now_ms - HISTORY_MS)
         acked, others = (
             max(since_ms, events[0][0] + 1) if len(events) == HISTORY_EVENTS_MAX else since_ms

@@ -87,7 +87,7 @@ class InflightWindow:
         self.ready = ReadyQueue()
 
     def rebuild_indexes(self) -> Steps[None]:
-        """Rebuild the ready set, lease index, deadlines and counts from `states`, in steps."""
+        """Rebuild the indexes from `states`, yielding between chunks so the event loop is not blocked."""
         self._reset_indexes()
         for number, (first, last, state) in enumerate(self.states):
             self.counts[state.kind] += last - first + 1
@@ -114,7 +114,7 @@ class InflightWindow:
         )
 
     def _rebuild_chunks(self, first: int, last: int) -> Iterator[Range]:
-        """Split a range into chunks that each take one rebuild step."""
+        """Split first..last into ranges small enough to index without blocking the event loop."""
         while first <= last:
             until = min(last, self.attributes.chunk_end(first, STEP_ITEMS) - 1) if self.attributes else last
             yield first, until
@@ -139,12 +139,12 @@ class InflightWindow:
 
     @property
     def range_count(self) -> int:
-        """The number of runs, which determines memory use."""
+        """The number of offset ranges stored in the window, which determines memory use."""
         return len(self.states)
 
     @property
     def filtered_range_count(self) -> int:
-        """The number of runs already filtered. Later runs come from open or aborted transactions."""
+        """The number of stored offset ranges already checked against the subscription's filter."""
         return self.states.count_before(self.filtered_until)
 
     @property
@@ -156,28 +156,28 @@ class InflightWindow:
 
     @property
     def free_range_capacity(self) -> int:
-        """How many more runs fit in the window. Runs caused by record attributes do not count."""
+        """How many more offset ranges fit in the window, not counting those added by record attributes."""
         return WINDOW_RANGES_MAX + self.attributes.ranges - len(self.states)
 
     @property
     def attributed_records(self) -> int:
-        """The number of unsettled records with attributes. A record counts once per table that tracks it."""
+        """The number of unsettled records with a delay, TTL, priority or group. Some may count more than once."""
         return self.attributes.waiting + self.attributes.expiry.records
 
     def runs(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Run]:
-        """Return the in-flight runs, clipped to first..last."""
+        """Return (first, last, state) for each range of unsettled records, clipped to first..last."""
         return self.states.within(first, last)
 
     def runs_from(self, first: int) -> Iterator[Run]:
-        """Iterate over unclipped runs from offset `first`. The window must not change during iteration."""
+        """Yield (first, last, state) ranges that end at or after `first`. Do not change the window meanwhile."""
         return self.states.runs_from(first)
 
     def offset_after_runs(self, first: int, runs: int) -> int:
-        """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
+        """Return the offset about `runs` stored ranges after `first`, for splitting work into chunks."""
         return self.states.chunk_end(first, runs)
 
     def returned_within(self, first: int = 0, last: int = HIGHEST_OFFSET) -> list[Range]:
-        """Return the normalized ranges of RETURNED records in first..last."""
+        """Return the sorted offset ranges in first..last whose state is RETURNED (waiting for delivery)."""
         found: list[Range] = []
         for low, high, state in self.states.within(first, last):
             if state.kind == RETURNED:
@@ -219,7 +219,7 @@ class InflightWindow:
         return chosen
 
     def leased_runs(self, lease_id: int, first: int, last: int, lost: list[Range]) -> list[Run]:
-        """Return the runs in first..last that the lease holds, and append the other offsets to `lost`."""
+        """Return the parts of first..last that the lease still holds, and append the rest to `lost`."""
         lease = self.leases.by_id.get(lease_id)
         if lease is None:
             lost.append((first, last))
@@ -240,7 +240,7 @@ class InflightWindow:
         return held
 
     def runs_of_lease(self, lease: Lease, limit: int) -> list[Run]:
-        """Return the first `limit` runs that a lease holds."""
+        """Return the first `limit` (first, last, state) offset ranges that a lease holds."""
         found: list[Run] = []
         for first, last in lease.ranges:
             for run in self.states.runs_from(first):
@@ -253,7 +253,7 @@ class InflightWindow:
         return found
 
     def leasable(self, log_time_ms: int, first: int, last: int) -> Iterator[Run]:
-        """Yield the RETURNED runs in first..last that have not expired and are not blocked by a message group."""
+        """Yield the parts of first..last that await delivery, unless expired or blocked by a message group."""
         for low, high, state in self.states.within(first, last):
             if state.kind == RETURNED:
                 if not self.attributes:
@@ -263,9 +263,9 @@ class InflightWindow:
                         yield begin, end, state
 
     def next_suspect(self, limit: int, runs_max: int) -> tuple[int, int]:
-        """Return how many records, up to `limit`, can be leased before the next suspect, and its suspicion.
+        """Count the ready records, up to `limit`, ahead of the next suspected poison message.
 
-        The suspicion is 0 if no suspected poison message was found within `runs_max` runs.
+        Also returns how many leases in a row that message lost, or 0 if none is found in `runs_max` offset ranges.
         """
         before = 0
         for first, last in self.ready:
@@ -281,7 +281,7 @@ class InflightWindow:
         return limit, 0
 
     def would_lease(self, log_time_ms: int, ranges: Iterable[Range]) -> list[tuple[int, int, int]]:
-        """Preview a lease of `ranges`: return its (first, last, deliveries) runs without changing any state."""
+        """Return the (first, last, delivery count) that leasing `ranges` would grant, without changing state."""
         found: list[tuple[int, int, int]] = []
         for first, last in ranges:
             if first < self.end:
@@ -296,15 +296,15 @@ class InflightWindow:
         return None if first is None else first >> OFFSET_BITS
 
     def first_due(self, log_time_ms: int) -> Run | None:
-        """Return the run with the earliest deadline, if that is due. The lowest offset breaks ties."""
+        """Return the offset range whose lease or delay ends first, if it has ended by `log_time_ms`."""
         if (entry := self._deadlines.first) is None or entry >> OFFSET_BITS > log_time_ms:
             return None
         return self.states.overlapping(entry & OFFSET_MASK, entry & OFFSET_MASK)[0]
 
     def chunk(self, first: int, last: int, budget: int) -> tuple[int, int]:
-        """Return the last offset and the cost of a prefix of the run that costs about `budget` to change.
+        """Shorten first..last to fit a work `budget`, counted in offset ranges. Return (new last offset, cost).
 
-        The cost is at least `budget` unless the prefix is the whole run.
+        If the range was shortened, the cost is the whole budget.
         """
         if not self.attributes:
             return last, 1
@@ -332,7 +332,7 @@ class InflightWindow:
             self.make_ready(low, high)
 
     def offer(self, first: int, last: int) -> None:
-        """Add the leasable records in first..last to `ready` after their reservation has ended."""
+        """Make the available records in first..last deliverable again after their reservation ends."""
         for low, high in self.returned_within(first, last):
             self.make_ready(low, high)
 
@@ -349,7 +349,7 @@ class InflightWindow:
             self.ready.add(first, last, priority)
 
     def make_ready(self, first: int, last: int) -> None:
-        """Add returned records to `ready`, unless they are unfiltered, reserved or blocked by a message group."""
+        """Queue records for delivery, unless not yet filtered, reserved, or blocked by a message group."""
         last = min(last, self.filtered_until - 1)
         if first > last:
             return
@@ -361,7 +361,7 @@ class InflightWindow:
         self._exclude_reserved(first, last)
 
     def _exclude_reserved(self, first: int, last: int) -> None:
-        """Remove records that were reserved before they became ready, or two consumers could get them."""
+        """Remove records already picked for a consumer from `ready`, so that they are not delivered twice."""
         if self.reserved:
             for low, high in self.reserved.within(first, last):
                 self.ready.remove(low, high)
@@ -406,7 +406,7 @@ class InflightWindow:
             self._add_deadline(first, state.until_ms)
 
     def enter_ready(self, first: int, last: int, priority: int) -> None:
-        """Fast path of `enter` for new ungrouped records, whose priority the caller already knows."""
+        """Add new records without a message group as ready for delivery. Faster than `enter`."""
         self.counts[RETURNED] += last - first + 1
         self._free_from = min(self._free_from, first)
         self.states.assign(first, last, UNDELIVERED)
@@ -414,7 +414,7 @@ class InflightWindow:
         self._exclude_reserved(first, last)
 
     def finish(self, first: int, last: int) -> None:
-        """Mark records as done, after `leave`."""
+        """Remove settled records from the window and unblock their message groups. Call `leave` first."""
         self.states.assign(first, last, None)
         self.advance_groups(first, last)
 
@@ -430,12 +430,11 @@ class InflightWindow:
         self._add_deadline(first, until_ms)
 
     def _add_deadline(self, first: int, until_ms: int) -> None:
-        """Index the deadline of the run that starts at `first`."""
         if until_ms < NEVER_MS:
             self._deadlines.add(until_ms << OFFSET_BITS | first)
 
     def _remove_deadline(self, first: int, last: int, until_ms: int) -> None:
-        """Unindex the deadline of first..last, keeping it for the rest of the run."""
+        """Remove first..last from the deadline index, keeping adjacent records that share the deadline."""
         if until_ms == NEVER_MS:
             return
         when = until_ms << OFFSET_BITS

@@ -85,7 +85,7 @@ class LeaseIndex:
 
     @classmethod
     def from_runs(cls, runs: Iterable[tuple[int, int, int, str]]) -> Steps[LeaseIndex]:
-        """Build the index in steps from (first, last, lease id, consumer) runs."""
+        """Build the index from (first, last, lease id, consumer) ranges, yielding between chunks."""
         held: dict[int, tuple[str, list[Range]]] = {}
         for number, (first, last, lease_id, consumer) in enumerate(runs):
             held.setdefault(lease_id, (consumer, []))[1].append((first, last))
@@ -100,7 +100,7 @@ class LeaseIndex:
 
 
 def _higher(newest_first: Iterable[int]) -> list[int]:
-    """Return the ids greater than the first id, ascending. The ids after the first must be descending."""
+    """Given lease ids, last added first, return those greater than the last added one, in ascending order."""
     ids, found = iter(newest_first), list[int]()
     last = next(ids)
     for lease_id in ids:

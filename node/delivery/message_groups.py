@@ -32,7 +32,7 @@ class MessageGroups:
         return waiting[0] if waiting else None
 
     def remove(self, group: str, first: int, last: int) -> int | None:
-        """Mark a group's records as done, and return the new head if it changed."""
+        """Mark a group's records as settled. Return the offset of the record that this unblocks, if any."""
         waiting = self._waiting[group]
         if waiting[0] < first:
             self._done.update(range(first, last + 1))

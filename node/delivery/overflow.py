@@ -6,7 +6,7 @@ from node.delivery.record_state import DELAYED, OVERFLOW, UNDELIVERED
 from node.delivery.subscription import SharedSubscription
 
 EVICT_RUNS_MAX = 100
-"""Maximum runs that one command evicts, to bound its duration. Later publishes evict any remaining excess."""
+"""Maximum offset ranges that one command evicts, to bound its duration. Later publishes evict the rest."""
 
 
 def drop_oldest(shared: SharedSubscription, log_time_ms: int, limit: int, next_offset: int) -> int:

@@ -12,7 +12,7 @@ from node.structures.ranges import Range, RangeSet
 
 
 class ReadyQueue:
-    """One offset set per priority. Derived from the window minus reserved offsets, and not replicated."""
+    """Offsets ready for delivery, one set per priority, excluding those already picked for a lease."""
 
     __slots__ = ("_higher_levels", "default_level")
 
@@ -34,7 +34,6 @@ class ReadyQueue:
 
     @property
     def count(self) -> int:
-        """The number of ready offsets."""
         above = self._higher_levels
         return self.default_level.count + (sum(level.count for level in above.values()) if above else 0)
 
@@ -85,7 +84,6 @@ class ReadyQueue:
 
     @property
     def has_default_priority_only(self) -> bool:
-        """Whether every ready record has priority 0."""
         return not self._higher_levels
 
     def clear(self) -> None:

@@ -1,4 +1,4 @@
-"""Purge a shared subscription in steps of bounded cost."""
+"""Purge a shared subscription in small chunks, so the event loop is not blocked."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from node.delivery.subscription import SharedSubscription
 from node.structures.ranges import Range, extend
 
 PURGE_RUNS_MAX = 64
-"""Maximum runs that one purge step drops, to stay well below 5 ms even if the records have attributes."""
+"""Maximum offset ranges dropped per purge step, so that it takes well under 5 ms."""
 
 SWEEP_RUNS_MAX = 400
-"""A window with at most this many runs can be purged in one step, whatever its record count."""
+"""An in-flight window with at most this many offset ranges can be purged in one step."""
 
 
 def purge(shared: SharedSubscription, log_time_ms: int, first: int, before: int, leased: bool) -> tuple[int, int]:

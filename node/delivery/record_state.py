@@ -22,7 +22,7 @@ KINDS = 6
 
 
 class RecordState(NamedTuple):
-    """The state of an in-flight record. All records of a run share one instance."""
+    """The delivery state of an unsettled record. Consecutive records in the same state share one instance."""
 
     kind: int
     deliveries: int
@@ -44,12 +44,12 @@ class RecordState(NamedTuple):
     def with_kind(
         self, kind: int, until_ms: int = NEVER_MS, lease_id: int = -1, consumer: str = "", leased_ms: int = 0
     ) -> RecordState:
-        """Return a new state with the same delivery history."""
+        """Return a state with the given kind and lease fields, keeping delivery counts and first delivery time."""
         history = self.deliveries, self.first_delivery_ms
         return RecordState(kind, *history, until_ms, lease_id, consumer, leased_ms, self.excused, self.suspicion)
 
     def to_snapshot(self) -> list[int | str]:
-        """Return the fields, omitting those of feature level 6 while they are unused."""
+        """Return the fields as a list, omitting `excused` and `suspicion` if both are 0, as older nodes expect."""
         return list(self if self.excused or self.suspicion else self[:-2])
 
 
@@ -61,13 +61,13 @@ class Blame(IntEnum):
     """Which lost leases count toward `max_deliveries`."""
 
     ALL = 0
-    """The consumer closed without settling. Also every loss logged before feature level 6."""
+    """Every delivery counts. Used when the consumer closed without settling, and before feature level 6."""
     NONE = 1
-    """The broker ended the leases."""
+    """No delivery counts, because the broker ended the leases."""
     SOLE = 2
     """The consumer crashed or timed out: a record counts if the consumer held no other."""
     SOLE_SUSPECT = 3
-    """As SOLE, with several partitions: only a suspect is known to have been alone in all of them."""
+    """Like SOLE, for a consumer of several partitions: only a suspected poison message counts."""
 
 
 class Loss(NamedTuple):
@@ -76,7 +76,7 @@ class Loss(NamedTuple):
     blame: int = Blame.ALL
     seen_lease_id: int = 1 << 62
     seen_offset: int = 0
-    """With `seen_lease_id`, the last record that the program may have seen. Later deliveries are undone."""
+    """With `seen_lease_id`, the last record the application may have seen. Later deliveries are not counted."""
 
 
 COUNTED, EXCUSED, CRASHED = Loss(Blame.ALL), Loss(Blame.NONE), Loss(Blame.SOLE)
@@ -113,7 +113,7 @@ DeadLetterRange = tuple[int, int, int]
 
 
 class Pending(NamedTuple):
-    """A run of leased records. The field names are sent to clients."""
+    """Consecutive leased records that await an ack. The field names are sent to clients."""
 
     first: int
     last: int
@@ -158,7 +158,7 @@ def unmoved_state(state: RecordState) -> RecordState:
 
 
 def pending(first: int, last: int, state: RecordState, log_time_ms: int) -> Pending:
-    """Describe a leased run for a listing of pending records."""
+    """Describe the leased records first..last for a listing of unacknowledged messages."""
     return Pending(
         first,
         last,

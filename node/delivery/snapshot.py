@@ -21,7 +21,7 @@ they have neither attributes nor rules.
 """
 
 SNAPSHOT_RUNS_MAX = WINDOW_RANGES_MAX
-"""Maximum runs that a snapshot stores as a list of integers instead of bytes."""
+"""Maximum offset ranges that a snapshot stores as a list of integers. More are packed as bytes."""
 
 
 def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
@@ -39,7 +39,7 @@ def snapshot_subscription(shared: SharedSubscription) -> Steps[list[Any]]:
 
 
 def _snapshot(end: int, runs: FrozenRuns[RecordState], extras: list[Any]) -> Steps[list[Any]]:
-    """Encode frozen runs. `extras` is empty or holds [steps that encode the attributes, rules]."""
+    """Encode a copy of the record states. `extras` is empty or [attribute encoder, dead-letter rules]."""
     states = yield from runs.values()
     numbers = {state: number for number, state in enumerate(states)}
     packed = yield from runs.packed(numbers.__getitem__)
@@ -60,7 +60,7 @@ def _snapshot(end: int, runs: FrozenRuns[RecordState], extras: list[Any]) -> Ste
 def restore_subscription(
     snapshot: Sequence[Any], filtered_until: int = HIGHEST_OFFSET
 ) -> Steps[SharedSubscription]:
-    """Rebuild a subscription from a snapshot, in steps. Raises NewerVersion for an unknown format."""
+    """Rebuild a subscription from a snapshot, yielding between chunks. Raises NewerVersion if it is too new."""
     version, end, states, flat, *extras = snapshot
     if version > SNAPSHOT_FORMAT:
         raise NewerVersion(

@@ -70,16 +70,16 @@ from node.structures.ranges import Range, Ranges, extend, normalize, subtract
 from node.structures.run_map import HIGHEST_OFFSET
 
 DUE_RUNS_MAX = 400
-"""Maximum runs that one call of `due` processes, to stay well below 5 ms. The rest stays due."""
+"""Maximum offset ranges that one call of `due` processes, so that it takes well under 5 ms."""
 
 LIST_RANGES_MAX = 1_000
 """Maximum live ranges returned as a list, which is faster to query than `Ranges` but ten times as large."""
 
 PENDING_RUNS_MAX = 1_000
-"""Maximum runs in one listing of pending records."""
+"""Maximum offset ranges in one listing of unacknowledged records."""
 
 SOFTLY_DELIVERED = RecordState(RETURNED, 1, 0)
-"""The prior state that the history shows for a record acked under a soft lease, whose consumer is unknown."""
+"""The state that tracing shows for a record acked under an unreplicated lease, whose consumer is unknown."""
 
 LeaseItem = tuple[int, int, int]
 """(lease id, first offset, last offset) of records that a consumer settles."""
@@ -234,7 +234,7 @@ class SharedSubscription:
         return visible
 
     def _withhold(self, first: int, last: int, *, is_open: bool) -> None:
-        """Lock (if open) or finish (if aborted) a transaction's whole range, once a lease has touched it."""
+        """Keep a transaction's records from delivery: lock them if it is open, or drop them if it was aborted."""
         window = self.window
         runs = window.states.within(first, min(last, window.end - 1)) if first < window.end else []
         if last >= window.end:
@@ -265,7 +265,7 @@ class SharedSubscription:
         return self._settle(items, ack_run)
 
     def ack_soft(self, log_time_ms: int, items: Iterable[LeaseItem]) -> Settled:
-        """Acknowledge records delivered under soft leases. The replicated state shows them as not leased."""
+        """Acknowledge records delivered under soft leases, which exist only in the leader's memory."""
         window = self.window
         count = 0
         lost: list[Range] = []
@@ -327,7 +327,7 @@ class SharedSubscription:
         return self._settle(items, extend_run)
 
     def _settle(self, items: Iterable[LeaseItem], change: Callable[[int, int, RecordState], None]) -> Settled:
-        """Call `change` for each run of `items` that its lease still holds."""
+        """Call `change` for each offset range in `items` that is still held under the item's lease id."""
         count = 0
         lost: list[Range] = []
         for lease_id, first, last in items:
@@ -346,7 +346,7 @@ class SharedSubscription:
         return count
 
     def requeue_consumer(self, log_time_ms: int, consumer: str, budget: int, loss: Loss = COUNTED) -> int:
-        """Requeue a consumer's records in lease and offset order until `budget` is spent. Return the cost."""
+        """Requeue about `budget` offset ranges leased to a consumer, oldest first. Return the budget used."""
         window = self.window
         spent = 0
         for lease_id in window.leases.lease_ids(consumer, max(0, budget)):  # each lease costs at least 1
@@ -362,7 +362,7 @@ class SharedSubscription:
         return spent
 
     def next_deadline_ms(self) -> int | None:
-        """Return the earliest log time at which `due` has work, or None if there is no deadline."""
+        """Return the earliest log time at which a lease, delay or TTL ends, or None if there is none."""
         window = self.window
         own = window.next_requeue_ms()
         if not window.attributes:
@@ -379,7 +379,7 @@ class SharedSubscription:
         return self.due_runs(log_time_ms, DUE_RUNS_MAX)[0]
 
     def due_runs(self, log_time_ms: int, budget: int, loss: Loss = COUNTED) -> tuple[int, int]:
-        """Process deadlines until `budget` is spent. Return (records, cost), which is equal on all replicas."""
+        """Process ended leases, delays and TTLs for about `budget` ranges. Return (records, budget used)."""
         records, spent = self._requeue_due(log_time_ms, budget, loss)
         if self.window.attributes:
             for process in (self._release_scheduled, self._expire_due):
@@ -389,7 +389,7 @@ class SharedSubscription:
         return records, spent
 
     def first_timeout(self, log_time_ms: int) -> RecordState | None:
-        """Return the state of the run that `due` would requeue first, if that run is leased."""
+        """Return the state of the next records due for requeueing, if the cause is a lease timeout."""
         run = self.window.first_due(log_time_ms)
         return run[2] if run is not None and run[2].kind == LEASED else None
 
@@ -402,7 +402,7 @@ class SharedSubscription:
             self.window.make_ready(first, last)
 
     def _requeue_due(self, log_time_ms: int, budget: int, loss: Loss) -> tuple[int, int]:
-        """Requeue timed-out leases and delayed returns. Return (records, cost)."""
+        """Requeue records whose lease or retry delay has ended. Return (record count, budget used)."""
         records = spent = 0
         while spent < budget and (run := self.window.first_due(log_time_ms)) is not None:
             first, last, state = run
@@ -418,7 +418,7 @@ class SharedSubscription:
         return records, spent
 
     def _release_scheduled(self, log_time_ms: int, budget: int) -> tuple[int, int]:
-        """Release scheduled records whose delivery time has come. Return (records, cost)."""
+        """Make delayed records deliverable once their time has come. Return (record count, budget used)."""
         window = self.window
         records = spent = 0
         schedule = window.attributes.schedule
@@ -434,7 +434,7 @@ class SharedSubscription:
         return records, spent
 
     def _expire_due(self, log_time_ms: int, budget: int) -> tuple[int, int]:
-        """Dead-letter or discard unleased records whose TTL has passed. Return (records, cost)."""
+        """Dead-letter or discard unleased records whose TTL has passed. Return (record count, budget used)."""
         window = self.window
         records = spent = 0
         while (
@@ -472,7 +472,7 @@ class SharedSubscription:
         self.window.enter(first, last, returned(state, log_time_ms, delay_ms, count_delivery))
 
     def _requeue_lost(self, first: int, last: int, state: RecordState, log_time_ms: int, loss: Loss) -> None:
-        """Requeue leased records that were not settled. Only those to blame move toward `max_deliveries`."""
+        """Requeue records after a timeout or disconnect. `loss` decides if this counts toward `max_deliveries`."""
         window = self.window
         if (state.lease_id, last) > (loss.seen_lease_id, loss.seen_offset):
             unseen = max(first, loss.seen_offset + 1) if state.lease_id == loss.seen_lease_id else first
@@ -582,9 +582,9 @@ class SharedSubscription:
         return lease.records if lease is not None else 0
 
     def held_by(self, consumer: str, lease_id: int, offset: int) -> list[tuple[int, int, int, int]]:
-        """List a consumer's leased runs after (`lease_id`, `offset`), in the order they were leased.
+        """List the offset ranges leased to a consumer after (`lease_id`, `offset`), in the order leased.
 
-        Each run is (lease id, first, last, deliveries).
+        Each is (lease id, first, last, delivery count).
         """
         found: list[tuple[int, int, int, int]] = []
         for held in self.window.leases.lease_ids(consumer):
@@ -607,7 +607,7 @@ class SharedSubscription:
     def pending(
         self, log_time_ms: int, first: int = 0, consumer: str | None = None, limit: int = PENDING_RUNS_MAX
     ) -> list[Pending]:
-        """List up to `limit` leased runs from offset `first`, optionally only those of one consumer."""
+        """List up to `limit` leased offset ranges from `first`, optionally only those of one consumer."""
         found: list[Pending] = []
         for low, high, state in self.window.states.overlapping(first, HIGHEST_OFFSET):
             if len(found) >= min(limit, PENDING_RUNS_MAX):
@@ -621,7 +621,7 @@ class SharedSubscription:
         return sum(self.window.counts) + max(0, next_offset - self.window.end)
 
     def live_ranges(self, next_offset: int) -> Sequence[Range]:
-        """Return the normalized ranges of unsettled offsets."""
+        """Return the unsettled offsets as sorted, disjoint ranges."""
         window = self.window
         edges = window.states.edges()
         if window.end < next_offset:
@@ -647,7 +647,7 @@ class SharedSubscription:
         )
 
     def cost(self, first: int, last: int) -> int:
-        """Estimate the work of changing first..last: the runs, attributes and transactions it touches."""
+        """Estimate the work of updating offsets first..last, as the number of stored ranges that they touch."""
         if first == last:
             return 1
         found = (
@@ -658,14 +658,14 @@ class SharedSubscription:
         return found + sum(each.count_overlapping(first, last) for each in self.uncommitted or ())
 
     def chunk_end(self, first: int, budget: int) -> int:
-        """Return the exclusive end of a range that starts at `first` and costs about `budget` to change."""
+        """Return the exclusive end offset of a chunk that starts at `first` and spans about `budget` ranges."""
         until = self.window.states.chunk_end(first, budget)
         if self.window.attributes:
             until = min(until, self.window.attributes.chunk_end(first, budget))
         return min([until, *(each.chunk_end(first, budget) for each in self.uncommitted or ())])
 
     def split_item(self, lease_id: int, first: int, last: int, budget: int) -> list[tuple[int, int, int]]:
-        """Split a lease item into items that each cost about `budget` to settle."""
+        """Split first..last into (lease id, first, last) chunks that each span about `budget` stored ranges."""
         found: list[tuple[int, int, int]] = []
         lease = self.window.leases.by_id.get(lease_id)
         for low, high in lease.ranges if lease is not None else ():

@@ -50,7 +50,7 @@ class DecodedBatch:
         """Offset deltas of the remaining records if the batch was rewritten with gaps, otherwise None."""
 
     def run(self, first: int, last: int) -> RecordRun | None:
-        """Slice first..last of this batch, up to the first gap. Return None if `first` is in a gap."""
+        """Return the records first..last, stopping at any removed record. Return None if `first` was removed."""
         deltas, at, until = self.deltas, first - self.first, last - self.first
         if deltas is None:
             return run_of(self.header, self.body, self.starts, at, until)
@@ -66,7 +66,7 @@ class DecodedBatch:
 
 
 class RecordCache:
-    """Reads runs of records from one partition's log through an LRU cache."""
+    """Reads records by offset from one partition's log, through an LRU cache of decoded batches."""
 
     def __init__(self, log: GroupLog, tasks: Tasks | None = None) -> None:
         """Decode large batches on threads from `tasks`, or inline if `tasks` is None."""

@@ -38,7 +38,7 @@ INLINE_HEADER_BYTES = 32 << 10
 def option_runs_of(
     batch: Buffer, header: BatchHeader, settings: QueueSettings, parsed: list[OptionRun] | None = None
 ) -> list[OptionRun]:
-    """Return a batch's option runs. The list is empty if it has none and the queue has no default delay or TTL.
+    """Return a batch's delivery options by record range, or [] if no options or queue defaults apply.
 
     `parsed` is an earlier result of `parse_options`, if any. Raises BadRequest or BatchInvalid.
     """
@@ -85,7 +85,7 @@ def _read(headers: bytes, index: int) -> Delivery:
 def resolve_attributes(
     option_runs: Sequence[OptionRun], log_time_ms: int, settings: QueueSettings
 ) -> Iterator[RecordAttributes]:
-    """Resolve delivery options and queue defaults at the given log time, omitting records without attributes."""
+    """Combine delivery options with queue defaults, turning delays and TTLs into absolute log times."""
     for first, last, delivery in option_runs:
         delay_ms = delivery.delay_ms
         if delay_ms is None:

@@ -129,7 +129,7 @@ class Command(IntEnum):
     `at` to `until`, put the unleased records of the ranges into outboxes, and count the skipped records.
     """
     REDRIVEN = 24
-    """(subscription, number, target, first, last): confirm that the head of the target's outbox has arrived."""
+    """(subscription, number, target, first, last): confirm that redriven records reached the target queue."""
     REDRIVE_STOP = 25
     """(subscription): stop the redrive and unlock its unsent records."""
     REDRIVE_BACK = 26
@@ -148,9 +148,9 @@ class Command(IntEnum):
     """(subscription, items): acknowledge records delivered under soft leases."""
 
     DUE_STEP = 65
-    """(loss, runs): like DUE, limited to about `runs` runs. Returns whether more may remain."""
+    """(loss, runs): like DUE, limited to about `runs` offset ranges. Returns whether more may remain."""
     CONSUMER_GONE_STEP = 66
-    """(consumer, loss, runs): one bounded step of CONSUMER_GONE."""
+    """(consumer, loss, runs): like CONSUMER_GONE, limited to about `runs` offset ranges."""
     NODE_RESTARTED_STEP = 67
     """(node, incarnation, loss, runs): one bounded step of NODE_RESTARTED.
 

@@ -25,11 +25,11 @@ T = TypeVar("T")
 SLICE_RECORDS = 200
 """The number of records filtered between yields to the event loop."""
 BATCH_RECORDS = 5
-"""The fixed cost of a batch, measured in records."""
+"""When pacing a scan, the overhead of each batch counts as this many records."""
 RECORD_BYTES = 2_000
-"""The number of decompressed bytes that cost as much as one record."""
+"""When pacing a scan, this many decompressed bytes count as one record."""
 RECORD_HEADER_BYTES = 128
-"""The number of encoded header bytes that cost as much as one record."""
+"""When pacing a scan, this many encoded header bytes count as one record."""
 MATCHER_CACHE_SIZE = 1_024
 RecordPosition = tuple[int, int]
 """(index within the batch, offset) of a record."""
@@ -62,12 +62,12 @@ class ScanPacer:
         return found if found is not None else await decode_in_thread(self._tasks, work)
 
     async def count_batch(self, size_bytes: int) -> None:
-        """Account for a decoded batch, and yield if the slice is used up."""
+        """Add a decoded batch to the work done, and yield to the event loop if enough has accumulated."""
         self.decoded_bytes += size_bytes
         await self.count_records(BATCH_RECORDS + size_bytes // RECORD_BYTES)
 
     async def count_records(self, records: int) -> None:
-        """Account for scanned records, and yield if the slice is used up."""
+        """Count scanned records, yielding to the event loop after every SLICE_RECORDS."""
         self._records += records
         if self._records >= SLICE_RECORDS:
             self._records = 0
@@ -106,7 +106,7 @@ def _decode(batch: Buffer, header: BatchHeader, matcher: Matcher, max_bytes: int
 
 
 async def unmatched_ranges(batch: Buffer, matcher: Matcher, pacer: ScanPacer) -> list[Range]:
-    """Return the normalized ranges of a batch's offsets that do not match."""
+    """Return the sorted offset ranges of a batch's records that do not match the filter."""
     header = read_header(batch)
     matches, _ = await find_matches(batch, header, matcher, pacer)
     return _between(header.base_offset, header.last_offset, (offset for _, offset in matches))

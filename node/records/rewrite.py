@@ -26,7 +26,7 @@ def shrink_entry(entry: Entry, live: Sequence[Range]) -> Entry:
 
 
 def strip_entry(entry: Entry, live: Sequence[Range]) -> Entry:
-    """Return the entry with only its live records, even if that is larger. With none, the payload is empty."""
+    """Return the entry with only the records in `live`, even if re-encoding makes it larger."""
     if entry.kind != KIND_BATCH:
         return entry
     if not overlaps(live, entry.base_offset, entry.base_offset + entry.record_count - 1):

@@ -54,7 +54,7 @@ class CompactionState:
 
     @property
     def end(self) -> int:
-        """The offset after the last gap."""
+        """The offset after the last record that compaction removed, or 0 if it removed none."""
         return self._edges[-1] if self._edges else 0
 
     def add_gaps(self, ranges: Iterable[Range]) -> None:
@@ -111,15 +111,15 @@ class CompactionState:
         return Ranges(found)
 
     def count_overlapping(self, first: int, last: int) -> int:
-        """Count the gaps that overlap first..last."""
+        """Count the ranges removed by compaction that overlap first..last."""
         return count_overlapping_edges(self._edges, first, last)
 
     def chunk_end(self, first: int, gaps: int) -> int:
-        """Return the exclusive end of a range that starts at `first` and has at most `gaps` gaps."""
+        """Return the exclusive end offset of a chunk from `first` with at most `gaps` removed ranges."""
         return chunk_end_of(self._edges, first, gaps)
 
     def live(self, first: int, last: int, held: Iterable[Range]) -> Ranges:
-        """Return the ranges of first..last that storage must retain: those outside gaps, plus the `held` ones."""
+        """Return the ranges in first..last to keep on disk: those not compacted away, plus those in `held`."""
         kept, found, at = self.kept(first, last)._edges, array("q"), 0
         for low, high in normalize(each for each in held if self.count_overlapping(*each)):
             begin = bisect_left(kept, low, at)
@@ -133,7 +133,7 @@ class CompactionState:
         return Ranges(found + kept[at:])
 
     def skip_gaps(self, runs: list[Leased], log_time_ms: int, shared: SharedSubscription) -> list[Leased]:
-        """Drop compacted records from a new lease, and return the remaining runs."""
+        """Drop records removed by compaction from a new lease, and return the ranges still leased."""
         remaining: list[Leased] = []
         for first, last, deliveries in runs:
             kept = self.kept(first, last)
@@ -146,7 +146,7 @@ class CompactionState:
         return remaining
 
     def snapshot(self) -> list[Any]:
-        """Encode the state canonically. The list is empty if nothing was compacted."""
+        """Encode the state for a snapshot. The list is empty if nothing was compacted."""
         if not self:
             return []
         return [self.until, self.tombstones, [list(each) for each in self.passes], pack(self._edges)]
@@ -181,7 +181,7 @@ def _size(edges: array[int]) -> int:
 
 
 def _union(one: Sequence[int], other: Sequence[int]) -> array[int]:
-    """Return the union of two range sets, all given as edges."""
+    """Return the union of two sets of ranges, each a flat list of [first, last + 1, ...]."""
     found = array("q")
     ranges = [*zip(one[::2], one[1::2], strict=True), *zip(other[::2], other[1::2], strict=True)]
     for first, stop in sorted(ranges):

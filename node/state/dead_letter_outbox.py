@@ -27,7 +27,7 @@ from replication.machine.interface import Range
 OUTBOX_PRODUCERS = 1 << 62
 """The first producer id reserved for outboxes and redrives. An outbox adds its Raft group number."""
 REDIRECTED = 1 << 61
-"""Producer id flag set once the dead-letter queue has changed. The change count is above the group bits."""
+"""Bit set in an outbox's producer id once its dead-letter queue has been changed."""
 GROUP_BITS = 32
 """The bits of an outbox's producer id that hold the Raft group number."""
 MOVE_RECORDS = 256
@@ -85,7 +85,7 @@ class Outbox:
         return bool(self._waiting)
 
     def add(self, dead_letters: Iterable[DeadLetterRange], log_time_ms: int) -> None:
-        """Append dead-lettered ranges, merging adjacent ones except into the first entry."""
+        """Append dead-lettered ranges, merging adjacent ones. The first entry may be in flight, so never grows."""
         waiting = self._waiting
         for first, last, reason in dead_letters:
             self.records += last - first + 1
@@ -103,7 +103,7 @@ class Outbox:
         self.target = DeadLetterTarget(queue, before.number + (1 if before.queue or not queue else 0), version)
 
     def pop(self) -> Range:
-        """Remove and return the first range without moving it."""
+        """Remove and return the oldest pending offset range, without counting it as sent."""
         first, last, _, _ = self._waiting.popleft()
         self.records -= last - first + 1
         return first, last
@@ -290,7 +290,7 @@ async def pack_head(
 
 
 def _cached_records(source: RecordCache, first: int, last: int) -> tuple[Iterable[Record], int]:
-    """Return the cached records and the first uncached offset. An undecodable batch gives empty records."""
+    """Return (cached records from `first`, first uncached offset). Undecodable records get empty values."""
     try:
         runs, following = source.runs(first, last)
     except BatchInvalid:

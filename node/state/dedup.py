@@ -54,7 +54,7 @@ class DedupTable:
                 remaining -= 1
 
     def snapshot(self) -> Steps[list[bytes]]:
-        """Encode the current (id, offset, expiry) rows in insertion order, in steps."""
+        """Encode the (id, offset, expiry) rows, oldest first, yielding between chunks."""
         return pack_rows(list(self._entries.values()))
 
     @classmethod

@@ -50,7 +50,7 @@ class Stored(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """The request is older than the window, so its outcome is unknown."""
+    """The forwarded publish is too old to be remembered, so it may or may not have been stored."""
 
 
 FORGOTTEN = Forgotten()
@@ -58,7 +58,7 @@ FORGOTTEN = Forgotten()
 
 @dataclass(slots=True)
 class _Sender:
-    """The recent requests of one node incarnation."""
+    """The recent publishes that one node forwarded between two of its restarts."""
 
     highest: int = 0
     last_active_ms: int = 0
@@ -103,7 +103,7 @@ class ForwardDedupTable:
         self._expire(log_time_ms)
 
     def snapshot(self) -> list[Any]:
-        """Encode as [format, [[incarnation, highest, time, request, offset, time, ...], ...]], idlest first."""
+        """Encode each sender's recent results for a snapshot, least recently active sender first."""
         return [
             SNAPSHOT_FORMAT,
             [
@@ -136,7 +136,7 @@ class ForwardDedupTable:
         return table
 
     def _advance_window(self, sender: _Sender, highest: int) -> None:
-        """Advance a sender's window to `highest`, dropping the results that fall out of it."""
+        """Set a sender's newest request number, and forget results older than the last FORWARD_WINDOW."""
         before, sender.highest = sender.highest, highest
         if highest - before >= FORWARD_WINDOW:
             sender.results.clear()

@@ -150,14 +150,14 @@ class PartitionState:
         return self.time_index.live_bytes // records if records else 0
 
     def cost(self, subscription: str, first: int, last: int) -> int:
-        """Estimate the work of changing a subscription's records in first..last, including compaction gaps."""
+        """Estimate the work of updating offsets first..last, as the number of stored ranges that they touch."""
         shared = self.shared.get(subscription)
         return (
             shared.cost(first, last) + self.compaction.count_overlapping(first, last) if shared is not None else 1
         )
 
     def split_item(self, subscription: str, item: Sequence[int], budget: int) -> Iterable[Sequence[int]]:
-        """Split a lease item into items that each cost about `budget` to settle."""
+        """Split a (lease id, first, last) item into chunks that each span about `budget` stored ranges."""
         shared = self.shared.get(subscription)
         lease_id, first, last = item
         return shared.split_item(lease_id, first, last, budget) if shared is not None else (item,)
@@ -183,7 +183,7 @@ class PartitionState:
         return run_steps(self.frozen())
 
     def frozen(self) -> Steps[bytes]:
-        """Capture the current state and encode it in steps. Entries applied meanwhile do not affect the result."""
+        """Encode a point-in-time snapshot, yielding between chunks so the event loop is not blocked."""
         fields = [
             self.is_queue,
             self.start_offset,
@@ -199,7 +199,7 @@ class PartitionState:
         return _snapshot(fields, self._parts())
 
     def _parts(self) -> dict[str, Any]:
-        """Return the named parts of snapshot version 4. `_snapshot` omits the empty ones."""
+        """Return the optional sections of a snapshot, by name. `_snapshot` omits the empty ones."""
         parts: dict[str, Any] = {
             "compacted": self.compaction.snapshot(),
             "discards": self.discards.snapshot(),
@@ -232,7 +232,7 @@ class PartitionState:
 
     @classmethod
     def restored(cls, snapshot: bytes) -> Steps[PartitionState]:
-        """Build a state from a snapshot, in steps. Raises NewerVersion for an unknown format."""
+        """Restore a snapshot, yielding between chunks. Raises NewerVersion for an unknown format."""
         version, *fields = cbor2.loads(snapshot)
         if version > SNAPSHOT_VERSION:
             raise NewerVersion(
@@ -363,7 +363,7 @@ def _named(shared: list[tuple[str, Steps[list[Any]]]]) -> Steps[list[Any]]:
 
 
 def _snapshot(fields: list[Any], parts: dict[str, Any]) -> Steps[bytes]:
-    """Finish the fields and parts that are encoded in steps, then serialize the snapshot."""
+    """Run any incremental encoders in `fields` and `parts`, then serialize the snapshot as CBOR."""
     fields = yield from gather_steps(fields)
     values = yield from gather_steps(parts.values())
     parts = {name: part for name, part in zip(parts, values, strict=True) if part}

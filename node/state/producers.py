@@ -161,7 +161,7 @@ class ProducerTable:
         return count
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Encode the current state in steps as [format, rows], least recently active producer first.
+        """Encode the table as [format, rows], least recently active producer first, yielding between chunks.
 
         A row has the producer id, epoch and log time, then first sequence, last sequence and offset per batch.
         """
@@ -173,7 +173,7 @@ class ProducerTable:
 
     @classmethod
     def restored(cls, snapshot: Sequence[Any]) -> Steps[ProducerTable]:
-        """Rebuild the table from a snapshot, in steps. Raises NewerVersion for an unknown format."""
+        """Restore a snapshot, yielding between chunks. Raises NewerVersion for an unknown format."""
         version, producers = snapshot
         if version > SNAPSHOT_FORMAT:
             raise NewerVersion(

@@ -79,7 +79,7 @@ class QueueUsage:
         return self.expired
 
     def snapshot(self) -> list[Any]:
-        """Encode the state canonically. The list is empty if usage was never tracked."""
+        """Encode the state for a snapshot. The list is empty if usage was never tracked."""
         if not self.counted_ms:
             return []
         return [

@@ -61,7 +61,7 @@ class Redrive:
     end_offset: int = 0
     """The exclusive end of the scan."""
     remaining: int = 0
-    """The unused part of the limit."""
+    """How many more messages this redrive may pick before it reaches its limit."""
     waiting: int = 0
     """The number of records in the outboxes."""
     moved: int = 0
@@ -76,22 +76,21 @@ class Redrive:
 
     @property
     def is_scanning(self) -> bool:
-        """Whether the scan may still pick more records."""
+        """Whether the redrive is still looking for records to move."""
         return self.scan_offset < self.end_offset and self.remaining > 0 and not self.stopped
 
     @property
     def is_finished(self) -> bool:
-        """Whether scanning, moving and passing on the limit are all complete."""
+        """Whether this partition has no work left for the redrive."""
         return not self.is_scanning and not self.waiting and not self.must_pass_on
 
     @property
     def must_pass_on(self) -> bool:
-        """Whether this partition is done and must pass the unused limit to the next one."""
+        """Whether this partition is done but has yet to tell the next one how many messages it may move."""
         is_done = not self.is_scanning and not self.waiting
         return is_done and self.spec.shared_limit and not self.passed_on and not self.stopped
 
     def producer_id(self, group: int) -> int:
-        """Return the producer id of this redrive's batches."""
         return OUTBOX_PRODUCERS + (self.number << GROUP_BITS) + group
 
     def next(self, spec: RedriveSpec, start: int, before: int, backlog: int) -> Redrive:
@@ -99,7 +98,7 @@ class Redrive:
         return Redrive(self.number + 1, spec._replace(limit=limit), start, before, limit)
 
     def enqueue(self, target: str, ranges: Iterable[Range], log_time_ms: int) -> None:
-        """Add records to a target's outbox and charge them to the limit."""
+        """Queue records for sending to `target`, and count them toward the redrive's message limit."""
         taken = [(first, last, _REDRIVEN) for first, last in ranges]
         if taken:
             records = sum(last - first + 1 for first, last, _ in taken)
@@ -108,7 +107,7 @@ class Redrive:
             self.outboxes.setdefault(target, Outbox()).add(taken, log_time_ms)
 
     def confirm(self, target: str, first: int, last: int) -> bool:
-        """Confirm a move. Returns False and changes nothing unless the target's outbox starts with the records."""
+        """Record that `target` stored first..last. Return False if they were not the next to be sent to it."""
         outbox = self.outboxes.get(target)
         if outbox is None or not outbox.complete(first, last):
             return False
@@ -139,7 +138,6 @@ class Redrive:
             self.outboxes.clear()
 
     def status(self) -> dict[str, Any]:
-        """Describe the progress for clients."""
         waiting: Counter[str] = Counter()
         for target, outbox in sorted(self.outboxes.items()):
             waiting[target.partition("/")[0]] += outbox.records
@@ -155,7 +153,7 @@ class Redrive:
         }
 
     def snapshot(self) -> list[Any]:
-        """Encode the state canonically. The list is empty if no redrive has run."""
+        """Encode the state for a snapshot. The list is empty if no redrive has run."""
         if not self.number:
             return []
         return [

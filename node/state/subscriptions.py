@@ -67,7 +67,7 @@ class TopicSubscription:
         self.shared.window.filtered_until = max(self.shared.window.filtered_until, start_offset)
 
     def drop_dead_letters(self, before: int) -> None:
-        """Drop pending dead letters below that offset, so that retention can trim their records."""
+        """Drop pending dead letters below offset `before`, so that retention can delete their records."""
         waiting = normalize(self.outbox.ranges())
         self.outbox.drop_before(before)
         for first, last in subtract(waiting, normalize(self.outbox.ranges())):
@@ -78,7 +78,7 @@ class TopicSubscription:
                 self.shared.dropped_now[RETENTION] += last - first + 1 - tracked
 
     def snapshot(self) -> list[Any]:
-        """Encode the state canonically, except `shared`, which is encoded separately."""
+        """Encode the state for a snapshot, except the delivery state in `shared`, which is stored separately."""
         return [self.subscription_id, self.outbox.snapshot(), self.trimmed_records, self.filtered_until]
 
     @classmethod

@@ -32,8 +32,6 @@ _NO_TIME = -(1 << 63)
 
 
 class TimeIndex:
-    """The sparse time index of one partition."""
-
     __slots__ = ("_bytes", "_log_times", "_offsets", "_timestamps", "start_offset")
 
     def __init__(self, start_offset: int = 0) -> None:
@@ -101,7 +99,7 @@ class TimeIndex:
         return max(self.start_offset, self._offsets[max(0, point)])
 
     def trim(self, start_offset: int) -> None:
-        """Advance the start offset and drop obsolete points. A lower offset is ignored."""
+        """Advance the start offset and drop the index entries before it. A lower offset is ignored."""
         if start_offset <= self.start_offset:
             return
         self.start_offset = start_offset
@@ -133,7 +131,7 @@ class TimeIndex:
         return self._offsets, self._bytes, self._log_times, self._timestamps
 
     def _bytes_before(self, offset: int) -> int:
-        """Estimate the bytes before an offset by linear interpolation between points."""
+        """Estimate the bytes written before `offset` by interpolating between index entries."""
         offsets, sizes = self._offsets, self._bytes
         point = bisect_right(offsets, offset)
         if point == 0:
@@ -145,7 +143,7 @@ class TimeIndex:
         return sizes[point - 1] + size * (offset - offsets[point - 1]) // span
 
     def _downsample(self) -> None:
-        """Remove each point whose neighbours are close together, keeping the first and the last."""
+        """Shrink the index by removing entries whose neighbours are close in offset, bytes and time."""
         times = self._log_times
         times_from = times[1]  # the first point may have no time
         measures = (

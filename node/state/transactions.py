@@ -50,8 +50,6 @@ RETRY_MS = 100
 
 @dataclass(slots=True)
 class OpenTransaction:
-    """A transaction that is open in this partition."""
-
     epoch: int
     opened_ms: int
     until_ms: int
@@ -67,23 +65,23 @@ class OpenTransaction:
     published: int = 0
     """The number of published records."""
     attribute_runs: int = 0
-    """The number of attribute runs in the published records. Each counts as a separate range."""
+    """The number of published ranges with delivery attributes. Each counts toward TRANSACTION_RANGES_MAX."""
     committed: bool | None = None
-    """The outcome, or None until it is known. The records are then released in steps."""
+    """True if committed, False if aborted, or None until the coordinator's decision arrives."""
 
     @property
     def range_count(self) -> int:
-        """The number of separate ranges that ending the transaction touches."""
+        """The number of offset ranges that a commit or abort must update."""
         return len(self.records) + self.attribute_runs + sum(map(len, self.acked.values()))
 
     def next_records(self) -> tuple[int, int, int]:
-        """Return the next published run to release as (first, last, delivery time)."""
+        """Return the next published offset range to commit or abort, as (first, last, delivery time)."""
         (first, last), *_ = self.records
         low, high, deliver_at_ms = self.delayed[0] if self.delayed else (last + 1, last, 0)
         return (first, min(last, high), deliver_at_ms) if low <= first else (first, min(last, low - 1), 0)
 
     def forget_records(self, first: int, last: int) -> None:
-        """Remove a released prefix of the published records."""
+        """Stop tracking the oldest published records, first..last, once they are committed or aborted."""
         self.published -= last - first + 1
         _trim_first(self.records, last)
         if self.delayed and self.delayed[0][1] <= last:
@@ -264,11 +262,11 @@ class Transactions:
             self.aborted.add(first, last)
 
     def _caught_up(self, offset: int) -> list[SharedSubscription]:
-        """Return the subscriptions that must track a new batch at `offset` now instead of on reaching it."""
+        """Return the subscriptions that have read up to `offset`. A queue's subscription is always included."""
         return [each for each in self._shared.values() if each.uncommitted is None or each.window.end >= offset]
 
     def _deduplicate(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> int:
-        """Deduplicate committed records before any is delivered. Return the remaining budget."""
+        """Check up to `budget` committed deduplication ids and drop duplicates. Return the unused budget."""
         dedup_ids = transaction.dedup_ids[:budget] if transaction.committed else []
         for name, offset, until_ms in dedup_ids:
             if self._dedup.record(name, offset, log_time_ms, until_ms) is not None:
@@ -295,7 +293,7 @@ class Transactions:
         return budget
 
     def _release_acked(self, log_time_ms: int, transaction: OpenTransaction, budget: int) -> None:
-        """Finish acknowledged records on commit, or requeue them on abort, until `budget` is spent."""
+        """Apply the transaction's acks on commit, or requeue the records on abort, for about `budget` ranges."""
         while budget > 0 and transaction.acked:
             subscription = min(transaction.acked)  # dict order may differ on a restored replica
             ranges, shared = transaction.acked[subscription], self._shared.get(subscription)
@@ -314,7 +312,7 @@ class Transactions:
     # Snapshots
 
     def snapshot(self) -> Steps[list[Any]]:
-        """Encode the current state canonically, in steps. The list is empty if there is no transaction state."""
+        """Encode the state for a snapshot, yielding between chunks. The list is empty if there is none."""
         if not (self.open or self.aborted or self._fences):
             return gather_steps([])
         rows = [
@@ -335,7 +333,7 @@ class Transactions:
         return gather_steps([rows, self.aborted.snapshot(), self._fences.snapshot()])
 
     def restore(self, snapshot: Sequence[Any]) -> Steps[None]:
-        """Replace the state with a snapshot's, in steps."""
+        """Restore a snapshot, yielding between chunks so the event loop is not blocked."""
         rows, aborted, fences = snapshot or ([], b"", [])
         self.open = {
             producer_id: OpenTransaction(

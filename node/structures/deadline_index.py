@@ -34,7 +34,7 @@ class DeadlineIndex:
         self._queue = SortedInts()
 
     def __len__(self) -> int:
-        """Count the runs of equal deadlines, which determine memory use."""
+        """Count the ranges of consecutive offsets that share a deadline."""
         return len(self._times)
 
     def add(self, first: int, last: int, deadline_ms: int) -> None:
@@ -44,7 +44,6 @@ class DeadlineIndex:
         self._queue.add(deadline_ms << OFFSET_BITS | first)
 
     def remove(self, first: int, last: int) -> None:
-        """Remove any deadlines in first..last."""
         cut = self._times.overlapping(first, last) if self.records else []
         if cut:
             self._times.assign(first, last, None)
@@ -76,11 +75,11 @@ class DeadlineIndex:
         return [*self._times.take_garbage(), *self._queue.take_garbage()]
 
     def chunk_end(self, first: int, runs: int) -> int:
-        """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
+        """Return the offset about `runs` deadline changes after `first`, for splitting work into chunks."""
         return self._times.chunk_end(first, runs)
 
     def none_from(self, last: int) -> int:
-        """Return the start of the deadline-free range that ends at `last`, or `last` + 1 if there is none."""
+        """Return the offset after the last record up to `last` that has a deadline, or 0 if none has."""
         return self._times.none_from(last)
 
     def changes(self, first: int, last: int) -> int:
@@ -92,16 +91,16 @@ class DeadlineIndex:
         return self._times.get(offset)
 
     def within(self, first: int, last: int) -> list[DeadlineRun]:
-        """Return the runs of deadlines in offset order, clipped to first..last."""
+        """Return the (first, last, deadline) ranges in offset order, clipped to first..last."""
         return self._times.within(first, last) if self.records else []
 
     def resume(self, first: int, last: int) -> None:
-        """Queue records again after `suspend` or `pop_due`."""
+        """Let the deadlines in first..last become due again after `suspend` or `pop_due`."""
         for low, _, deadline_ms in self.within(first, last):
             self._enqueue(low, deadline_ms)
 
     def next_ms(self) -> int | None:
-        """Return the earliest queued deadline, if any."""
+        """Return the earliest deadline that is not suspended or already popped, if any."""
         first = self._queue.first
         return None if first is None else first >> OFFSET_BITS
 
@@ -117,7 +116,7 @@ class DeadlineIndex:
             yield offset, last
 
     def peek_due(self, log_time_ms: int) -> Iterator[tuple[int, int]]:
-        """Yield due runs without dequeuing them. The index must not change during iteration."""
+        """Yield the offset ranges that are due, without popping them. The index must not change meanwhile."""
         for entry in self._queue.up_to(log_time_ms << OFFSET_BITS | OFFSET_MASK):
             offset = entry & OFFSET_MASK
             ((_, last, _),) = self._times.overlapping(offset, offset)
@@ -129,12 +128,12 @@ class DeadlineIndex:
         self._queue = SortedInts()
 
     def snapshot(self) -> Steps[bytes]:
-        """Encode the current deadlines canonically, in steps."""
+        """Encode the deadlines, yielding between chunks so the event loop is not blocked."""
         return self._times.freeze().packed(int)
 
     @classmethod
     def restored(cls, snapshot: bytes) -> Steps[DeadlineIndex]:
-        """Rebuild the index with no records suspended. Raises ValueError for a malformed snapshot."""
+        """Restore a snapshot with every deadline active. Raises ValueError if it is malformed."""
         table = cls()
         yield from table._times.fill_in_steps(unpack_runs(snapshot))
         for number, (first, last, _) in enumerate(table._times):

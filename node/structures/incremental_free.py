@@ -11,9 +11,9 @@ from replication.runtime.environment import Clock
 CHUNK_INTS = 16_384
 """The number of integers that one `free_chunk` call frees, which takes about 1 ms."""
 BLOCK_COST = 512
-"""The cost, in integers, of freeing one block of a list of blocks."""
+"""Freeing one nested list counts as freeing this many integers."""
 DICT_ITEM_COST = 16
-"""The cost, in integers, of freeing one dict item. Longer values are freed separately."""
+"""Freeing one dict item counts as freeing this many integers. Longer values are freed separately."""
 
 Garbage = list[Any] | dict[str, deque[int]] | deque[int]
 """A container to free: integers, blocks of up to BLOCK_COST integers, or integers by name."""

@@ -7,7 +7,7 @@ from array import array
 
 
 def pack(numbers: array[int]) -> bytes:
-    """Encode an array with type code "q"."""
+    """Encode an array of signed 64-bit integers as little-endian bytes."""
     return _little(numbers).tobytes()
 
 

@@ -21,7 +21,7 @@ class PackedRanges:
     __slots__ = ("_edges",)
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
-        """Build the set from normalized ranges."""
+        """Build the set from sorted ranges that neither overlap nor touch."""
         self._edges = array("q", edges_of(ranges))
 
     def __len__(self) -> int:
@@ -53,7 +53,7 @@ class PackedRanges:
         self._edges[low:high] = array("q", edge if high % 2 else [*edge, last + 1])
 
     def remove(self, ranges: Sequence[Range]) -> None:
-        """Remove normalized ranges, shifting the later edges only once."""
+        """Remove sorted, disjoint ranges in a single array update."""
         if ranges:
             at = bisect_right(self._edges, ranges[0][0])
             at -= at % 2
@@ -61,7 +61,7 @@ class PackedRanges:
             self._edges[at : at + 2 * len(touched)] = array("q", edges_of(subtract(touched, ranges)))
 
     def overlapping(self, first: int, last: int) -> list[Range]:
-        """Return the unclipped ranges that overlap first..last."""
+        """Return every range that overlaps first..last, including its parts outside those bounds."""
         edges = self._edges
         low, high = bisect_right(edges, first), bisect_right(edges, last)
         return [(edges[at], edges[at + 1] - 1) for at in range(low - low % 2, high, 2)]
@@ -70,7 +70,7 @@ class PackedRanges:
         return count_overlapping_edges(self._edges, first, last)
 
     def chunk_end(self, first: int, ranges: int) -> int:
-        """Return the exclusive end of a span that starts at `first` and has at most `ranges` ranges."""
+        """Return the exclusive end offset of a chunk from `first` that overlaps at most `ranges` ranges."""
         return chunk_end_of(self._edges, first, ranges)
 
     def snapshot(self) -> bytes:
@@ -84,13 +84,13 @@ class PackedRanges:
 
 
 def count_overlapping_edges(edges: array[int], first: int, last: int) -> int:
-    """Count the ranges of an edge array that overlap first..last."""
+    """Count the ranges in `edges`, a flat [start, end + 1, ...] array, that overlap first..last."""
     low, high = bisect_right(edges, first), bisect_right(edges, last)
     return (high + high % 2 - low + low % 2) // 2
 
 
 def chunk_end_of(edges: array[int], first: int, ranges: int) -> int:
-    """Return the exclusive end of a span that starts at `first` and has at most `ranges` ranges of `edges`."""
+    """Return the exclusive end offset of a chunk from `first` that overlaps at most `ranges` ranges in `edges`."""
     at = bisect_right(edges, first)
     at += 2 * ranges - at % 2
     return edges[at] if at < len(edges) else HIGHEST_OFFSET

@@ -43,7 +43,7 @@ def extend(ranges: list[Range], first: int, last: int) -> None:
 
 
 def count(ranges: Iterable[Range]) -> int:
-    """Count the offsets in normalized ranges."""
+    """Count the offsets in disjoint, inclusive ranges."""
     return sum(last - first + 1 for first, last in ranges)
 
 
@@ -85,7 +85,7 @@ def edges_of(ranges: Iterable[Range]) -> list[int]:
 
 
 class Ranges(Sequence[Range]):
-    """An immutable sequence of normalized ranges, stored as one array of edges [first, last + 1, ...]."""
+    """An immutable sequence of sorted, disjoint ranges, stored as one flat array [first, last + 1, ...]."""
 
     __slots__ = ("_edges",)
 
@@ -214,7 +214,7 @@ class RangeSet:
         return block
 
     def _changed(self, block: int) -> None:
-        """Delete, split or reindex a block after its edges have changed."""
+        """After a block of ranges has changed, delete it if empty, split it if too large, or update its start."""
         edges = self._blocks[block]
         if not edges and len(self._blocks) > 1:
             del self._blocks[block], self._starts[block]
@@ -234,7 +234,7 @@ class RangeSet:
         self._blocks, self._starts, self._count = [[]], [-1], 0
 
     def fill(self, ranges: Iterable[Range]) -> None:
-        """Replace the contents with normalized ranges."""
+        """Replace the contents with sorted ranges that neither overlap nor touch."""
         edges = edges_of(ranges)
         self._blocks, self._starts = [edges], [-1]
         self._count = sum(edges[1::2]) - sum(edges[::2])
@@ -294,7 +294,7 @@ class RangeSet:
 
 
 def _covered(edges: list[int], low: int, high: int, first: int, last: int) -> int:
-    """Count the set's offsets in first..last, where edges[low:high] are the edges from first to last + 1."""
+    """Count the set's offsets in first..last, given the range boundaries edges[low:high] that lie within it."""
     if low == high:
         return last - first + 1 if low % 2 else 0
     inside = 0

@@ -39,7 +39,7 @@ class ReorderBuffer(Generic[T]):
         return leftover
 
     def accepts(self, number: StreamNumber, sequence: int) -> bool:
-        """Return whether a message belongs to the current, unbroken stream and fits in the buffer."""
+        """Return whether a message fits in the buffer and is from the current stream, which was not aborted."""
         return number == self.number and not self.broken and self.next <= sequence < self.next + BUFFERED_MAX
 
     def push(self, sequence: int, message: T) -> list[T]:

@@ -35,7 +35,7 @@ HIGHEST_OFFSET = (1 << 63) - 1
 
 
 class FrozenRuns(Generic[V]):
-    """An immutable view of a `RunMap`, which can be read in steps while the map changes."""
+    """A point-in-time view of a `RunMap`, unaffected by later changes to the map."""
 
     __slots__ = ("_ends", "_gaps", "_keys", "_values", "count")
 
@@ -97,7 +97,7 @@ class RunMap(Generic[V]):
         self._count = 0
 
     def __len__(self) -> int:
-        """Count the runs whose value is not None."""
+        """Count the runs: ranges of consecutive offsets that share a value other than None."""
         return self._count
 
     def __iter__(self) -> Iterator[tuple[int, int, V]]:
@@ -118,7 +118,7 @@ class RunMap(Generic[V]):
         run_steps(self.fill_in_steps(runs))
 
     def fill_in_steps(self, runs: Iterable[tuple[int, int, V]]) -> Steps[None]:
-        """Replace the contents like `fill`, in steps. The map is unusable until the last step."""
+        """Like `fill`, but yield between chunks. The map is unusable until the generator finishes."""
         self.clear()
         half = BLOCK_BOUNDARIES_MAX // 2
         keys, values = self._keys[0], self._values[0]
@@ -142,7 +142,7 @@ class RunMap(Generic[V]):
         self._count_last()
 
     def _count_last(self) -> None:
-        """Update the counters after the last block has been filled."""
+        """Add the last block's assigned and unassigned ranges to the counts, once it has been filled."""
         values = self._values[-1]
         gaps = values.count(None)
         self._gaps[len(self._values) - 1 :] = [gaps]
@@ -179,13 +179,13 @@ class RunMap(Generic[V]):
         return self._starts[1] if len(self._starts) > 1 else None
 
     def count_before(self, offset: int) -> int:
-        """Count the runs that begin before `offset`."""
+        """Count the ranges of equal values that begin before `offset`."""
         block = bisect_left(self._starts, offset) - 1
         part = self._values[block][: bisect_left(self._keys[block], offset)]
         return sum(map(len, self._keys[:block])) - sum(self._gaps[:block]) + len(part) - part.count(None)
 
     def none_from(self, last: int) -> int:
-        """Return the start of the unassigned range that ends at `last`, or `last` + 1 if `last` has a value."""
+        """Return the offset after the highest assigned one up to `last`, or 0 if none is assigned."""
         block = bisect_right(self._starts, last) - 1
         at = bisect_right(self._keys[block], last) - 1
         return last + 1 if self._values[block][at] is not None else max(0, self._keys[block][at])
@@ -202,7 +202,7 @@ class RunMap(Generic[V]):
         return [self._keys, self._values, self._starts]
 
     def chunk_end(self, first: int, runs: int) -> int:
-        """Return the exclusive end of a range that starts at `first` and has at most `runs` + 1 runs."""
+        """Return the offset about `runs` value changes after `first`, for splitting work into chunks."""
         block = bisect_right(self._starts, first) - 1
         at = bisect_right(self._keys[block], first) + runs
         while at >= len(self._keys[block]):
@@ -213,7 +213,7 @@ class RunMap(Generic[V]):
         return self._keys[block][at]
 
     def overlapping(self, first: int, last: int) -> list[tuple[int, int, V]]:
-        """Return the unclipped runs that overlap first..last, in order."""
+        """Return every whole (first, last, value) range that overlaps first..last, in order."""
         block = bisect_right(self._starts, first) - 1
         keys = self._keys[block]
         values = self._values[block]
@@ -238,7 +238,7 @@ class RunMap(Generic[V]):
             at = 0
 
     def runs_from(self, first: int) -> Iterator[tuple[int, int, V]]:
-        """Iterate over unclipped runs that end at or after `first`. The map must not change during iteration."""
+        """Yield whole (first, last, value) ranges from offset `first` on. Do not change the map meanwhile."""
         block = bisect_right(self._starts, first) - 1
         at = bisect_right(self._keys[block], first) - 1
         for number in range(block, len(self._starts)):
@@ -251,7 +251,7 @@ class RunMap(Generic[V]):
             at = 0
 
     def within(self, first: int, last: int) -> list[tuple[int, int, V]]:
-        """Return the runs in order, clipped to first..last."""
+        """Return the (first, last, value) ranges in order, clipped to first..last."""
         block = bisect_right(self._starts, first) - 1
         keys = self._keys[block]
         at = bisect_right(keys, first)
@@ -312,7 +312,7 @@ class RunMap(Generic[V]):
             self._split(block)
 
     def _append(self, first: int, stop: int, value: V) -> None:
-        """Assign a range after all existing runs. The last block must have more than one boundary."""
+        """Fast path of `assign` for a range that lies after every assigned offset."""
         if not self._owned[-1]:
             self._own(-1)
         keys, values = self._keys[-1], self._values[-1]

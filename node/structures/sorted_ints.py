@@ -25,7 +25,7 @@ class SortedInts:
 
     @classmethod
     def build(cls, numbers: Iterable[int]) -> Steps[SortedInts]:
-        """Build a set in steps from distinct integers in any order."""
+        """Build a set from distinct integers, yielding between chunks so the event loop is not blocked."""
         found = cls()
         ordered = yield from sorted_in_steps(numbers)
         while block := list(islice(ordered, BLOCK_NUMBERS_MAX // 2)):

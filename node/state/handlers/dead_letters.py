@@ -8,11 +8,11 @@ from node.state.handlers.interface import State
 from node.state.subscriptions import QUEUE_SUBSCRIPTION
 
 DISCARD_RUNS_MAX = 100
-"""Maximum runs of pending dead letters that one command discards after the dead-letter queue was unset."""
+"""Maximum offset ranges of pending dead letters discarded per command once the dead-letter queue is unset."""
 
 
 def set_target(state: State, _: int, log_time_ms: int, queue: str, version: int = 0) -> None:
-    """Set the dead-letter queue. An empty name discards a chunk of the outbox; the leader repeats the command."""
+    """Set the dead-letter queue. With an empty name, each call discards a chunk of the pending dead letters."""
     state.outbox.set_target(queue, version)
     shared, budget = state.shared.get(QUEUE_SUBSCRIPTION), DISCARD_RUNS_MAX
     while shared is not None and state.outbox and not state.outbox.target.queue and budget > 0:
@@ -27,7 +27,7 @@ def dead_lettered(state: State, _: int, log_time_ms: int, subscription: str, fir
 
 
 def drop_cycle(state: State, _: int, log_time_ms: int, subscription: str, first: int, last: int) -> None:
-    """Discard dead letters that would cycle forever. Does nothing unless they are at the head of the outbox."""
+    """Discard dead letters that would loop between queues forever, if they are the next to be sent."""
     reason = DISCARDED + state.outbox.head().reason if state.outbox else 0
     if state.outbox.complete(first, last, sent=False):
         shared = state.shared[subscription]

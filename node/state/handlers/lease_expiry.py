@@ -60,16 +60,16 @@ def node_restarted_step(state: State, _: int, log_time_ms: int, node: int, incar
 
 
 def _loss_and_runs(step: tuple[Any, ...]) -> tuple[Loss, int]:
-    """Decode a step's trailing arguments. Entries from before feature level 6 have no `Loss`."""
+    """Decode a command's last arguments: how the leases ended (absent in old entries) and the work limit."""
     return Loss(*step[0]) if len(step) > 1 else Loss(), step[-1]
 
 
 def _is_stale(consumer: str, node: int, incarnation: int) -> bool:
-    """Return whether the consumer attached through an earlier incarnation of `node`."""
+    """Return whether the consumer connected through `node` before that node restarted as `incarnation`."""
     owner, owner_incarnation = (int(part) for part in consumer.split(".")[:2])
     return owner == node and owner_incarnation < incarnation
 
 
 def _in_order(state: State) -> list[SharedSubscription]:
-    """Return the subscriptions sorted by name, so that all replicas spend a step's budget identically."""
+    """Return the subscriptions sorted by name, so that all replicas process them in the same order."""
     return [state.shared[name] for name in sorted(state.shared)]

@@ -17,7 +17,7 @@ def lease(
     lease_ms: int,
     ranges: list[list[int]],
 ) -> tuple[int, list[tuple[int, int, int]]]:
-    """Return the lease id and the leased (first, last, deliveries) runs."""
+    """Lease records to a consumer. Return the lease id and the (first, last, delivery count) ranges."""
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []
@@ -37,7 +37,7 @@ def claim_idle(
     limit: int,
     count_delivery: bool,
 ) -> tuple[int, list[tuple[int, int, int]]]:
-    """Return the lease id and the claimed (first, last, deliveries) runs."""
+    """Take over other consumers' idle leases. Return the new lease id and (first, last, delivery count) ranges."""
     shared = state.shared.get(subscription)
     if shared is None:
         return lease_id, []

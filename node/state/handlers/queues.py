@@ -20,7 +20,7 @@ def configure(state: State, _: int, log_time_ms: int, subscription: str, rules: 
 
 
 def settings_barrier(state: State, _: int, log_time_ms: int, version: int) -> None:
-    """Raise the catalogue version that a leader needs before it may serve."""
+    """Require leaders of this partition to have the settings of at least catalogue `version` before serving."""
     state.barrier_version = max(state.barrier_version, version)
 
 

@@ -36,7 +36,7 @@ def redrive_step(
     picks: list[tuple[str, list[Range]]],
     stayed: list[tuple[str, int]],
 ) -> None:
-    """Advance the scan and put the picked records into their targets' outboxes. A stale step is ignored."""
+    """Advance the redrive's scan to `until`, and queue the records in `picks` for sending. Retries are ignored."""
     redrive, shared = state.redrive, state.shared[subscription]
     if (redrive.number, redrive.scan_offset) != (number, at) or not redrive.is_scanning:
         return
@@ -56,7 +56,7 @@ def redrive_step(
 def redriven(
     state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str, first: int, last: int
 ) -> None:
-    """Finish records that the redrive's target has stored."""
+    """Remove records from this queue once the redrive's target has stored them."""
     if state.redrive.number == number and state.redrive.confirm(target, first, last):
         state.shared[subscription].finish_dead_letters(first, last)
         state.redrive.clear_if_finished()
@@ -75,7 +75,7 @@ def redrive_stop(state: State, _: int, log_time_ms: int, subscription: str) -> b
 
 
 def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, number: int, target: str) -> None:
-    """Unlock a chunk of the records whose target partition was deleted."""
+    """Requeue a chunk of the records that a redrive cannot move because their target was deleted."""
     if state.redrive.number == number:
         for first, last in state.redrive.cancel_target(target):
             redrive_locks.unlock_from_redrive(state.shared[subscription], first, last)
@@ -83,7 +83,7 @@ def redrive_back(state: State, _: int, log_time_ms: int, subscription: str, numb
 
 
 def redrive_passed(state: State, _: int, log_time_ms: int, subscription: str, number: int) -> None:
-    """Record that the next partition has received the unused limit. Ignored if a newer redrive has started."""
+    """Record that the rest of redrive `number`'s message limit was handed to the next partition."""
     if state.redrive.number == number:
         state.redrive.passed_on = True
         state.redrive.clear_if_finished()
