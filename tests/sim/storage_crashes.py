@@ -301,16 +301,18 @@ def rotting_disk(history: History, tally: Tally, rounds: int = 20) -> None:
     ledger = Ledger()
     live(history, disk, ledger, tally)
     possible = ledger.possible(ledger.reading())
-    if any(operation.name == manifest.NAME for operation, _ in disk.struck):
+    struck = disk.struck
+    if any(operation.name == manifest.NAME for operation, _ in struck):
+        disk = disk.crash(Survival.NOTHING, random)
         disk.unlink(manifest.NAME)  # the documented fix: after a dropped write it may list deleted files
         disk.sync_folder("")
     for number in range(rounds):
         after = disk.copy(Random(0)).crash(Survival.NOTHING, random)
         # a seal that was lost and rot in the block before it: together they look like a torn write
-        what = _rot(after, random, spares="wal/" if disk.struck else "?") if number else "nothing more"
-        with _telling(f"{disk.struck}, then {what}"):
+        what = _rot(after, random, spares="wal/" if struck else "?") if number else "nothing more"
+        with _telling(f"{struck}, then {what}"):
             rotten = after.copy(Random(0))
-            found = recover(after, history.shape, number, possible, tally, rotten=bool(number or disk.struck))
+            found = recover(after, history.shape, number, possible, tally, rotten=bool(number or struck))
             if number % 3 == 2:
                 _live_on(rotten, history.shape, random, possible, found, tally)
             elif number % 3 == 1:
