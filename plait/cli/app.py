@@ -56,7 +56,7 @@ def build() -> App:
         "Stops when none are left. Queue messages are acknowledged once they are written, even to a pipe that "
         "is never read. To take only some, use --max instead of `| head`.",
     )
-    app.command("plait.bench.single.command:app", name="bench", help="Run benchmarks on this machine.")
+    app.command("plait.bench.command:app", name="bench", help="Run benchmarks on this machine.")
     return app
 
 
