@@ -27,7 +27,7 @@ class Claimer(OptionsConsumer):
     async def run(self) -> None:
         """Claims what takers have held for a while, and has dead letters taken away."""
         queue, book = await options_queue(self, self.client), self.world.wishes
-        assert book is not None, "whoever runs this has one"
+        assert book is not None, "this workload needs a ledger"
         while not self.world.healed.is_set():
             await self.think()
             try:
@@ -65,7 +65,7 @@ class Redriver(Program):
     async def run(self) -> None:
         """Until the faults are over."""
         book = self.world.wishes
-        assert book is not None, "whoever runs this has one"
+        assert book is not None, "this workload needs a ledger"
         dead = await self.insist(lambda: self.client.queue(book.dead_name))
         await self.insist(lambda: self.client.queue(book.revived_name))
         assert isinstance(dead, Queue)

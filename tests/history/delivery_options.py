@@ -175,7 +175,7 @@ class OptionsPublisher(Program):
     async def run(self) -> None:
         """Until the faults are over."""
         queue, book = await options_queue(self, self.client), self.world.wishes
-        assert book is not None, "whoever runs this has one"
+        assert book is not None, "this workload needs a ledger"
         while not self.world.healed.is_set():
             await self.think()
             await self.publish(queue, book)
@@ -251,7 +251,7 @@ class OptionsConsumer(Program):
 
     async def _take(self, message: Leased) -> None:
         book, place = self.world.wishes, (message.partition, message.offset)
-        assert book is not None, "whoever runs this has one"
+        assert book is not None, "this workload needs a ledger"
         book.seen(message.value, place)
         book.handed(place, message.deliveries, self.who)
         draw = 1.0 if self.world.healed.is_set() else self.random.random()
@@ -276,7 +276,7 @@ class OptionsConsumer(Program):
 
     async def _acknowledge(self, message: Leased) -> None:
         book, place = self.world.wishes, (message.partition, message.offset)
-        assert book is not None, "whoever runs this has one"
+        assert book is not None, "this workload needs a ledger"
         book.acknowledging(place)
         try:
             await message.ack()
@@ -306,7 +306,7 @@ def _is_bad(value: bytes) -> bool:
 async def options_queue(program: Program, client: Client) -> Queue:
     """The queue, and that for its dead letters, made if they are not there."""
     book = program.world.wishes
-    assert book is not None, "whoever runs this has one"
+    assert book is not None, "this workload needs a ledger"
     settings = book.settings(program.world.plan.shape.lease_ms)
     await program.insist(lambda: as_it_is(client.queue, book.dead_name, {}))
     found = await program.insist(lambda: as_it_is(client.queue, book.name, settings))

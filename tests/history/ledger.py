@@ -14,7 +14,7 @@ Broken = Callable[[str], None]
 Place = tuple[int, int]
 """(partition, offset)."""
 
-IN_FLIGHT = "under way"
+IN_FLIGHT = "in flight"
 ACKNOWLEDGED = "acknowledged"
 REFUSED = "refused"
 

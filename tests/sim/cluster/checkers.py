@@ -68,7 +68,7 @@ class GroupChecker:
     def attempt(self, operation: Operation) -> int:
         """It writes it (again); the attempt's number."""
         operation.attempts += 1
-        self._attempted[operation.client, operation.sequence, operation.attempts] = "under way"
+        self._attempted[operation.client, operation.sequence, operation.attempts] = "in flight"
         return operation.attempts
 
     def refused(self, operation: Operation, attempt: int) -> None:

@@ -586,7 +586,7 @@ def members(player: Player, *numbers: str) -> None:
 def progress(player: Player, number: str) -> None:
     """What a leader knows of its followers."""
     for each in player.core(number).progress.values():
-        in_flight = f", {len(each.window)} under way" * bool(each.window)
+        in_flight = f", {len(each.window)} in flight" * bool(each.window)
         player.cluster.tell(f"{each.replica}: {each.mode.value}, has {each.match}, next {each.next}{in_flight}")
 
 

@@ -67,7 +67,7 @@ class Run:
         """What is missing yet; "": nothing."""
         world, truth = self.world, self.world.checkers.truth
         if world.committed_membership().joint:
-            return "a change of members is under way"
+            return "a change of members is in progress"
         leaders = [each for each in self._members() if each.core is not None and each.core.ready]
         if len(leaders) != 1:
             return f"{len(leaders)} leaders"

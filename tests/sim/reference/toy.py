@@ -151,7 +151,7 @@ class Toy:
         if self.commit < self.first and self.bug != "change before own commit":
             raise Refused("nothing of this term is committed")
         if self.bug != "second change" and (self.commit < index or former.joint):
-            raise Refused("a change is under way")
+            raise Refused("a change is in progress")
         new = former.begin_change(voters, learners)
         if self.bug == "change in one step":
             new = Membership(dict(voters), dict(learners))

@@ -276,7 +276,7 @@ def _held_by(partition: Partition) -> dict[str, int]:
         "permits": partition.admission.permits_held,
         "in-flight bytes": partition.admission.in_flight_bytes,
         "waiting publishes": partition.admission.waiting + len(publishing._waiting),
-        "publishes under way": len(publishing._in_flight) + len(publishing.proposals),
+        "publishes in flight": len(publishing._in_flight) + len(publishing.proposals),
         "proposals": len(partition.leader.proposals) if partition.leader is not None else 0,
         "waiting reads": sum(not each[2].promise.abandoned for each in readers._waiting),
         "consumers": len(partition.dispatcher.ids()),

@@ -69,7 +69,7 @@ MUTANTS = (
     Mutant(
         "two changes at a time",
         (44,),
-        "A change begins while another is under way.",
+        "A change begins while another is in progress.",
         (
             edit(
                 conf_change.begin,

@@ -102,7 +102,7 @@ MUTANTS = (
     Mutant(
         "permits leak",
         (70,),
-        "A publish that is done still counts as being under way.",
+        "A publish that is done still counts as being in flight.",
         (edit(publish.PublishHandler._release_permit, ("if publish.permit is not None:", "if False:")),),
         Layer.BROKERS,
     ),

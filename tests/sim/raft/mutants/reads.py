@@ -34,7 +34,7 @@ MUTANTS = (
         ),
     ),
     Mutant(
-        "read joins a round that is under way",
+        "read joins a round that is in flight",
         (39, 40),
         "Answers to a question that was asked before the read began speak for it.",
         (
