@@ -23,11 +23,9 @@ if TYPE_CHECKING:
 READY_S = 20.0
 """Broker startup timeout, allowing for a busy machine."""
 READY_POLL_S = 0.005
-"""Polling interval for the broker's ready file."""
 CLEAN_UP_S = 10.0
 """Socket timeout for deleting a test's topics and queues."""
 LOG_TAIL_BYTES = 4_000
-"""How much of the broker's log to show on failure."""
 
 _CHILD = """
 import contextlib, ctypes, os, signal, sys

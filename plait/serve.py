@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 PROFILE_VARIABLE = "PLAIT_PROFILE"
 """Environment variable naming the file to which the broker writes cProfile data at exit."""
 MMAP_THRESHOLD_BYTES = 32 << 20
-"""Buffers up to this size come from the heap, because mapping each one costs more than using it."""
+"""malloc serves buffers up to this size from the heap, avoiding a slow mmap call for each."""
 TRIM_THRESHOLD_BYTES = 64 << 20
 """Free memory that malloc keeps at the top of the heap instead of returning it to the OS."""
 GC_THRESHOLD_OBJECTS = 50_000
@@ -73,7 +73,7 @@ class Addresses:
     http: Address | None
     """None if the HTTP listener is disabled."""
     standalone: bool
-    """True without --initial and --join. The default peer and HTTP listeners are then optional."""
+    """True without --initial and --join. Failing to bind the default peer or HTTP port is then not fatal."""
     initial: Mapping[int, Address] | None
     """Peer addresses of the bootstrap nodes, by node ID."""
     node_id: int
@@ -82,8 +82,6 @@ class Addresses:
 
 @dataclass(frozen=True, slots=True)
 class StartupPlan:
-    """Validated startup values derived from the settings."""
-
     addresses: Addresses
     secret: bytes = field(repr=False)
     """The cluster secret. If empty, peers are not authenticated."""
@@ -368,7 +366,7 @@ def _with_fixed_port(address: Address | None) -> Address | None:
 
 
 def _announce(settings: Settings, node: Node, native: str, http: str) -> None:
-    """Write the ready file and print the startup banner."""
+    """Write the bound addresses to --ready-file, if set, and print the startup banner."""
     import msgspec
 
     from plait.version import __version__
@@ -417,7 +415,7 @@ def _use_server_packages() -> None:
 
 
 def _set_up_allocator() -> None:
-    """Keep large buffers on the heap. glibc maps each one from 128 KiB up, which is 34 times slower at 256 KiB."""
+    """Make malloc use the heap for large buffers. By default glibc calls mmap from 128 KiB up, which is slow."""
     import ctypes
 
     with contextlib.suppress(OSError, AttributeError):  # the C library may not be glibc

@@ -46,7 +46,7 @@ def bench(
     Parameters
     ----------
     only
-        Run only this part. Repeatable.
+        Run only this benchmark (stream is topic throughput, sync is publish latency). Repeatable.
     backlog
         Also benchmark a queue with a backlog of this many 100-byte messages.
     server

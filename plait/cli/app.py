@@ -16,7 +16,6 @@ GLOBAL_FLAGS = {"--server": True, "--namespace": True, "--timeout": True, "--jso
 
 
 def build() -> App:
-    """Build the cyclopts application with all commands registered."""
     app = App(
         name="plait",
         help="Plait, a distributed message broker. Run a broker and manage its topics and queues.",
@@ -76,7 +75,6 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _format_error(error: CycloptsError) -> str:
-    """Format a parsing error as one line."""
     if isinstance(error, UnusedCliTokensError) and error.unused_tokens:
         return f"unexpected argument {error.unused_tokens[0]!r}; quote values that contain spaces, or see --help"
     message = str(error)

@@ -9,33 +9,32 @@ from dataclasses import dataclass
 RESERVED_FILES = 112
 """Descriptors kept for storage (cached segments, WAL, snapshots) and the process (listeners, event loop)."""
 PEER_CONNECTIONS_MAX = 128
-"""Descriptors kept for peer links, two per node; at most an eighth of the descriptor limit."""
+"""Descriptors reserved for connections to other nodes (two each), capped at 1/8 of the process's limit."""
 TRANSIENT_CONNECTIONS_MAX = 64
-"""Separate limit for HTTP connections, peer handshakes and refused clients; at most 1/32 of all descriptors."""
+"""Cap on each kind of short-lived connection: HTTP, handshakes with other nodes, and clients being refused."""
 CONNECTIONS_MIN = 8
 """Connections that each listener accepts however low the descriptor limit is."""
 
 
 @dataclass(frozen=True, slots=True)
 class DescriptorBudget:
-    """The connection limits that fit a descriptor limit."""
+    """Connection limits derived from the process's limit on open files (`ulimit -n`)."""
 
     limit: int
 
     @property
     def transient(self) -> int:
-        """The limit for each of: HTTP connections, peer handshakes, clients being refused."""
+        """The limit for each kind of short-lived connection: HTTP, node handshakes, and clients being refused."""
         return max(CONNECTIONS_MIN, min(TRANSIENT_CONNECTIONS_MAX, self.limit // 32))
 
     @property
     def clients(self) -> int:
-        """The limit for client connections."""
         peers = min(PEER_CONNECTIONS_MAX, self.limit // 8)
         return max(CONNECTIONS_MIN, self.limit - RESERVED_FILES - peers - 3 * self.transient)
 
 
 def descriptors_needed(clients: int) -> int:
-    """Return the descriptor limit needed for this many clients plus the full reserve."""
+    """Return the `ulimit -n` needed for this many clients plus storage, peer and HTTP connections."""
     return clients + RESERVED_FILES + PEER_CONNECTIONS_MAX + 3 * TRANSIENT_CONNECTIONS_MAX
 
 
@@ -49,7 +48,6 @@ def raise_descriptor_limit() -> None:
 
 
 def descriptor_budget() -> DescriptorBudget:
-    """Return the budget for this process's current descriptor limit."""
     import resource
 
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -19,7 +19,7 @@ def escape_bytes(data: bytes) -> str:
 
 
 def escape_json(document: bytes) -> bytes:
-    """Escape the control characters left in a one-line JSON document. Encoders escape only C0."""
+    """Escape the control characters that JSON encoders leave as they are (U+007F and above)."""
     if document.isascii() and b"\x7f" not in document:
         return document
     return _CONTROL.sub(lambda match: f"\\u{ord(match[0]):04x}", document.decode()).encode()

@@ -24,7 +24,6 @@ TIMED_OUT = 4
 INTERRUPTED = 130
 
 EXIT_CODES_BY_ERROR = {"unavailable": UNREACHABLE, "timed_out": TIMED_OUT}
-"""Client error codes that have a dedicated exit code."""
 
 
 def print_error(message: str, *, multiline: bool = False) -> None:
@@ -34,7 +33,6 @@ def print_error(message: str, *, multiline: bool = False) -> None:
 
 
 def for_error(code: str) -> int:
-    """Return the exit code for a client error code."""
     return EXIT_CODES_BY_ERROR.get(code, FAILED)
 
 
@@ -46,7 +44,6 @@ def drop_output() -> None:
 
 
 def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
-    """Yield the leaf exceptions of nested exception groups."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from leaf_exceptions(inner)

@@ -19,7 +19,7 @@ Resolve = Callable[[str], Iterable[str]]
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """A listen address, and the phrases that describe the risk of exposing it."""
+    """A listen address, with the text for the error or warning shown if it is exposed without authentication."""
 
     setting: str
     address: Address

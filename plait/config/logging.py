@@ -15,11 +15,10 @@ from plait.config.escaping import escape, escape_json
 
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 REPEATS_MAX = 100
-"""Maximum lines per event in each window. The next line written reports the suppressed count as `left_out`."""
+"""Maximum repeats of a log message per `REPEAT_WINDOW_S`. Its next line counts the dropped ones in `left_out`."""
 REPEAT_WINDOW_S = 10
-"""Length of the rate-limit window."""
 EVENTS_MAX = 1_000
-"""Maximum distinct events tracked. Bounds memory in case an event text is not constant."""
+"""Maximum distinct log messages that the rate limiter tracks, which bounds its memory."""
 
 Event = MutableMapping[str, Any]
 
@@ -105,7 +104,7 @@ def configure(log_format: str, level: str) -> None:
 
 
 def _escape_fields(_: Any, method: str, event: Event) -> Event:
-    """Escape strings; the renderer applies `repr` to all other values."""
+    """Escape control characters in string fields. Other values are safe, because they are printed with `repr`."""
     for name, value in event.items():
         if name == "exception":  # indented, so that no line of an error message can pass for an event
             event[name] = "\n".join(f"  {escape(line)}" for line in str(value).split("\n"))

@@ -142,7 +142,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             description=(
                 "Seconds without contact before a node is declared dead; overrides the cluster setting "
-                "while this node leads the catalogue"
+                "while this node is the cluster's metadata leader"
             ),
             extra={"unit": "seconds", "shape": "N", "default": "the cluster's dead_after_s (300)"},
         ),
@@ -204,7 +204,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """Metadata of one setting, which may be nested in a table."""
+    """The name, type, default and help text of one broker setting."""
 
     path: tuple[str, ...]
     type: Any

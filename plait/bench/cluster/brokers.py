@@ -17,7 +17,6 @@ SCRAPE_TIMEOUT_S = 30.0
 WAIT_TIMEOUT_S = 120.0
 """Timeout for the cluster to reach an expected state."""
 POLL_INTERVAL_S = 0.1
-"""Interval between polls of metrics or partition leaders."""
 
 
 class Brokers:
@@ -33,7 +32,7 @@ class Brokers:
 
     @property
     def addresses(self) -> str:
-        """The native addresses of all nodes, separated by commas."""
+        """The client addresses of all nodes, separated by commas."""
         return ",".join(node.address for node in self.nodes)
 
     def start(self) -> None:
@@ -105,7 +104,7 @@ class Brokers:
         )
 
     def wait_quiesced(self) -> list[int]:
-        """Wait until all replicas are quiesced and return their count per node. Raises BrokerFailed."""
+        """Wait until all replicas are idle and stop Raft heartbeats. Return their count per node."""
         found: list[tuple[int, int]] = []
 
         def condition() -> bool:
@@ -124,7 +123,6 @@ class Brokers:
         return [cpu_seconds(node.pid) for node in self.nodes]
 
     def memory_bytes(self) -> list[int]:
-        """Return the resident memory of each node."""
         return [memory_bytes(node.pid) for node in self.nodes]
 
     def cpu_percent(self, seconds: float) -> list[float]:

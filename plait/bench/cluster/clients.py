@@ -16,7 +16,6 @@ from plait.bench.harness.broker_process import environment
 from plait.bench.single.suite import LoadFailed
 
 STDERR_TAIL_CHARACTERS = 4_000
-"""Length of the stderr tail that is reported when a client fails."""
 
 
 class ClientProcess:

@@ -30,7 +30,8 @@ def cluster(
     Parameters
     ----------
     only
-        Parts to run, separated by commas: batched, through (forwarding), failover, join, queues, delivery.
+        Benchmarks to run, separated by commas: batched (publish throughput), through (publishing via a follower),
+        failover, join (adding a node), queues (creating many), delivery (consuming from queues).
     data
         Directory for temporary data, on the disk to be measured.
     profile

@@ -32,7 +32,7 @@ PRIORITIES = 10
 
 
 def _next_hour(number: int) -> DeliveryOptions:
-    """Return a scattered, distinct delay between one and two hours."""
+    """Return a delay of one to two hours, chosen so that messages fall due out of publish order."""
     return {"delay_s": 3_600 + number * 7_919 % 3_600_000 / 1000}
 
 

@@ -19,8 +19,6 @@ SETTLE_S = 2.0
 
 
 class DeliverySuite:
-    """The `delivery` part of the cluster benchmark."""
-
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None) -> None:
         self._folder = folder
         self._sizes = sizes
@@ -158,7 +156,6 @@ class DeliverySuite:
         )
 
     def _run(self, job: Job) -> JobResult:
-        """Run one client process and return its result."""
         with clients([job], self._profiles) as (client,):
             client.start()
             return client.wait_result()

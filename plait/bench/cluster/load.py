@@ -27,7 +27,7 @@ TICK_S = 0.25
 DEADLINE_S = 120.0
 """Request deadline, long enough that a slow response is measured instead of failing the run."""
 CHECK_RECORDS = 100
-"""Records sent between clock checks."""
+"""Records that `stream` sends before it checks whether to stop or report progress."""
 BUFFER_BYTES_MAX = 2 * 1024 * 1024
 """Producer buffer in `stream`. Bounds how far reported progress can run ahead of stored records."""
 
@@ -137,7 +137,6 @@ async def _main(job: Job) -> JobResult:
 
 
 def main() -> None:
-    """Run the job given on the command line and print its result."""
     job = msgspec.json.decode(sys.argv[1], type=Job)
     with profiled(sys.argv[2] if len(sys.argv) > 2 else ""):
         result = anyio.run(_main, job, backend="trio")

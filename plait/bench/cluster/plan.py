@@ -10,7 +10,7 @@ import anyio
 import msgspec
 
 PARTS = ("batched", "through", "failover", "join", "queues", "delivery")
-"""The benchmark's parts, in run order."""
+"""The benchmarks that --only can select, in run order."""
 
 
 @dataclass(frozen=True)
@@ -36,20 +36,20 @@ class ClusterTargets:
     delivery_rate: float = 30_000
     """100-byte messages published, delivered and acknowledged per second on one queue."""
     options_ratio: float = 0.6
-    """Throughput with priorities or delays, relative to plain messages."""
+    """Minimum queue throughput with priorities or delays, as a fraction of the throughput without them."""
     delayed_mb: float = 400
     """Memory per node with a million delayed messages."""
     due_ms: float = 50
     """Median time from a delayed message's due time to its delivery."""
     waiting_ratio: float = 1.25
-    """Failover time with a backlog, relative to an empty queue. The margin allows for noise."""
+    """Maximum failover time of a queue with a large backlog, as a multiple of an empty queue's."""
     redelivery_s: float = 1
     """Time from a consumer's death until all its messages are redelivered."""
 
 
 @dataclass(frozen=True)
 class ClusterWorkload:
-    """Fixed workload parameters, which have no flags."""
+    """Workload parameters that cannot be changed from the command line."""
 
     nodes: int = 3
     partitions: int = 6
@@ -59,15 +59,13 @@ class ClusterWorkload:
     small_bytes: int = 100
     large_bytes: int = 1_000
     concurrent_creates: int = 100
-    """Concurrent queue creation requests."""
     trickle_ms: int = 10
-    """Interval between publishes to each partition before a busy failover."""
+    """Interval between the background publishes that keep each partition active until a node is killed."""
     consumers: int = 10
     """Consumers in the queue throughput measurement."""
     prefetch: int = 500
-    """Maximum leased messages per consumer."""
     delay_ms: int = 100
-    """Message delay in the delayed throughput measurement."""
+    """Delivery delay of each message when measuring the throughput of delayed messages."""
     due_messages: int = 300
     """Number of delayed messages whose lateness is measured."""
 
@@ -83,25 +81,25 @@ class Sizes:
     producers: int = 3
     """Concurrent producer processes, spread across the nodes."""
     records: int = 1_500_000
-    """Total 100-byte records per round. Rounds with 1 KB records use a fifth as many."""
+    """Number of 100-byte records per publish throughput run. Runs with 1 KB records use a fifth as many."""
     rounds: int = 3
-    """Rounds of the batched, through and delivery parts. The median is reported."""
+    """How many times to repeat each throughput and redelivery measurement. The median is reported."""
     kills: int = 20
-    """Node kills in each of the failover and delivery parts."""
+    """How many times to kill a node when measuring topic failover, and again for queue failover."""
     join_s: float = 10.0
-    """Seconds of publishing before a fourth node joins."""
+    """Seconds to measure the baseline publish rate before a fourth node joins."""
     queues: int = 5_000
     """Number of queues to create."""
     idle_s: float = 10.0
     """Seconds over which idle CPU use is measured."""
     messages: int = 400_000
-    """Messages per round of the queue throughput measurement."""
+    """Messages to publish and consume in each queue throughput run."""
     delayed: int = 1_000_000
-    """Delayed messages stored while memory and lateness are measured."""
+    """Number of delayed messages to store before measuring memory use and how late deliveries are."""
     waiting: int = 5_000_000
-    """Backlog of the queue whose leader is killed."""
+    """Number of messages in the queue when measuring failover with a large backlog."""
     held: int = 100_000
-    """Messages leased to the consumer that is killed; at most 100,000."""
+    """Unacknowledged messages that a consumer holds when it is killed to time redelivery; at most 100,000."""
 
 
 class Job(msgspec.Struct, frozen=True):

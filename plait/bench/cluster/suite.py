@@ -1,4 +1,4 @@
-"""The parts of `plait bench cluster`. Each runs on a fresh cluster."""
+"""The benchmarks of `plait bench cluster`. Each runs on a fresh cluster."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from plait.cli.common.output import Progress
 
 MB = 10**6
 LARGE_RECORD_DIVISOR = 5
-"""Divides the record count in rounds with large records."""
+"""Runs with 1 KB records publish this many times fewer records than runs with 100-byte records."""
 SETTLE_S = 2.0
 """Wait for background work to finish before measuring an idle node."""
 BUSY_S = 0.3
-"""Duration of background publishing before every other kill."""
+"""How long to publish before killing a node, when measuring failover under load."""
 REBALANCE_TIMEOUT_S = 300.0
 """Timeout for replicas to move to a new node."""
 WARM_S = 2.0
@@ -29,8 +29,6 @@ WARM_S = 2.0
 
 
 class ClusterSuite:
-    """Maps each part's name to a generator of its measurements."""
-
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None = None) -> None:
         self._folder = folder
         self._sizes = sizes

@@ -15,7 +15,7 @@ START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
 """A broker that takes longer to stop is killed."""
 POLL_S = 0.001
-"""Polling interval for the ready file, and so the resolution of the measured startup time."""
+"""Interval between checks that the broker is ready. Limits the precision of the measured startup time."""
 CLOCK_TICKS = os.sysconf("SC_CLK_TCK")
 
 
@@ -101,7 +101,6 @@ class BrokerProcess:
             self._process = None
 
     def log_tail(self) -> str:
-        """Return the end of the broker's stdout and stderr."""
         return self._log.read_text(errors="replace")[-4000:] if self._log.exists() else ""
 
     def __enter__(self) -> BrokerProcess:
@@ -124,7 +123,6 @@ def memory_bytes(pid: int) -> int:
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the CPU time that a process has used (Linux only)."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / CLOCK_TICKS
 

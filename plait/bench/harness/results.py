@@ -35,11 +35,10 @@ class Measurement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def reached(self) -> bool | None:
-        """Whether the target is met, or None if there is no ratio."""
+        """Whether the target is met, or None if there is no target or the measured value is 0."""
         return None if self.ratio is None else self.ratio >= 1
 
     def row(self) -> dict[str, Any]:
-        """Format the measurement as a table row."""
         sign = "<=" if self.at_most else ">="
         return {
             "what": self.what,
@@ -72,7 +71,6 @@ def as_json(measurements: Sequence[Measurement]) -> dict[str, Any]:
 
 
 def machine() -> dict[str, Any]:
-    """Describe this machine's hardware, kernel and Python version."""
     model = next(
         (line.partition(":")[2].strip() for line in _lines("/proc/cpuinfo") if line.startswith("model name")), ""
     )

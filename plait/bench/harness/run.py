@@ -53,7 +53,7 @@ def sigterm_interrupts() -> Iterator[None]:
 
 
 def select_parts(only: Sequence[str] | None, parts: Sequence[str]) -> list[str] | str:
-    """Return the parts selected by --only (all by default), or an error message."""
+    """Return the benchmark names selected by --only (all by default), or an error message."""
     selected = [part for given in only or [",".join(parts)] for part in given.split(",") if part]
     unknown = [part for part in selected if part not in parts]
     if unknown or not selected:

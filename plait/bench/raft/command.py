@@ -31,7 +31,7 @@ def raft(
     Parameters
     ----------
     only
-        Parts to run, separated by commas: batched, single, idle, start, failover.
+        Benchmarks to run, separated by commas: batched (throughput), single (latency), idle, start, failover.
     data
         Directory for temporary data, on the disk to be measured.
     profile
@@ -52,7 +52,7 @@ def raft(
 def _measure(
     folder: Path, sizes: Sizes, profile: Path | None, parts: list[str], measurements: list[Measurement]
 ) -> int:
-    """Run the selected parts, appending each result as it arrives. Return the exit code."""
+    """Run the benchmarks named in `parts`, appending results to `measurements`. Return the exit code."""
     import trio
 
     from plait.bench.raft.processes import NodeFailed

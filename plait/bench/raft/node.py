@@ -28,7 +28,7 @@ from replication.storage.store import Store
 CLUSTER = "bench"
 KIND = 1
 DIFFERENT_BATCHES = 16
-"""Number of distinct batches, proposed in rotation."""
+"""Number of random batches that the throughput benchmark builds in advance and reuses."""
 OPENS_PER_YIELD = 8
 """Groups opened between yields to the event loop."""
 READ_BYTES = 64 * 1024
@@ -82,8 +82,6 @@ class CountingMachine:
 
 
 class RoleCounts:
-    """Counts of this node's Raft groups by role."""
-
     def __init__(self) -> None:
         self.leading = 0
         """Groups in which this node is the leader and ready to serve."""
@@ -145,7 +143,7 @@ class RequestHandlers:
         await group.open(members, eager=preferred == self._node)
 
     async def role_counts(self) -> dict[str, int]:
-        """Return the number of groups that this node leads, and the number that are fenced."""
+        """Return how many Raft groups this node leads, and how many of its replicas are out of service."""
         return {"leading": self._role_counts.leading, "fenced": self._role_counts.fenced}
 
     async def status(self, group: int) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 PARTS = ("batched", "single", "idle", "start", "failover")
-"""The benchmark's parts, in run order."""
+"""The benchmarks that --only can select, in run order."""
 
 
 @dataclass(frozen=True)
@@ -16,9 +16,9 @@ class RaftTargets:
     """Targets for three nodes on one machine, with synced writes and 100-byte entries."""
 
     batched_ratio: float = 0.5
-    """Replicated throughput relative to a single node in the same run."""
+    """Minimum throughput of three nodes, as a fraction of a single node's."""
     single_ratio: float = 3
-    """Median single-entry latency relative to a single node."""
+    """Maximum median commit latency of one entry on three nodes, as a multiple of a single node's."""
     idle_percent: float = 1
     """CPU use per node with idle groups, as a percentage of one core."""
     group_kb: float = 20
@@ -31,14 +31,14 @@ class RaftTargets:
 
 @dataclass(frozen=True)
 class RaftWorkload:
-    """Fixed workload parameters, which have no flags."""
+    """Workload parameters that cannot be changed from the command line."""
 
     entry_bytes: int = 100
     batch_bytes: int = 64 * 1024
     batches_in_flight: int = 6
     """Batches proposed but not yet applied."""
     trickle_ms: int = 10
-    """Interval between proposals before a busy failover."""
+    """Interval between the background writes that keep a leader active until it is killed."""
 
 
 RAFT_TARGETS = RaftTargets()
@@ -50,19 +50,19 @@ class Sizes:
     """Size flags of `plait bench raft`. The field docstrings are their help text."""
 
     rounds: int = 9
-    """Rounds of the batched and single parts. The median is reported."""
+    """How many times to repeat the throughput and latency measurements. The median is reported."""
     batches: int = 150
-    """Number of 64 KiB batches per round."""
+    """Number of 64 KiB batches to write in each throughput run."""
     singles: int = 150
-    """Number of sequential single-entry proposals per round."""
+    """Number of entries to commit, one at a time, in each latency run."""
     groups: int = 1_000
-    """Number of Raft groups in the idle part."""
+    """Number of Raft groups to create when measuring idle CPU and memory use."""
     idle_s: float = 10.0
     """Seconds over which idle CPU use is measured."""
     start_groups: int = 10_000
-    """Number of Raft groups in the start part."""
+    """Number of Raft groups to create when measuring startup time."""
     kills: int = 20
-    """Number of leader kills in the failover part."""
+    """How many times to kill the leader when measuring failover time."""
 
 
 class NodeConfig(msgspec.Struct, frozen=True):

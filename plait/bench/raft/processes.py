@@ -22,7 +22,6 @@ STOP_TIMEOUT_S = 30.0
 """A node that is still running this long after its stdin closes is killed."""
 READ_BYTES = 64 * 1024
 LOG_TAIL_CHARACTERS = 4_000
-"""Length of the log tail that is reported when a node fails."""
 
 
 class NodeFailed(Exception):
@@ -49,7 +48,6 @@ class NodeProcess:
 
     @property
     def memory_bytes(self) -> int:
-        """The resident memory of the process."""
         assert self._process is not None, "not started"
         return memory_bytes(self._process.pid)
 

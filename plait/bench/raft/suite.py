@@ -1,4 +1,4 @@
-"""The parts of `plait bench raft`. Each runs on fresh nodes; comparisons alternate between one node and three."""
+"""The benchmarks of `plait bench raft`. Each runs on fresh nodes."""
 
 from __future__ import annotations
 
@@ -16,23 +16,21 @@ from plait.bench.raft.processes import Cluster, NodeFailed, NodeProcess, cluster
 from plait.cli.common.output import Progress
 
 GROUP = 1
-"""Group ID for the parts that use a single Raft group."""
+"""Group ID for the benchmarks that use a single Raft group."""
 ELECTION_TIMEOUT_S = 120.0
 """Timeout for all groups to elect a leader."""
 QUIESCE_TIMEOUT_S = 30.0
-"""Groups that have not quiesced after this time are measured while active."""
+"""How long to wait for idle Raft groups to stop sending heartbeats before measuring anyway."""
 SETTLE_S = 2.0
 """Wait for background work to finish before measuring an idle node."""
 BUSY_S = 0.3
-"""Duration of background proposals before a busy leader is killed."""
+"""How long to write before killing the leader, when measuring failover under load."""
 FAILOVER_TIMEOUT_S = 30.0
 POLL_S = 0.02
-"""Polling interval for leaders, and so the resolution of the measured startup time."""
+"""Interval between checks for elected leaders. Limits the precision of the measured startup time."""
 
 
 class RaftSuite:
-    """Maps each part's name to the coroutine that measures it."""
-
     def __init__(self, folder: Path, sizes: Sizes, profiles: Path | None = None) -> None:
         self._folder = folder
         self._sizes = sizes
@@ -284,7 +282,6 @@ async def _leader(nodes: Cluster) -> NodeProcess:
 
 
 async def _wait_leaders(nodes: Cluster, count: int) -> None:
-    """Wait until every group has a ready leader."""
     leading = 0
     with trio.move_on_after(ELECTION_TIMEOUT_S):
         while True:
@@ -297,7 +294,7 @@ async def _wait_leaders(nodes: Cluster, count: int) -> None:
 
 
 async def _wait_quiesced(nodes: Cluster, count: int) -> int:
-    """Wait until all groups quiesce or the timeout passes. Return the lowest quiesced count of any node."""
+    """Wait until `count` groups stop heartbeats on every node, or time out. Return the lowest such count."""
     until = time.perf_counter() + QUIESCE_TIMEOUT_S
     while True:
         quiesced: int = min((await nodes.call("quiesced_count")).values())

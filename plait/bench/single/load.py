@@ -23,7 +23,7 @@ from plait.bench.single.plan import WORKLOAD
 REPORT_EVERY = 10_000
 """Records between progress reports."""
 SYNC_BYTES = 4096
-"""Write size of the disk probe, equal to the broker's log write for one small record."""
+"""Size of each write that times the disk's fdatasync. Equals the broker's log write for one small record."""
 CONNECT_TIMEOUT_S = 30.0
 
 
@@ -42,8 +42,6 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct):
-    """The record count and timings of one scenario."""
-
     records: int
     seconds: float
     broker_cpu_s: float = 0.0
@@ -255,7 +253,6 @@ SCENARIOS: dict[str, Callable[[Client, Job], Awaitable[Result]]] = {
 
 
 def connected(job: Job) -> connect:
-    """Open a new connection to the job's broker."""
     return connect(job.server, name="plait bench", connect_timeout_s=CONNECT_TIMEOUT_S)
 
 
@@ -265,7 +262,6 @@ async def _main(job: Job) -> Result:
 
 
 def main() -> None:
-    """Run the job given on the command line and print its result."""
     job = msgspec.json.decode(sys.argv[1], type=Job)
     with profiled(sys.argv[2] if len(sys.argv) > 2 else ""):
         result = anyio.run(_main, job, backend="trio")

@@ -16,15 +16,15 @@ class Targets:
     queue_rate: float = 60_000
     """Messages per second that ten consumers lease and acknowledge."""
     publish_in_syncs: float = 2.5
-    """Median publish latency as a multiple of the disk's fdatasync time, plus `publish_extra_s`."""
+    """Median publish latency may be this many times the disk's fdatasync time, plus `publish_extra_s`."""
     publish_extra_s: float = 0.0003
     ready_s: float = 0.3
     """Time from launching `plait serve` until the broker is ready."""
     idle_mb: float = 50
     backlog_mb: float = 300
-    """Broker memory with the long backlog."""
+    """Maximum broker memory while a queue holds the number of messages given by --backlog."""
     backlog_speed: float = 0.9
-    """Throughput with the long backlog, relative to the short one."""
+    """Minimum queue throughput with --backlog messages waiting, as a fraction of that with 1,000 waiting."""
     backlog_ready_s: float = 3
 
 
@@ -35,16 +35,16 @@ class Workload:
     stream: int = 2_000_000
     queue: int = 400_000
     hold: int = 100_000
-    """Messages acknowledged per round at a constant backlog."""
+    """Messages to consume in each run in which a producer refills the queue to keep its backlog constant."""
     hold_rounds: int = 3
     short_backlog: int = 1_000
     publishes: int = 500
-    """Number of single publishes, each paired with a synced write."""
+    """Number of publishes, sent one at a time, over which publish latency is measured."""
     starts: int = 5
     consumers: int = 10
     prefetch: int = 500
     hold_prefetch: int = 50
-    """Small enough that the consumers cannot lease the whole short backlog."""
+    """Prefetch in constant-backlog runs, small enough that consumers cannot hold all `short_backlog` messages."""
     refill: int = 250
     """Messages published at a time to keep the backlog constant."""
     values: int = 1_000

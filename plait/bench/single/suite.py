@@ -1,4 +1,4 @@
-"""The parts of the single-broker benchmark, `plait bench`."""
+"""The single-broker benchmarks of `plait bench`."""
 
 from __future__ import annotations
 

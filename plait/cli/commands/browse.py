@@ -30,7 +30,6 @@ T = TypeVar("T")
 OpenTarget = Callable[[Client], Awaitable[Browsable]]
 """Opens the queue or shared subscription to inspect."""
 DEFAULT_PEEK_LIMIT = 20
-"""Default number of messages that `peek` shows."""
 VALUE_CHARACTERS = 60
 """Keys and values in a table are truncated to this length."""
 PEEK_COLUMNS = ("partition", "offset", "published", "state", "deliveries", "consumer", "until", "key", "value")
@@ -41,12 +40,13 @@ PENDING_COLUMNS = ("consumer", "partition", "first", "last", "messages", "delive
 @Parameter(name="*", group=Group("Filters", sort_key=50))
 @dataclass(frozen=True)
 class PeekOptions:
-    """Message filters of the `peek` commands."""
-
     state: Annotated[
         State | None,
         Parameter(
-            help="Only messages in this state. Waiting: blocked by a message group. Held: in a transaction."
+            help=(
+                "Only messages in this state. 'waiting' is behind an earlier message of its message group; "
+                "'held' is part of an unfinished transaction."
+            )
         ),
     ] = None
     header: Annotated[str | None, Parameter(help="Only messages with this header: NAME or NAME=VALUE.")] = None
@@ -140,11 +140,11 @@ def pending(
     name
         Queue name.
     consumer
-        Only messages leased to this consumer.
+        Only messages held by this consumer.
     idle
-        Only messages leased for at least this long, such as 30s or 15m.
+        Only messages left unacknowledged for at least this long, such as 30s or 15m.
     max_
-        Maximum number of rows. Each row covers messages that were leased together.
+        Maximum number of rows. Each row covers a range of messages delivered together.
     partition
         Only messages in this partition.
     after

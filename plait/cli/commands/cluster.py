@@ -26,7 +26,7 @@ SETTING_COLUMNS = ("name", "value", "default", "unit", "description")
 
 @app.command
 def status(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show each node's state, leader count, backlog and lagging replicas."""
+    """Show each node's state, the number of partitions it leads, its backlog and lagging replicas."""
 
     async def work(client: Client) -> None:
         found = await client.cluster_status()

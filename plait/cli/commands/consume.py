@@ -55,7 +55,7 @@ def consume(
     max_
         Stop after this many messages, waiting for them if necessary.
     no_ack
-        Print messages without leasing them, counting a delivery or committing offsets.
+        Print without consuming or committing offsets. A queue shows only ready messages, up to 10,000 or --max.
     """
     try:
         start = parse_position(reading.from_) or "beginning"
@@ -162,8 +162,9 @@ async def _from_shared(
 
 
 async def _browse(consumer: Consumer, target: Browsable, printer: Printer, follow: bool) -> None:
-    """Print each ready message once, without leasing it. The consumer has no prefetch: it only keeps the queue or
-    subscription in use."""
+    """Print each ready message once, leaving it available to other consumers. `consumer` receives nothing; it is
+    attached so that the queue or subscription counts as in use.
+    """
     printed: set[tuple[int, int]] = set()
     limit, after = printer.remaining or PEEK_RECORDS_MAX, None
     async with consumer:

@@ -107,8 +107,6 @@ def _usage_error(
 
 @dataclass(frozen=True, slots=True)
 class InputFile:
-    """An open file of messages and the options for publishing them."""
-
     descriptor: int
     template: Message | None
     """Supplies the key and headers of every message. None for NDJSON, where each line has its own."""

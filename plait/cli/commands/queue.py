@@ -89,11 +89,23 @@ add_commands(
 
 @app.command
 def pause(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Pause delivery. The queue still accepts messages, and existing leases stay valid."""
+    """Pause delivery. The queue still accepts publishes, and delivered messages can still be acknowledged.
+
+    Parameters
+    ----------
+    name
+        Queue name.
+    """
     return resource.pause(options, name, paused=True)
 
 
 @app.command
 def resume(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Resume delivery from a paused queue."""
+    """Resume delivery from a paused queue.
+
+    Parameters
+    ----------
+    name
+        Queue name.
+    """
     return resource.pause(options, name, paused=False)

@@ -21,7 +21,7 @@ from plait.config.escaping import escape
 
 
 def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Delete all messages of a queue that are not leased.
+    """Delete all messages of a queue except those delivered and awaiting acknowledgement.
 
     The queue, its settings and messages published after the purge are kept.
 
@@ -30,7 +30,7 @@ def purge(name: str, /, *, leased: Flag = False, yes: Flag = False, options: Opt
     name
         Queue name.
     leased
-        Also delete leased messages. Their acknowledgements will be rejected.
+        Also delete messages that consumers currently hold. Their acknowledgements will be rejected.
     yes
         Skip the confirmation prompt.
     """
@@ -58,14 +58,14 @@ def claim(
     take: HiddenAlias = False,  # alias of --ack
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Requeue messages leased to stalled consumers.
+    """Requeue messages that stalled consumers have received but not acknowledged.
 
     Parameters
     ----------
     name
         Queue name.
     idle
-        Only messages leased for at least this long, such as 30s or 15m.
+        Only messages left unacknowledged for at least this long, such as 30s or 15m.
     max_
         Maximum number of messages.
     ack
@@ -86,7 +86,7 @@ def run_claim(
     ack: bool,
     options: Options,
 ) -> int:
-    """Run `claim` and return the exit code. `open_consumer` must return a consumer without prefetch."""
+    """Requeue or acknowledge stalled consumers' messages. `open_consumer` must use prefetch=0."""
 
     async def work(client: Client) -> None:
         async with await open_consumer(client) as consumer:  # closing requeues unacknowledged messages

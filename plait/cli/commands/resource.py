@@ -42,7 +42,7 @@ PARTITION_COLUMNS = {
 def create(
     options: Options, kind: Kind, name: str, flags: Mapping[str, Any], assignments: Sequence[str] | None
 ) -> int:
-    """Create a queue or topic from its dedicated flags and any --setting arguments."""
+    """Create a queue or topic with the settings in `flags` and the NAME=VALUE strings in `assignments`."""
     settings = {key: value for key, value in flags.items() if value != NOT_GIVEN}
     try:
         others = dict(parse_setting(text) for text in assignments or ())
@@ -65,8 +65,6 @@ def create(
 
 
 def list_all(options: Options, kind: Kind) -> int:
-    """Print a table of all queues or all topics."""
-
     async def work(client: Client) -> None:
         found = await client.list(kind)
         if options.json:
@@ -123,7 +121,7 @@ def resize(options: Options, kind: Kind, name: str, partitions: int, replicas: i
 
 
 def delete(options: Options, kind: Kind, name: str) -> int:
-    """Delete a queue or topic. Fails if the name belongs to the other kind."""
+    """Delete a queue or topic. Fails if `kind` is "queue" but `name` is a topic, or the reverse."""
 
     async def work(client: Client) -> None:
         item = await open_existing(client, kind, name)
@@ -254,6 +252,13 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
     @app.command(name="describe", help=f"Show a {kind}'s {shown}.")
     def describe_(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+        """Describe a queue or topic.
+
+        Parameters
+        ----------
+        name
+            Queue or topic name.
+        """
         return describe(options, kind, name)
 
     @app.command(name="resize", help=f"Add partitions to a {kind} or change its replication factor.")
@@ -269,6 +274,8 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
         Parameters
         ----------
+        name
+            Queue or topic name.
         partitions
             New partition count, which can only grow. Keys may map to different partitions afterwards.
         replicas
@@ -287,6 +294,8 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
         Parameters
         ----------
+        name
+            Queue or topic name.
         settings
             NAME=VALUE pairs, using the names that `describe` shows. Durations and sizes may have units.
         """
@@ -294,6 +303,13 @@ def add_commands(app: App, kind: Kind, *, listed: str, shown: str, example: str)
 
     @app.command(name="delete", help=f"Delete a {kind} and all its messages.")
     def delete_(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
+        """Delete a queue or topic.
+
+        Parameters
+        ----------
+        name
+            Queue or topic name.
+        """
         return delete(options, kind, name)
 
 
@@ -320,8 +336,6 @@ def change(options: Options, kind: Kind, name: str, texts: Sequence[str]) -> int
 
 
 def pause(options: Options, name: str, *, paused: bool) -> int:
-    """Pause or resume delivery from a queue."""
-
     async def work(client: Client) -> None:
         await open_existing(client, "queue", name)
         found = await client.change(name, paused=paused)

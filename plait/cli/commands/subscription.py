@@ -42,7 +42,13 @@ Kind = Literal["stream", "shared"]
 
 @app.command(name="list")
 def list_(topic: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """List a topic's subscriptions with their backlogs and offsets."""
+    """List a topic's subscriptions with their backlogs and offsets.
+
+    Parameters
+    ----------
+    topic
+        Topic name.
+    """
 
     async def work(client: Client) -> None:
         found = await (await client.topic(topic, create=False)).subscriptions()
@@ -70,10 +76,13 @@ def create(
 ) -> int:
     """Create a shared subscription, which is consumed like a queue.
 
-    Succeeds if it already exists with the same settings. Stream subscriptions are created on first read.
+    Succeeds if it already exists with the same settings. A subscription that only stores offsets is created by
+    `plait consume --subscription` instead.
 
     Parameters
     ----------
+    topic
+        Topic name.
     name
         Subscription name: letters, digits, dots, dashes and underscores.
     from_
@@ -116,8 +125,12 @@ def delete(
 
     Parameters
     ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
     kind
-        Kind of subscription, needed if a stream and a shared subscription have the same name.
+        Subscription type: stream (stored offsets) or shared (queue-like). Needed only if NAME exists as both.
     """
 
     async def work(client: Client) -> None:
@@ -145,12 +158,16 @@ def seek(
 
     Parameters
     ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
     to
         New position: beginning, end, an offset, or a time such as 2026-01-31T12:00:00Z.
     partition
         Seek only in this partition. Default all.
     kind
-        Kind of subscription, needed if a stream and a shared subscription have the same name.
+        Subscription type: stream (stored offsets) or shared (queue-like). Needed only if NAME exists as both.
     """
     try:
         target = parse_position(to)
@@ -196,6 +213,10 @@ def peek(
 
     Parameters
     ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
     next_
         Show only ready messages, in delivery order. By default the whole backlog is shown, oldest first.
     max_
@@ -223,12 +244,16 @@ def pending(
 
     Parameters
     ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
     consumer
-        Only messages leased to this consumer.
+        Only messages held by this consumer.
     idle
-        Only messages leased for at least this long, such as 30s or 15m.
+        Only messages left unacknowledged for at least this long, such as 30s or 15m.
     max_
-        Maximum number of rows. Each row covers messages that were leased together.
+        Maximum number of rows. Each row covers a range of messages delivered together.
     partition
         Only messages in this partition.
     after
@@ -251,6 +276,10 @@ def trace(
 
     Parameters
     ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
     offset
         Offset of the message, as printed by publish or peek.
     partition
@@ -271,12 +300,16 @@ def claim(
     take: HiddenAlias = False,  # alias of --ack
     options: Options = Options(),  # noqa: B008 - frozen
 ) -> int:
-    """Requeue messages leased to stalled consumers of a shared subscription.
+    """Requeue a shared subscription's messages that stalled consumers have not acknowledged.
 
     Parameters
     ----------
+    topic
+        Topic name.
+    name
+        Subscription name.
     idle
-        Only messages leased for at least this long, such as 30s or 15m.
+        Only messages left unacknowledged for at least this long, such as 30s or 15m.
     max_
         Maximum number of messages.
     ack

@@ -41,7 +41,13 @@ def list_(*, options: Options = Options()) -> int:  # noqa: B008 - frozen
 
 @app.command
 def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Show the state, partitions and abort reason of the latest transaction with this name."""
+    """Show the state, partitions and abort reason of the latest transaction with this name.
+
+    Parameters
+    ----------
+    name
+        Transaction name, as shown by `plait transaction list`.
+    """
 
     async def work(client: Client) -> None:
         found = await client.describe_transaction(name)
@@ -55,7 +61,13 @@ def describe(name: str, /, *, options: Options = Options()) -> int:  # noqa: B00
 
 @app.command
 def abort(name: str, /, *, options: Options = Options()) -> int:  # noqa: B008 - frozen
-    """Abort any client's transaction by name. Has no effect once its outcome is decided."""
+    """Abort any client's transaction by name. Has no effect if it is already committing or has ended.
+
+    Parameters
+    ----------
+    name
+        Transaction name, as shown by `plait transaction list`.
+    """
 
     async def work(client: Client) -> None:
         found = await client.abort_transaction(name)

@@ -18,8 +18,6 @@ CONSUMERS_GROUP = Group("Consumers", sort_key=60)
 @Parameter(name="*", group=DELIVERY_GROUP)
 @dataclass(frozen=True)
 class DeliveryFlags:
-    """Per-message delivery options of `plait publish`."""
-
     delay: Annotated[Duration, Parameter(help="Delay delivery by this long, such as 30s or 15m.")] = NOT_GIVEN
     deliver_at: Annotated[Time, Parameter(help="Delay delivery until this time: 2026-01-31T12:00:00Z.")] = 0
     ttl: Annotated[Duration, Parameter(help="Message TTL, counted from when the message becomes available.")] = (
@@ -30,7 +28,9 @@ class DeliveryFlags:
     group: Annotated[str, Parameter(help="Message group. Its messages are delivered one at a time, in order.")] = (
         ""
     )
-    dedup_id: Annotated[str, Parameter(help="Deduplication ID. Repeats within the dedup window are dropped.")] = ""
+    dedup_id: Annotated[
+        str, Parameter(help="Drop the message if the queue saw this ID within its --dedup-window.")
+    ] = ""
     correlation_id: Annotated[str, Parameter(help="Correlation ID that matches a reply to its request.")] = ""
     reply_to: Annotated[str, Parameter(help="Queue that replies should be sent to.")] = ""
 
@@ -52,8 +52,6 @@ class DeliveryFlags:
 @Parameter(name="*", group=TIMING_GROUP)
 @dataclass(frozen=True)
 class TimingFlags:
-    """Delay, expiry and deduplication flags of `plait queue create`."""
-
     delay: Annotated[Duration, Parameter(help="Delivery delay for messages that set none. Default 0s.")] = (
         NOT_GIVEN
     )
@@ -87,7 +85,12 @@ class DispatchFlags:
     ] = False
     leases: Annotated[
         Literal["durable", "soft"] | None,
-        Parameter(help="Deliver before (soft) or after the lease is replicated. Default durable."),
+        Parameter(
+            help=(
+                "Replicate the record of each delivery before sending the message (durable), or send first, "
+                "which is faster but may repeat deliveries after a failover (soft). Default durable."
+            )
+        ),
     ] = None
     max_deliver_records_per_s: Annotated[
         int | None, Parameter(help="Delivery rate limit per partition, in messages per second. Default unlimited.")

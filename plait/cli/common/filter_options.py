@@ -55,7 +55,10 @@ class ReadFlags:
     ] = None
     shared: Annotated[
         bool,
-        Parameter(negative="", help="Use a shared subscription, which acknowledges each message like a queue."),
+        Parameter(
+            negative="",
+            help="Share --subscription with competing consumers, which acknowledge each message as on a queue.",
+        ),
     ] = False
     passing: HiddenAlias = False  # alias of --ephemeral
     ephemeral: Annotated[

@@ -62,7 +62,7 @@ class LineReader:
 
 
 class _Name:
-    """A JSON member name that equals no other, so that a decoded object keeps repeated names."""
+    """A JSON object key compared by identity, so that decoding into a dict keeps duplicate keys."""
 
     __slots__ = ("text",)
 
@@ -105,7 +105,6 @@ def to_json_line(message: Received) -> bytes:
 
 
 def to_json_fields(message: Received) -> dict[str, Any]:
-    """Return the fields of a message's JSON form."""
     found: dict[str, Any] = {
         "partition": message.partition,
         "offset": message.offset,

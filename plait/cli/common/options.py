@@ -114,7 +114,7 @@ def parse_position(text: str | None) -> Position | None:
 
 
 NOT_GIVEN = -1
-"""Marks an omitted flag. None cannot, because it represents the explicit value "none"."""
+"""Default of an omitted flag. None is not used, because it means that the user passed "none"."""
 Duration = Annotated[int | None, Parameter(converter=duration_ms, metavar="DURATION", show_default=False)]
 Size = Annotated[int | None, Parameter(converter=size_bytes, metavar="SIZE", show_default=False)]
 Flag = Annotated[bool, Parameter(negative="")]

@@ -18,7 +18,6 @@ LEFT = "left"
 
 
 def print_json(value: Any, file: TextIO | None = None) -> None:
-    """Print a value as one line of JSON."""
     print(escape_json(msgspec.json.encode(value, enc_hook=str)).decode(), file=file)
 
 
@@ -39,7 +38,6 @@ def print_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str], title
 def plain_table(
     texts: Sequence[Sequence[str]], headings: Sequence[str], alignments: Sequence[str], title: str
 ) -> str:
-    """Format a plain-text table with two spaces between columns."""
     lines = [[heading.upper() for heading in headings], *texts]
     widths = [max(len(line[at]) for line in lines) for at in range(len(headings))]
     out = [title] if title else []

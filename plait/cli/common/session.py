@@ -71,7 +71,6 @@ async def _interruptible(work: Callable[[], Awaitable[None]]) -> None:
 
 
 def usage_error(message: str) -> int:
-    """Print a usage error and return its exit code."""
     exit_codes.print_error(message)
     return exit_codes.USAGE
 
