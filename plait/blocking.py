@@ -40,7 +40,7 @@ from plait.wire import Buffer
 PULL_RECORDS_MAX = 1_000
 """Maximum messages that a reader takes from the event loop thread at once."""
 INBOX_LINGER_S = 0.001
-"""Linger time for batching items, since a thread switch costs as much as a hundred items."""
+"""How long records and acks are collected before the event loop takes them, to save costly thread switches."""
 INBOX_ITEMS_MAX = 10_000
 """The caller blocks when this many records or acks are queued for the event loop thread."""
 
@@ -54,7 +54,7 @@ I = TypeVar("I")  # noqa: E741 - the type of the inner object
 
 
 class _Wrapped(Generic[I]):
-    """An async client object and the portal to its event loop."""
+    """Base of the blocking wrappers: holds an async object and the anyio portal that calls into its event loop."""
 
     def __init__(self, portal: BlockingPortal, inner: I) -> None:
         self._portal = portal
@@ -65,7 +65,7 @@ class _Wrapped(Generic[I]):
 
 
 def _call(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
-    """Wrap a coroutine method as a blocking method. A subclass's override takes precedence."""
+    """Make a blocking version of an async method. It is looked up by name, so subclass overrides apply."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         result: T = self._portal.call(partial(getattr(self._inner, method.__name__), *args, **kwargs))
@@ -86,7 +86,6 @@ def _make(method: Callable[Concatenate[Any, P], Any], wrapper: type[B]) -> Calla
 
 
 def _copy_doc(method: Callable[..., Any]) -> Callable[[F], F]:
-    """Return a decorator that copies the docstring of `method`."""
 
     def decorate(to: F) -> F:
         to.__doc__ = method.__doc__

@@ -104,12 +104,11 @@ class OpenBatch:
         """The record count, set by `encode`."""
         self._encoded_indexes: list[int] | None = None
         self.awaited = False
-        """A caller awaits the result, so the producer's next call need not raise the error."""
+        """Whether a caller awaits this batch. If not, its error is raised by the producer's next call."""
         self.future: Future[Published] = Future()
 
     @property
     def count(self) -> int:
-        """The number of records added so far."""
         return len(self.values) if self.builder is None else self.builder.count
 
     def append(
@@ -163,7 +162,7 @@ class PartitionBuffer:
         """Whether to send the open batch as soon as the in-flight window has room."""
         self.sequencer = Sequencer(idempotent)
         self.identity: tuple[int, int] | None = None
-        """The last producer id and epoch that the sequencer was given."""
+        """The (producer id, epoch) most recently used for this partition's batches."""
         self.timer_s: float | None = None
 
 
@@ -250,7 +249,7 @@ class Accumulator:
         return batch, batch.count - 1
 
     def partition_key(self, headers: Sequence[tuple[str, Buffer | None]]) -> bytes | None:
-        """Return the partitioning key that a keyless record's delivery options imply, if any."""
+        """Return the message group or deduplication id by which to partition a keyless queue record, if any."""
         return (
             partitioning_key(headers)
             if headers and self.options.group_by_priority and self.partitions > 1
@@ -265,7 +264,7 @@ class Accumulator:
             self._connection.before_write(self._pump_due)
 
     def flush(self) -> None:
-        """Mark all open batches as due."""
+        """Schedule all open batches for sending, without waiting for the linger time."""
         for buffer in self._buffers.values():
             if buffer.open is not None:
                 self.send_soon(buffer.open)
@@ -280,7 +279,6 @@ class Accumulator:
         return self.buffered_bytes >= self.options.buffer_bytes_max
 
     async def wait_for_space(self) -> None:
-        """Wait while the buffer is full."""
         while self.is_full and not self.closed:
             if self._space is None:
                 self._space = Future()
@@ -354,7 +352,7 @@ class Accumulator:
                 self._post(buffer, batch)
 
     def _select_connection(self, buffer: PartitionBuffer) -> bool:
-        """Switch the partition to its target connection if idle, and return whether it may send."""
+        """Return whether the partition may send now. First switches to `buffer.target` if nothing is in flight."""
         if not buffer.target.ready or buffer.target.cluster_id != self._cluster_id:
             buffer.target = self._connection
         if buffer.target is not buffer.via and buffer.sequencer.idle:
@@ -399,7 +397,7 @@ class Accumulator:
             self._leader_connections[buffer.target] = buffer.target.listeners[self] = None
 
     def _identify(self, buffer: PartitionBuffer) -> bool:
-        """Assign a producer id that this partition has not used, or request one and return False."""
+        """Give the partition a producer id it has not used and return True, or request one and return False."""
         if self._identity is not None and self._identity != buffer.identity:
             buffer.identity = self._identity
             buffer.sequencer.identify(*self._identity)
@@ -489,7 +487,7 @@ class Accumulator:
             self._connection.timers.call_at(oldest_s + self.options.linger_s, self._on_linger)
 
     def _close(self, buffer: PartitionBuffer, opened: OpenBatch) -> None:
-        """Encode and enqueue the open batch, and advance the sticky partition."""
+        """Encode the open batch and queue it for sending. If keyless records went here, they switch partition."""
         if self.sticky is opened:
             self.sticky = None
         if buffer.partition == self._sticky_partition:

@@ -23,7 +23,7 @@ class Backoff:
         self._bound_s = BACKOFF_FIRST_S
 
     def next_s(self) -> float:
-        """Return the next delay and double the bound."""
+        """Return the next retry delay with jitter, and double the base delay up to BACKOFF_MAX_S."""
         bound_s = self._bound_s
         self._bound_s = min(2 * bound_s, BACKOFF_MAX_S)
         return bound_s * (0.5 + 0.5 * self._random.random())

@@ -145,9 +145,9 @@ class Trace:
     events: Sequence[TraceEvent]
     """The retained events, oldest first."""
     known_since_ms: int
-    """Events before this time may have been evicted."""
+    """The broker keeps a bounded history, so events before this time may be missing from `events`."""
     acks_since_ms: int
-    """Ack events before this time may have been evicted. They are evicted before other events."""
+    """Acks before this time may be missing from `events`. The broker discards them sooner than other events."""
 
 
 Held = PendingRange  # compatibility alias

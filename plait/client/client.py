@@ -154,7 +154,7 @@ class Client:
         return sorted((_description(item) for item in result.items), key=lambda each: each.name)
 
     async def cluster_status(self) -> dict[str, Any]:
-        """Return the cluster's status. `nodes` has each node's metadata and, if reachable, its own report."""
+        """Return the cluster's status. `nodes` has each node's metadata and, if reachable, its live status."""
         return (await self._connection.request(lambda: ClusterStatus(0), Described)).description
 
     async def resize(self, name: str, *, partitions: int = 0, replicas: int = 0) -> Description:
@@ -177,7 +177,7 @@ class Client:
         return _description(result.description)
 
     async def change_node(self, node_id: int, state: Literal["active", "draining", "leaving"]) -> None:
-        """Activate a node, drain its replicas, or drain it and remove it permanently ("leaving").
+        """Set a node to "active", "draining" (move its replicas away) or "leaving" (drain, then remove it).
 
         `cluster_status` shows the progress. Raises NotFound, or Unavailable for the last active node.
         """
@@ -404,7 +404,7 @@ class _Destination:
         return count
 
     async def _refresh_partitions(self) -> None:
-        """Let the next publish succeed if the topic was recreated with fewer partitions."""
+        """Reload the partition count, in case the topic or queue was recreated with fewer partitions."""
         with suppress(PlaitError):
             self._client._drop_stale_accumulator(await self.describe())
 
@@ -547,7 +547,7 @@ class Queue(_Destination, Browsable):
     redriven = redrive_status  # compatibility alias
 
     async def stop_redrive(self) -> RedriveStatus:
-        """Stop the redrive. Unsent messages stay in this queue; those possibly in flight still arrive."""
+        """Stop moving dead letters out of this queue. Messages already sent still reach their target queue."""
         return await redrive_status(self._connection, self.name, stop=True)
 
 

@@ -48,7 +48,7 @@ from plait.wire.messages import (
 RECEIVE_BYTES_MAX = 256 * 1024
 """Maximum size of one socket read."""
 FINAL_WRITE_S = 0.5
-"""Maximum time that a cancelled client spends on its final write."""
+"""Maximum time that a cancelled client spends sending its last requests, such as leaving consumer groups."""
 CLOSE_S = 1.0
 """Timeout for closing the socket."""
 CONNECT_ATTEMPT_S = 5.0
@@ -58,11 +58,11 @@ QUIET_S = 10.0
 DEAD_S = 15.0
 """The connection is dropped after receiving nothing for this long, which detects half-open sockets."""
 FAILOVER_CONNECT_ATTEMPT_S = 1.5
-"""Replaces CONNECT_ATTEMPT_S when another broker is available."""
+"""Shorter connect timeout, used when there is another broker to fail over to."""
 FAILOVER_QUIET_S = 2.0
-"""Replaces QUIET_S when another broker is available."""
+"""Shorter time without incoming data before a PING, used when there is another broker to fail over to."""
 FAILOVER_DEAD_S = 3.5
-"""Replaces DEAD_S when another broker is available."""
+"""Shorter time without incoming data before disconnecting, used when there is another broker to fail over to."""
 PINGS_PER_TIMEOUT = 4
 """Heartbeats sent within the broker's heartbeat timeout."""
 DRAIN_S = 0.25
@@ -158,7 +158,7 @@ class Connection:
 
     @property
     def can_fail_over(self) -> bool:
-        """Whether to use the shorter timeouts because another broker is available."""
+        """Whether there is another broker to fail over to, in which case shorter timeouts apply."""
         return self._failover.has_alternative
 
     @property
@@ -185,7 +185,6 @@ class Connection:
         return self.welcome is not None and self.welcome.has(feature)
 
     def new_tag(self) -> int:
-        """Allocate a consumer tag."""
         self._tags += 1
         return self._tags
 
@@ -199,7 +198,7 @@ class Connection:
         self._wake.set()
 
     def before_write(self, collect: Callable[[], None]) -> None:
-        """Call `collect` once before the next write, or immediately if disconnected."""
+        """Call `collect` just before the next socket write so it can add batched requests, or now if offline."""
         if self._core is None:
             collect()
         else:
@@ -207,7 +206,7 @@ class Connection:
             self._wake.set()
 
     def schedule_cleanup(self, clean_up: Callable[[], None]) -> None:
-        """Schedule `clean_up` for the next write. Safe to call from a finalizer in any thread."""
+        """Run `clean_up` before the next socket write. Safe to call from a finalizer in any thread."""
         self._cleanups.append(clean_up)
         if threading.get_ident() == self._thread and not self.closed:
             self._wake.set()
@@ -441,7 +440,7 @@ class Connection:
                     return
 
     async def _send_heartbeats(self) -> None:
-        """Ping regularly, since `_watch` sends nothing while the client keeps receiving."""
+        """Ping the broker regularly, so that it does not time out a client that only receives."""
         timeout_ms = self.welcome.limits.get("heartbeat_timeout_ms") if self.welcome is not None else None
         while isinstance(timeout_ms, int) and timeout_ms > 0:
             await anyio.sleep(timeout_ms / 1_000 / PINGS_PER_TIMEOUT)
@@ -499,7 +498,6 @@ def _spawn_unset(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
 
 
 def closed_error() -> Closed:
-    """Build the error for an operation on a closed client."""
     return Closed("The client is closed; nothing was done. Use it inside its `async with` block.")
 
 

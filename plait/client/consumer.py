@@ -36,19 +36,19 @@ from plait.wire.requests import Request
 PREFETCH_RECORDS = 100
 """Default limit on a consumer's unacknowledged messages."""
 YIELD_RECORDS_MAX = 128
-"""Messages returned between yields to the event loop, which sends pending acks."""
+"""Maximum messages returned in a row before the consumer lets the event loop run and send pending acks."""
 EXTENSIONS_PER_LEASE = 3
 """Renewals per lease period, so that a lease survives missed renewals."""
 DECODE_RECORDS = 1_000
 """Messages decoded at a time; the blocking client takes these without a call into the event loop."""
 TICK_MIN_S = 0.01
-"""Shortest interval at which a consumer checks that its event loop runs."""
+"""Minimum interval between a consumer's checks for a blocked event loop."""
 CANCEL_S = 5.0
 """Maximum time that closing a consumer waits for the broker's confirmation."""
 
 
 class Attachment:
-    """The connection-side state of a consumer. Reattaches after every reconnect."""
+    """A consumer's registration with the broker, its prefetch buffer and its leases. Re-registers on reconnect."""
 
     def __init__(
         self,
@@ -76,16 +76,16 @@ class Attachment:
         """The error that ended the consumer."""
         self._ready: deque[Leased] = deque()  # the next messages, all of one lease
         self.current: Iterator[Leased] = iter(())
-        """The rest of that lease's run, not decoded yet."""
+        """The still undecoded messages of the lease being read, which follow those in `_ready`."""
         self._seen: dict[int, tuple[int, int]] = {}  # by partition: last yielded (lease id, offset)
         self.failed = False
-        """The program left the consumer's block with an exception."""
+        """Whether the application left the consumer's `async with` block with an exception."""
         self._awake_s = anyio.current_time()  # lower bound on the arrival time of unread deliveries
         self.has_claimed = False
         self._verifying = False
         self._probed = False
         self.failure: PlaitError | None = None
-        """The error of an unawaited settlement, raised by the next `flush`."""
+        """The error of a failed `ack_soon`, `nack_soon` or `reject_soon`, raised by the next `flush`."""
         self.closed = False
         self._auto_extend = auto_extend
         self.tag = connection.new_tag()
@@ -96,7 +96,7 @@ class Attachment:
         self._abandoned = False
         self._attached = False
         self.subscribe_request: Request | None = None
-        """The request that recreates the shared subscription, kept until the first successful attach."""
+        """The request to resend if the shared subscription is auto-deleted before the first CONSUME succeeds."""
         self._backoff = Backoff(connection.environment.random)
         connection.listeners[self] = None
         connection.receivers[self.tag] = self
@@ -120,7 +120,7 @@ class Attachment:
         return message
 
     def poll(self) -> Leased | None:
-        """Return the next message like `take`, decoding more as needed."""
+        """Return the next prefetched message, or None if there is none or its lease may have expired."""
         while not self._ready:
             self._ready.extend(islice(self.current, DECODE_RECORDS))
             if not self._ready and not self.next_run():
@@ -128,7 +128,7 @@ class Attachment:
         return self.take(anyio.current_time())
 
     def next_run(self) -> bool:
-        """Make the next run of messages current."""
+        """Point `current` at the next buffered range of leased messages. Return False if there is none."""
         if not self._runs:
             return False
         lease, run = self._runs.popleft()
@@ -152,7 +152,7 @@ class Attachment:
         await self._wake.wait()
 
     async def flush(self) -> None:
-        """Wait until all settlements are confirmed, and raise any error from the unawaited ones."""
+        """Wait until all acks, nacks and rejects are confirmed. Raises the errors of `*_soon` calls."""
         self._collect()
         for settlement in list(self._in_flight):
             await settlement.future.wait_done()
@@ -162,13 +162,14 @@ class Attachment:
             raise failure
         if lost:
             raise LeaseLost(
-                f"The leases of {lost} messages ended before they were settled, so they are redelivered. "
-                "Make processing idempotent, or use longer leases (lease_s, auto_extend).",
+                f"The leases of {lost} messages expired, or the messages were claimed or purged, before "
+                "they were settled. They may be redelivered. Make processing idempotent, or use longer "
+                "leases (lease_s, auto_extend).",
                 records=lost,
             )
 
     async def cancel(self) -> None:
-        """Send pending settlements, requeue the remaining messages and stop delivery."""
+        """Send pending acks, nacks and rejects, requeue the remaining messages and stop delivery."""
         if self.closed:
             return
         future: Future[None] = Future()
@@ -211,7 +212,7 @@ class Attachment:
         self._notify()
 
     def _detached(self) -> None:
-        """Discard buffered messages and leases, which the broker requeues when an attachment ends."""
+        """Discard buffered messages and leases after the broker has dropped this consumer and requeued them."""
         self._attached = False
         self._runs.clear()
         self._flow.clear()
@@ -333,7 +334,10 @@ class Attachment:
             self.connection.timers.call_later(interval_s, partial(self._check_awake, awake_s + 2 * interval_s))
 
     def _release_unseen(self, before_s: float) -> None:
-        """Requeue a partition's only prefetched message before it times out, which would count as its failure."""
+        """Requeue a partition's only prefetched message if its lease may expire before `before_s`.
+
+        The expiry would count as a failed delivery, although the application never saw the message.
+        """
         runs = Counter(lease.partition for lease, _ in self._runs)
         expiring = [
             (lease, run)
@@ -348,11 +352,11 @@ class Attachment:
             self._flow.pause()
 
     def release(self, lease: Lease, offset: int) -> None:
-        """Requeue a record, uncounted if the broker supports that."""
+        """Requeue a record without raising its delivery count. Older brokers get an ordinary nack instead."""
         self.tracker.settle(lease, offset, "release" if self.connection.supports(FEATURE_SEEN) else "return")
 
     def _check_awake(self, late_s: float) -> None:
-        """Detect a blocked event loop. Deliveries may then be stale until a round trip has drained the socket."""
+        """If this timer fired late, ping the broker to flush out deliveries whose leases aged in the socket."""
         now_s = anyio.current_time()
         if now_s > late_s and self.connection.up and not self.closed:
             self.connection.post(Ping(0), lambda _: self._tick(now_s))
@@ -387,7 +391,7 @@ class Attachment:
         self._notify()
 
     def _take_current(self) -> list[Leased]:
-        """Remove the rest of the current run, one by one since another thread may be in `take`."""
+        """Remove and return the current lease's unread messages. Safe while another thread calls `take`."""
         messages = []
         with suppress(IndexError):
             while True:
@@ -397,7 +401,10 @@ class Attachment:
     # Shutdown
 
     def _cancel_request(self) -> Cancel:
-        """Build CANCEL. Without `seen` the broker assumes a crash, and isolates messages to find a poison one."""
+        """Build a CANCEL that names the last message the application saw in each partition.
+
+        Without that list, the broker assumes a crash and redelivers the messages singly to find a poison message.
+        """
         self.drop_runs()
         if not self.connection.supports(FEATURE_SEEN) or (self.failed and self.tracker.open_records > 1):
             return Cancel(0, self.tag)
@@ -506,7 +513,7 @@ class Consumer:
         return await claim(self._attachment, self._partitions, positions, idle_s or 0, limit, counts)
 
     async def flush(self) -> None:
-        """Wait until all settlements so far, including those from `ack_soon`, are durable.
+        """Wait until all acks, nacks and rejects so far, including those from `ack_soon`, are durable.
 
         Raises LeaseLost or OutcomeUnknown if any failed; those messages may be redelivered.
         """
@@ -514,9 +521,9 @@ class Consumer:
             await self._attachment.flush()
 
     async def aclose(self) -> None:
-        """Send pending settlements, requeue the remaining messages and close the consumer.
+        """Send pending acks, nacks and rejects, requeue the remaining messages and close the consumer.
 
-        A failed `ack_soon` is not reported here, and its message is redelivered. Call `flush` first to check.
+        A failed `ack_soon` is not reported here, and its message may be redelivered. Call `flush` first to check.
         """
         self._closed = True
         attachment = self._attachment
@@ -525,7 +532,7 @@ class Consumer:
             await attachment.cancel()
 
     def release_soon(self, message: Leased) -> None:
-        """Requeue a message that the program could not start on, without counting it toward `max_deliveries`."""
+        """Requeue an unprocessed message without waiting. This delivery does not count toward `max_deliveries`."""
         if self._attachment is not None and message.settle_elsewhere():
             self._attachment.release(message.lease, message.offset)
 
@@ -581,13 +588,13 @@ def check_prefetch(prefetch: int) -> None:
 
 def _unsent_error() -> LeaseLost:
     return LeaseLost(
-        "The connection was lost before this settlement was sent, so the messages will be redelivered. "
+        "The connection was lost before this settlement was sent, so the messages may be redelivered. "
         "Make processing idempotent."
     )
 
 
 def _leader_changed_error() -> LeaseLost:
     return LeaseLost(
-        "The queue's leader changed before this settlement was applied, so the messages will be "
+        "The queue's leader changed before this settlement was applied, so the messages may be "
         "redelivered. Make processing idempotent."
     )

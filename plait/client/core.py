@@ -39,7 +39,7 @@ _CORRELATION_MAX = (1 << 32) - 1
 
 @dataclass(slots=True)
 class ResponseReceived(Generic[T]):
-    """The result or error of one request, with the request's token."""
+    """The result or error of one request, with the `token` that the caller passed when sending it."""
 
     token: T
     result: Ok | PlaitError

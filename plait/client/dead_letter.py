@@ -24,7 +24,7 @@ def check_dead_letter(settings: Mapping[str, Any]) -> None:
 
 
 def warn_if_missing(response: Mapping[str, Any], source: str, settings: Mapping[str, Any]) -> None:
-    """Log a warning if the broker's response flags the dead-letter queue in the request's `settings`."""
+    """Log a warning if the broker reports that the dead-letter queue named in `settings` does not exist."""
     if response.get("dead_letter_missing"):
         logger.warning(
             "The dead-letter queue %r of %r does not exist. Dead letters wait until you create it.",

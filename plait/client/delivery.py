@@ -41,7 +41,7 @@ class DeliveryOptions(TypedDict, total=False):
 
 
 def cached_headers(options: DeliveryOptions) -> PreparedHeaders:
-    """Return the result of `delivery_headers`, cached for equal options."""
+    """Encode delivery options as record headers, reusing the cached result for equal options."""
     try:
         return _encode_cached(tuple(options), *options.values())
     except TypeError:  # an unknown option or unhashable value; the uncached call gives the clearer error

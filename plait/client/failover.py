@@ -61,7 +61,6 @@ class Failover:
         return target, wait_s
 
     def on_connect(self, node_id: int, now_s: float) -> None:
-        """Record a successful handshake with `node_id`."""
         self._node_addresses[node_id] = self._current
         self._up_since_s = now_s
         self._failures.reset()

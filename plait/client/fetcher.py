@@ -41,7 +41,6 @@ class Chunk:
     next_offset: int
     batches: memoryview
     namespace: str = ""
-    """The client's namespace."""
     exhausted: bool = False
     """Whether `slices` has been iterated to its end."""
 
@@ -83,10 +82,10 @@ class ChunkReader(Protocol):
         """The server-side filter, if any."""
 
     def on_chunk(self, fetcher: Fetcher) -> None:
-        """Handle a new chunk, or a change in the fetcher's `error` or `done`."""
+        """Notify the reader that `fetcher` has new records, has failed, or has reached its stop offset."""
 
     def partitions_seen(self, count: int) -> None:
-        """Handle the partition count in a response, which is 0 if not reported."""
+        """Tell the reader the topic's partition count from a FETCH response (0 if the broker omitted it)."""
 
     def on_out_of_range(self, fetcher: Fetcher, error: OffsetOutOfRange) -> int | None:
         """Return the offset to resume at after OffsetOutOfRange, or None to fail."""

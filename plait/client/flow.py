@@ -24,19 +24,17 @@ class FlowControl:
         self._throttled = False
 
     def add(self, size_bytes: int) -> None:
-        """Count records that entered the buffer."""
         self._buffered_bytes += size_bytes
         if not self._throttled and self._buffered_bytes >= self._limit_bytes:
             self._throttle(True)
 
     def remove(self, size_bytes: int) -> None:
-        """Count records that left the buffer."""
         self._buffered_bytes -= size_bytes
         if self._throttled and self._buffered_bytes <= self._limit_bytes // 2:
             self._throttle(False)
 
     def pause(self) -> None:
-        """Throttle until the program asks for another message."""
+        """Ask the broker to pause delivery until the application requests another message."""
         self._throttle(True)
 
     def clear(self) -> None:

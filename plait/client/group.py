@@ -69,14 +69,14 @@ class GroupSubscription(Subscription):
         self._membership: Membership | None = None
         self._active: set[int] = set()
         self._losses = 0
-        """The number of lost sessions, used to detect a loss across an await."""
+        """How often the group session has expired. Compared before and after an await to detect an expiry."""
         self._lost: set[int] = set()
         """Lost partitions not yet reported to `on_revoked`."""
         self._handing_over: anyio.Event | None = None
         """Present while a revocation waits for the current message to be processed."""
         self._ready_losses = 0
         self._lost_progress = False
-        """Whether a session was lost with uncommitted progress."""
+        """Whether the group session expired while processed messages were still uncommitted."""
 
     @property
     def assigned(self) -> list[int]:
@@ -163,7 +163,7 @@ class GroupSubscription(Subscription):
     # Membership events
 
     async def reconcile(self) -> None:
-        """Apply and acknowledge the current assignment. Raises PlaitError or a callback's exception."""
+        """Start and stop reading partitions to match the coordinator's assignment. Callback errors propagate."""
         membership = self._membership
         assert membership is not None, "started"
         while not self._closed:

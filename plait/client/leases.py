@@ -57,11 +57,11 @@ class Lease:
         self.renewed_s = now_s
         self.incarnation = tracker.incarnation
         self.valid_until_s = 0.0
-        """The lease cannot expire before this time. Afterwards it is verified before use."""
+        """The lease is certainly valid until this time. After it, the consumer checks with the broker first."""
 
 
 class Settlement:
-    """A batch of settlements with the same partition and action, and the broker's response."""
+    """A batch of acks, nacks, rejects or lease extensions (one action, one partition), and its result."""
 
     __slots__ = (
         "_frames_open",
@@ -80,7 +80,7 @@ class Settlement:
         self.action = action
         self.span_ms = span_ms
         self.unawaited = False
-        """A caller did not await the result, so `Consumer.flush` reports any failure."""
+        """Whether the batch includes a call such as `ack_soon`, whose failure `Consumer.flush` must report."""
         self.lost: list[Range] = []
         self.renews: list[tuple[Lease, float]] = []
         """The leases being extended, each with its new expiry time if the extension succeeds."""
@@ -127,7 +127,7 @@ class Settlement:
         await self.confirmed_all([(offset, offset)])
 
     async def confirmed_all(self, ranges: Sequence[Range]) -> None:
-        """Wait for the response like `confirmed`, checking every offset in `ranges`."""
+        """Wait for the response. Raises the request's error, or LeaseLost if a lease in `ranges` was lost."""
         await self.future.wait()
         for first, last in self.lost:
             for low, high in ranges:
@@ -136,9 +136,9 @@ class Settlement:
 
 
 class LeaseTracker:
-    """All leases of one consumer. Calls `dirty` when there are settlements to collect.
+    """All leases of one consumer. Calls `dirty` when acks or other settlements are waiting to be sent.
 
-    `incarnation` increases on each detach. The broker has requeued the leases of earlier incarnations.
+    `incarnation` increases whenever the broker drops the consumer, which invalidates all earlier leases.
     """
 
     def __init__(self, dirty: Callable[[], None]) -> None:
@@ -151,20 +151,19 @@ class LeaseTracker:
         """The shared subscription's name, if `source` is a topic."""
         self.namespace = ""
         self.lost_records = 0
-        """The number of unawaited settlements that failed because the lease was lost."""
+        """The number of records whose `ack_soon`, `nack_soon` or `reject_soon` failed on a lost lease."""
         self._dirty = dirty
         self._leases: dict[Lease, None] = {}
         self._settlements: dict[tuple[int, str, int], Settlement] = {}
 
     def grant(self, partition: int, lease_id: int, first: int, count: int, deliveries: int, now_s: float) -> Lease:
-        """Record a new lease from the broker."""
         lease = Lease(self, partition, lease_id, first, count, deliveries, now_s)
         self._leases[lease] = None
         self.open_records += count
         return lease
 
     def settle(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> Settlement:
-        """Queue `action` for one record. For "return", `span_ms` is the redelivery delay."""
+        """Queue `action` (such as "ack") for one record. For "return" (nack), `span_ms` is the retry delay."""
         if lease.incarnation != self.incarnation:
             return lost_settlement(lease, offset, action)
         if offset == lease.first:
@@ -221,11 +220,11 @@ class LeaseTracker:
         return taken
 
     def settle_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
-        """Settle a record without a waiter. `Consumer.flush` reports failures."""
+        """Ack, nack or reject a record without waiting. `Consumer.flush` reports failures."""
         self._mark_unawaited(self.settle(lease, offset, action, span_ms))
 
     def settle_up_to_soon(self, lease: Lease, offset: int, action: str, span_ms: int = 0) -> None:
-        """Settle cumulatively without a waiter. `Consumer.flush` reports failures."""
+        """Ack, nack or reject a record and its partition's earlier deliveries, without waiting."""
         self._mark_unawaited(self.settle_up_to(lease, offset, action, span_ms)[0])
 
     def _mark_unawaited(self, settlement: Settlement) -> None:
@@ -268,7 +267,7 @@ class LeaseTracker:
                 settlement.renews.append((lease, now_s + span_ms / 1000))
 
     def mark_unverified(self) -> None:
-        """Mark all leases for verification, since the broker does not report which one timed out."""
+        """Treat all leases as possibly expired, since the broker reports a timeout without naming the lease."""
         for lease in self._leases:
             lease.valid_until_s = 0.0
 
@@ -279,7 +278,7 @@ class LeaseTracker:
         return settlements
 
     def forget(self) -> list[Settlement]:
-        """Drop all leases after a detach, and return the unsent settlements for the caller to fail."""
+        """Drop all leases on disconnect or close, and return unsent acks and nacks for the caller to fail."""
         self.incarnation += 1
         self._leases.clear()
         self.open_records = 0
@@ -295,25 +294,23 @@ class LeaseTracker:
 
 
 def lease_lost(partition: int, offset: int, action: str) -> LeaseLost:
-    """Build the error for settling a message after its lease ended."""
     return LeaseLost(
-        f"The lease of offset {offset} in partition {partition} had ended before this {action}, so the "
-        "message is redelivered. Make processing idempotent, or use longer leases (lease_s, "
-        "auto_extend).",
+        f"The lease of offset {offset} in partition {partition} expired, or the message was claimed or "
+        f"purged, before this {action}. The message may be redelivered. Make processing idempotent, or "
+        "use longer leases (lease_s, auto_extend).",
         partition=partition,
         offset=offset,
     )
 
 
 def _covered(lease: Lease, action: str) -> Settlement:
-    """Return a completed settlement for a record that a cumulative settlement already covered."""
+    """Return an already successful result for a record that an earlier `up_to=True` call settled."""
     settlement = Settlement(lease.partition, action)
     settlement.future.resolve(None)
     return settlement
 
 
 def lost_settlement(lease: Lease, offset: int, action: str) -> Settlement:
-    """Return a settlement that has failed with LeaseLost."""
     settlement = Settlement(lease.partition, action)
     settlement.future.reject(lease_lost(lease.partition, offset, action))
     return settlement

@@ -28,7 +28,6 @@ HEARTBEAT_WAIT_S = 5.0
 LEAVE_S = 5.0
 """Timeout of the LEAVE request."""
 MEMBER_ID_BITS = 64
-"""Random bits of a member's id."""
 DRIFT_SHARE = 0.05
 """Fraction by which a member shortens its session to allow for clock drift."""
 
@@ -173,7 +172,6 @@ class Membership:
             self._changed.set()
 
     def _expire_session(self) -> None:
-        """End the session and drop all partitions."""
         self.alive = False
         self.partitions = frozenset()
         if (subscription := self._subscription()) is not None:

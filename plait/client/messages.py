@@ -140,7 +140,7 @@ class Leased(Received):
         self.partition = lease.partition
         self.lease = lease
         self._settled: bool | Settlement = False
-        """Whether the message is settled, or the settlement itself if a caller awaited it."""
+        """False until acked, nacked or rejected. Then True, or the `Settlement` if a caller awaited the result."""
 
     @property
     def deaths(self) -> Sequence[Death]:
@@ -198,7 +198,7 @@ class Leased(Received):
         await self.lease.tracker.extend(self.lease, self._record.offset, lease_ms)
 
     def settle_elsewhere(self) -> bool:
-        """Make the caller responsible for settling the message. Return False if it is already settled."""
+        """Reserve the ack or nack for the caller, such as a transaction. Return False if already settled."""
         if self._settled:
             return False
         self._settled = True

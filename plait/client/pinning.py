@@ -17,7 +17,7 @@ class PinnedTopic:
 
     @property
     def wire_name(self) -> str:
-        """The name to send on the current connection. Read it for each attempt: brokers differ in an upgrade."""
+        """The topic name for a request, with its ids if the connected broker accepts them. Do not cache it."""
         welcome, pinned = self._connection.welcome, self._pinned
         if pinned is None or welcome is None:
             return self.name
@@ -26,7 +26,7 @@ class PinnedTopic:
         return pinned.encode() if send_pinned else self.name
 
     async def refresh(self) -> int:
-        """Return the partition count. Raises NotFound if the pinned topic was deleted or replaced."""
+        """Fetch the partition count. Raises NotFound if the original topic was deleted or recreated."""
         cluster_id = ""
 
         def describe() -> Describe:

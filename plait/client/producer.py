@@ -15,7 +15,7 @@ from plait.wire import Buffer
 from plait.wire.errors import PlaitError
 
 CLOSE_FLUSH_S = 30.0
-"""Flush timeout when an exception leaves a producer's block."""
+"""Flush timeout when a producer's `async with` block exits with an exception."""
 
 
 class Producer:

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from plait.client.consumer import Attachment
 
 CLAIM_RECORDS = 100
-"""Default limit of `Consumer.claim`."""
+"""Default maximum number of messages that one `Consumer.claim` takes over."""
 REDRIVE_POLL_S = 0.1
 """Polling interval while waiting for a redrive."""
 
 
 @dataclass(frozen=True, slots=True)
 class RedriveStatus:
-    """The progress of a dead-letter queue's redrive."""
+    """The progress of a redrive, which moves messages out of a dead-letter queue for reprocessing."""
 
     state: Literal["running", "done", "stopped", "none"]
     """The state is "none" if the queue has never been redriven."""
@@ -55,7 +55,7 @@ async def delete(connection: Connection, name: str) -> None:
 
 
 def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
-    """Return the topic id for a retriable request. Raises Unavailable if the broker does not support ids."""
+    """Return the id from the DESCRIBE result `found`. Raises Unavailable if the broker cannot check ids."""
     if not connection.supports(FEATURE_ID):
         raise Unavailable(
             "The client reconnected to a broker of an older version, which cannot detect whether "
@@ -67,7 +67,7 @@ def _topic_id(connection: Connection, found: Mapping[str, Any]) -> int:
 async def begin_redrive(
     connection: Connection, queue: str, to: str | None, from_: str | None, limit: int | None
 ) -> RedriveStatus:
-    """Start a redrive. A random token makes retries idempotent."""
+    """Start moving messages out of a dead-letter queue. A random token makes retries idempotent."""
     if limit is not None and limit < 1:
         raise SettingInvalid(f"limit must be at least 1, got {limit}.")
     token = f"{connection.environment.random.getrandbits(128):032x}"
@@ -81,7 +81,6 @@ async def redrive_status(connection: Connection, queue: str, stop: bool) -> Redr
 
 
 def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
-    """Combine the redrive statuses of all partitions."""
     waiting: Counter[str] = Counter()
     stayed: Counter[str] = Counter()
     for each in partitions:
@@ -95,7 +94,7 @@ def _combine_statuses(partitions: Sequence[Mapping[str, Any]]) -> RedriveStatus:
 
 
 async def purge(connection: Connection, queue: Description, leased: bool) -> int:
-    """Purge a queue by id up to its described end offsets, so that a retry cannot remove newer messages."""
+    """Purge messages below the end offsets in `queue`, so that a retry spares newer ones. Return the count."""
     before = [(each["partition"], each["end"]) for each in queue.details["partitions_detail"]]
     supports_ids = connection.supports(FEATURE_ID)
 
@@ -114,7 +113,7 @@ async def claim(
     limit: int,
     counts: bool,
 ) -> list[tuple[int, int]]:
-    """Claim messages from each partition in turn until `limit` is reached."""
+    """Take over up to `limit` messages leased to other consumers, and return their (partition, offset) pairs."""
     claimed: list[tuple[int, int]] = []
     for partition, ranges in _claim_chunks(partitions, positions):
         while len(claimed) < limit:

@@ -33,9 +33,7 @@ class FetcherSet:
     def __init__(
         self, connection: Connection, nearest: bool, record_filter: Filter | None = None, *, endless: bool = False
     ) -> None:
-        """`nearest` allows follower reads. An `endless` set is never done, because partitions may be assigned
-        later.
-        """
+        """`nearest` allows follower reads. `endless` keeps `done` false, as a group may assign more partitions."""
         self.connection = connection
         self.nearest = nearest
         self.filter = record_filter
@@ -62,7 +60,6 @@ class FetcherSet:
         self._notify()
 
     def add(self, topic: PinnedTopic, partition: int, offset: int, stop_at: int | None = None) -> None:
-        """Start fetching a partition."""
         fetcher = self.fetchers[partition] = Fetcher(self.connection, topic, partition, offset, self, stop_at)
         fetcher.pump()
 
@@ -79,7 +76,7 @@ class FetcherSet:
         return start
 
     def take(self) -> Chunk | None:
-        """Return the next chunk, taking partitions in turn. Raises the error of a failed fetcher."""
+        """Return the next fetched batches, round-robin across partitions. Raises a failed fetcher's error."""
         if self.error is not None:
             raise self.error
         while self._ready:
@@ -234,7 +231,7 @@ class Reader:
         await self.aclose()
 
     async def _next_slice(self) -> None:
-        """Advance to the next slice of messages. Raises StopAsyncIteration at the end."""
+        """Wait for more fetched messages and put them in `_current`. Raises StopAsyncIteration at the end."""
         if self._fetching is None:
             await self.start()
             assert self._fetching is not None, "started"
@@ -266,10 +263,10 @@ class Reader:
         self._fetching.add(self._topic, partition, offset)
 
     def _chunk_taken(self, chunk: Chunk) -> None:
-        """Let subclasses track the chunk that is about to be read."""
+        """Subclass hook, called before the messages of a FETCH response are read."""
 
     def _chunk_done(self) -> None:
-        """Let subclasses handle the end of the current chunk."""
+        """Subclass hook, called once the messages of a FETCH response have been read."""
 
     async def _positions(self) -> dict[int, int]:
         """Return each partition's start offset and, with `to_end`, record its stop offset."""

@@ -1,6 +1,6 @@
-"""Detects seeks on a stream subscription while it is being read, by long-polling POSITION.
+"""Detects that a subscription's offsets were reset (a seek) while it is being read, by long-polling the broker.
 
-Each commit carries the reader's seek epoch, so a commit in flight during a seek cannot undo the seek.
+The seek epoch changes with every seek. Commits carry it, so a commit in flight during a seek cannot undo the seek.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 SEEK_WAIT_MS = 60_000
 """Long-poll timeout of a POSITION request."""
 UNKNOWN = -1
-"""The seek epoch before the first response, and with brokers that do not support seeks."""
+"""Placeholder for `seek_epoch` before the first response, and with brokers that do not support seeks."""
 
 
 class SeekWatcher:
@@ -28,7 +28,7 @@ class SeekWatcher:
 
     def __init__(self, connection: Connection, topic: PinnedTopic, subscription: Subscription) -> None:
         self.seek_epoch = UNKNOWN
-        """The latest seek epoch that the reader has seen."""
+        """Identifies the latest offset reset (seek) this reader has seen. Commits from before a seek fail."""
         self._moved: dict[int, int] = {}
         """Seek targets received since `fetch_committed` for partitions that are not being read yet."""
         self._connection = connection
@@ -40,7 +40,7 @@ class SeekWatcher:
         self._backoff = Backoff(connection.environment.random)
 
     async def fetch_committed(self) -> dict[int, int]:
-        """Return committed offsets by partition and start watching. Pass them through `corrected` before use."""
+        """Fetch committed offsets by partition and start watching for seeks, which `corrected` applies to them."""
         connection = self._connection
         self._moved.clear()
         if not connection.supports(FEATURE_SEEK):

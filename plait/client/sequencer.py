@@ -27,8 +27,7 @@ IDENTITIES_PER_BATCH_MAX = 3
 RETRY_AFTER_MIN_S = 0.02
 """Minimum delay before retrying a rejected batch."""
 LAST_TRY_S = 1.0
-"""A rejected batch is not retried with less time left, because a definite error is better than an unknown outcome.
-"""
+"""Minimum time before its deadline to retry a rejected batch. A later retry risks an unknown outcome."""
 
 _IDENTITY = struct.Struct(">qhi")
 _IDENTITY_AT = 43
@@ -157,7 +156,6 @@ class Sequencer:
         return taken
 
     def on_stored(self, batch: Batch, stored: Published, now_s: float) -> list[Outcome]:
-        """Handle the broker's confirmation that a batch is stored."""
         self._in_flight.remove(batch)
         self._known = True
         if stored.throttle_ms:

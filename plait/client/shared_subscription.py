@@ -1,4 +1,4 @@
-"""Shared subscriptions, and subscription administration: create, list, seek and delete."""
+"""Shared subscriptions (queue-like consumption of a topic), and requests to manage a topic's subscriptions."""
 
 from __future__ import annotations
 
@@ -137,8 +137,8 @@ class SubscriptionAdmin:
     async def delete_subscription(self, name: str, *, kind: SubscriptionKind | None = None) -> None:
         """Delete a subscription, its offsets and any dead letters not yet moved. Its consumers are notified.
 
-        `kind` is required if a stream and a shared subscription have the same name. Raises NotFound, or
-        AlreadyExists if the name is ambiguous.
+        A topic can have both an offset-based ("stream") and a queue-like ("shared") subscription named `name`. In
+        that case `kind` must select one, or AlreadyExists is raised. Raises NotFound if there is none.
         """
         shared = await self._kind_of(name, kind) == "shared"
         await self._connection.request(lambda: Unsubscribe(0, self.name, name, shared), Empty)

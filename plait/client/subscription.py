@@ -154,7 +154,7 @@ class Subscription(Reader):
         return super().take_ready(limit)
 
     def mark_delivered(self, message: Received) -> bool:
-        """Make a message from `take_ready` the current one. Return False if a seek invalidated it."""
+        """Record that the application received a `take_ready` message. Return False if a seek made it stale."""
         if self._ready_partition != message.partition:
             return False
         self._last_message = message
@@ -231,7 +231,7 @@ class Subscription(Reader):
             self._next[chunk.partition] = chunk.next_offset
 
     def _chunk_done(self) -> None:
-        """Advance past any filtered or removed records at the end of the current chunk."""
+        """Advance the offset to commit past filtered or removed records at the end of a FETCH response."""
         chunk = self._chunk
         if chunk is not None and chunk.exhausted and chunk.partition in self._next:
             self._next[chunk.partition] = max(self._next[chunk.partition], chunk.next_offset)
@@ -319,7 +319,7 @@ class Subscription(Reader):
         return Commit(0, self.name, self._name, positions, self._seek_watcher.seek_epoch)
 
     def _pinned(self, request: C) -> C:
-        """Address a commit to the topic that its offsets came from."""
+        """Add the topic's id to a commit, so that the broker rejects it if the topic was recreated."""
         return replace(request, name=self._topic.wire_name)
 
     def _record_committed(self, positions: list[tuple[int, int]]) -> None:

@@ -303,7 +303,7 @@ class Transaction:
                 accumulator.pump()
 
     async def _lock_acks(self) -> None:
-        """Lock the acknowledged messages for the transaction on the broker. Raises LeaseLost."""
+        """Send the acks to the broker, which locks their messages until commit or abort. Raises LeaseLost."""
         sources: dict[Source, list[Leased]] = {}
         for message in self._acks:
             tracker = message.lease.tracker
@@ -331,7 +331,7 @@ class Transaction:
             raise lease_lost(source[1], settled.lost[0][0], "ack")
 
     async def _stage_offsets(self) -> None:
-        """Stage the offset commits on the broker."""
+        """Send the subscription offsets to the broker, which applies them only if the transaction commits."""
         assert self._key is not None, "checked"
         for subscription, request in self._positions:
             member, generation = "", 0
@@ -373,13 +373,12 @@ class Transaction:
             accumulator.close()
 
     def _mark_requeued(self) -> None:
-        """Mark the acknowledged messages as requeued after an abort."""
         for message in self._acked:
             message.mark_requeued()
 
 
 def _commit_error(error: PlaitError, response: dict[str, Any]) -> PlaitError:
-    """Build the error for a failed commit from the coordinator's abort reason, which partitions do not know."""
+    """Return the error for a failed commit, adding the abort reason from the coordinator's `response`."""
     if error.unknown:  # the commit was never requested
         return TransactionAborted(
             f"The transaction was aborted because a write was not confirmed ({error.message}); it had no effect.",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 PORT_MAX = 65_535
-"""Largest port."""
 
 
 def split_address(text: str) -> tuple[str, int]:

@@ -33,11 +33,11 @@ class Peek(Request):
     name: str
     partition: int
     subscription: str
-    """Empty for a queue."""
+    """The shared subscription's name if `name` is a topic, or empty for a queue."""
     order: str
     """Either "offset" for all messages, or "delivery" for ready messages in delivery order."""
     priority: int
-    """With `offset`, the cursor in delivery order. Use PRIORITY_MAX for the first page."""
+    """The priority at which to resume when `order` is "delivery". Use PRIORITY_MAX for the first page."""
     offset: int
     limit: int
     state: str
@@ -53,13 +53,13 @@ class Peek(Request):
 
 @dataclass(slots=True)
 class Pending(Request):
-    """List a page of leased messages. Returns `ranges` and a cursor `after` as in PEEK (priority unused)."""
+    """List a page of delivered but unacknowledged messages. Returns `ranges` and the next-page cursor `after`."""
 
     KIND = PENDING
     name: str
     partition: int
     subscription: str
-    """Empty for a queue."""
+    """The shared subscription's name if `name` is a topic, or empty for a queue."""
     offset: int
     limit: int
     consumer: str
@@ -76,7 +76,7 @@ class Trace(Request):
     name: str
     partition: int
     subscription: str
-    """Empty for a queue."""
+    """The shared subscription's name if `name` is a topic, or empty for a queue."""
     offset: int
 
 

@@ -209,7 +209,7 @@ def _value_parts(values: Sequence[bytes]) -> list[bytes]:
 
 
 class _Heads(dict[int, bytes]):
-    """Cache of a record's leading bytes by value length, for one width of offset delta."""
+    """Maps a value's length to the encoded bytes before its record's offset delta, which has `delta_bytes`."""
 
     def __init__(self, delta_bytes: int) -> None:
         self._delta_bytes = delta_bytes

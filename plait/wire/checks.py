@@ -47,8 +47,6 @@ class Limits(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class BatchLimits:
-    """Limits of a topic or broker."""
-
     max_record_bytes: int = MAX_RECORD_BYTES
     max_batch_bytes: int = MAX_BATCH_BYTES
 
@@ -87,7 +85,6 @@ def _check_counts(header: BatchHeader) -> None:
 
 
 def too_large(what: str, size_bytes: int, limit_bytes: int) -> RecordTooLarge:
-    """Build the error for a record or batch that exceeds its size limit."""
     return RecordTooLarge(
         f"the {what} has {size_bytes} bytes, the limit is {limit_bytes}; it was not stored: "
         f"send smaller ones or raise the limit",

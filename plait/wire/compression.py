@@ -18,7 +18,7 @@ SNAPPY_BLOCK_BYTES = 32 << 10
 """Uncompressed size of a snappy block, as in Kafka's Java client."""
 
 FRAMES_MAX = 16
-"""Maximum gzip members or lz4 frames per batch. Producers write one, and each copies the remaining input."""
+"""Maximum gzip members or lz4 frames per batch. Limited because decoding each one copies the remaining input."""
 SNAPPY_BLOCK_BYTES_MIN = 1 << 10
 """Assumed minimum average size of a snappy block, which bounds the number of blocks."""
 ZSTD_READ_BYTES = 256 << 10

@@ -122,7 +122,7 @@ class TransactionAborted(PlaitError):
 
 
 class LeaseLost(PlaitError):
-    """The lease expired, or the message was requeued or claimed. Another consumer may have the message."""
+    """The lease expired, or the message was requeued, claimed by another consumer or purged."""
 
     code = "lease_lost"
 
@@ -137,7 +137,7 @@ class StaleGeneration(PlaitError):
 
 
 class Overloaded(PlaitError):
-    """An admission limit was reached and nothing was stored. `details` has reason and retry_after_ms."""
+    """The broker is applying backpressure and stored nothing. `details` has reason and retry_after_ms."""
 
     code = "overloaded"
     retriable = True

@@ -137,7 +137,7 @@ def _are_numbers(items: list[Any], width: int, low: int) -> bool:
 
 
 def ranges(names: str, max_items: int) -> Check:
-    """Build a validator like `tuples`, in which the last two columns are an inclusive range."""
+    """Build a validator for rows of integers that end in (first, last), where first must not exceed last."""
     check_tuples = tuples(names, max_items)
 
     def check(value: Any) -> Any:

@@ -14,13 +14,12 @@ from plait.wire.records import Record
 from plait.wire.varint import varint
 
 HEADERS_MAX = 8
-"""Maximum headers per filter."""
 HEADER_BYTES_MAX = 256
 """Maximum size of a header name or value in a filter."""
 PATTERN_BYTES_MAX = 256
 """Maximum size of a pattern. Longer keys and header values never match."""
 SEARCH_BYTES = 1 << 20
-"""Chunk size for searching a batch."""
+"""Bytes of a batch searched at a time for a filter's headers, so that other threads can run in between."""
 _ONE, _MANY = b"*", b"#"
 
 

@@ -20,7 +20,7 @@ from plait.wire import Buffer
 from plait.wire.errors import BadRequest
 
 HEAD_BYTES_MAX = 0xFFFF
-"""Maximum encoded size of a frame head."""
+"""Maximum size of a frame's head, the CBOR array of fields before the payload."""
 HEAD_DEPTH_MAX = 8
 """Maximum nesting depth of lists and maps in a frame head."""
 FRAME_BYTES_MAX = 16 << 20
@@ -48,7 +48,7 @@ def encode_frame(head: Sequence[Any], payload_parts: Sequence[Buffer] = ()) -> l
 
 
 def encode_plain(value: Any) -> bytes:
-    """Encode plain data as CBOR. Other types raise TypeError; cbor2 would turn a memoryview into a list."""
+    """Encode scalars, lists and string-keyed dicts as CBOR. Raises TypeError for any other type."""
     if not is_plain(value):
         raise TypeError(
             "cannot encode an argument: use only numbers, strings, bytes, lists and dicts with string keys"
@@ -57,7 +57,7 @@ def encode_plain(value: Any) -> bytes:
 
 
 def decode_plain(data: bytes) -> Any:
-    """Decode exactly one CBOR item of plain data. Raises BadRequest."""
+    """Decode exactly one CBOR item made of scalars, lists and string-keyed maps. Raises BadRequest."""
     try:
         # A sentinel after the item detects trailing bytes.
         value, end = cbor2.loads(
@@ -130,7 +130,6 @@ class FrameReader:
         return self._buffered
 
     def feed(self, data: Buffer) -> None:
-        """Buffer received bytes."""
         if data:
             self._chunks.append(data if type(data) is bytes else bytes(data))
             self._buffered += len(data)

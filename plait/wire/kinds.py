@@ -49,29 +49,28 @@ VERSION_MAX = 1
 OPTION_LEADERS = "leaders"
 """HELLO option: the client accepts leader hints in PUBLISH responses."""
 OPTION_HEARTBEAT = "heartbeat"
-"""HELLO option: the client honours `heartbeat_timeout_ms` in WELCOME's limits."""
+"""HELLO option: the client sends heartbeats within the `heartbeat_timeout_ms` that the broker advertises."""
 FEATURE_FLOW = "flow"
-"""WELCOME feature: the broker supports FLOW."""
+"""Broker feature: a consumer can pause and resume delivery with FLOW."""
 FEATURE_NEAREST = "nearest"
-"""WELCOME feature: the broker supports FETCH's `nearest`."""
+"""Broker feature: FETCH can read from a follower (`nearest`)."""
 FEATURE_WAIT = "wait"
-"""WELCOME feature: the broker supports PUBLISH's `wait_ms`."""
+"""Broker feature: PUBLISH can limit its wait under backpressure (`wait_ms`)."""
 FEATURE_SEEN = "seen"
-"""WELCOME feature: the broker supports CANCEL's `seen` and CONSUME's option `probe`."""
+"""Broker feature: prefetched but unread messages do not count as delivered (CANCEL `seen`, CONSUME `probe`)."""
 FEATURE_SEEK = "seek"
-"""WELCOME feature: the broker supports POSITION, and the seek epoch in COMMIT and MEMBER_COMMIT."""
+"""Broker feature: readers can watch for offset resets (POSITION), and commits from before a reset are rejected."""
 FEATURE_ID = "id"
-"""WELCOME feature: the broker supports DESCRIBE's `known`, and `topic_id` in DELETE and PURGE."""
+"""Broker feature: DELETE and PURGE can check a `topic_id`, and DESCRIBE can use local statistics (`known`)."""
 
 SETTLE_RANGES_MAX = 2000
-"""Maximum ranges per SETTLE, chosen so that they always fit in a frame head."""
+"""Maximum offset ranges per SETTLE (ack or nack) request, so that its fields fit in 64 KiB."""
 TAKE_RANGES_MAX = 200
-"""Maximum ranges per TAKE_IN_TRANSACTION. They are applied atomically, which blocks other requests."""
+"""Maximum offset ranges per transactional ack request. They are applied atomically, blocking other requests."""
 CLAIM_RANGES_MAX = 200
-"""Maximum ranges per CLAIM, all of which are claimed in one step."""
+"""Maximum offset ranges per CLAIM request, which takes over other consumers' leases in one step."""
 POSITIONS_MAX = 3000
-"""Maximum offsets per COMMIT, chosen so that they always fit in a frame head."""
+"""Maximum offsets per COMMIT request, so that its fields fit in 64 KiB."""
 PRIORITY_MAX = (1 << 31) - 1
 """The highest consumer priority. The lowest is its negative."""
 JOIN_TOPICS_MAX = 100
-"""Maximum topics per JOIN."""

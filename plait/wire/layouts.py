@@ -30,7 +30,7 @@ READ_ONLY: frozenset[type[Request]] = frozenset(
 
 
 def parse_request(head: Sequence[Any]) -> Request:
-    """Parse a frame head as a request. Raises BadRequest naming the invalid field."""
+    """Parse a frame's [kind, correlation id, *fields] as a request. Raises BadRequest naming an invalid field."""
     kind = head[0] if head else None
     each = REQUESTS.get(kind) if type(kind) is int else None
     if each is None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from plait.wire import Buffer
 
 SEED = 0x9747B28C
-"""Kafka's seed."""
+"""The MurmurHash2 seed of Kafka's default partitioner."""
 _M = 0x5BD1E995
 _MASK = 0xFFFFFFFF
 
@@ -26,5 +26,4 @@ def murmur2(data: Buffer) -> int:
 
 
 def partition_for_key(key: Buffer, partitions: int) -> int:
-    """Return the zero-based partition for a key."""
     return (murmur2(key) & 0x7FFFFFFF) % partitions

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from plait.wire.errors import NotFound
 
 FEATURE_PINNED = "pinned"
-"""WELCOME feature: the broker accepts pinned names, and adds the partition count to their FETCH responses."""
+"""Broker feature: accepts `name@cluster_id:topic_id` names, for which FETCH also returns the partition count."""
 _PINNED = re.compile(r"([^@]+)@([^:]+):([0-9]{1,19})")
 
 
@@ -24,7 +24,6 @@ class PinnedName(NamedTuple):
     topic_id: int
 
     def encode(self) -> str:
-        """Return the text to send in place of the name."""
         return f"{self.name}@{self.cluster_id}:{self.topic_id}"
 
     def gone(self, cluster_id: str) -> NotFound:
@@ -39,6 +38,6 @@ class PinnedName(NamedTuple):
 
 
 def parse_pinned(name: str) -> PinnedName | None:
-    """Parse a pinned name; return None for a plain one."""
+    """Parse `name@cluster_id:topic_id`, or return None for an ordinary topic name."""
     match = _PINNED.fullmatch(name) if "@" in name else None
     return PinnedName(match[1], match[2], int(match[3])) if match else None

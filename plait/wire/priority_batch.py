@@ -21,7 +21,7 @@ class PreparedHeaders(tuple[tuple[str, bytes], ...]):
     packed: bytes
     """The headers in the record format."""
     rank: int | None
-    """The result of `sort_priority`."""
+    """The message priority, or None if a message group or deduplication id forbids reordering."""
     size_bytes: int
     """Total length of the header names and values."""
 

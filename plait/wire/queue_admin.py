@@ -26,7 +26,6 @@ class Claim(Request):
     idle_ms: int
     """Minimum time since a message was leased."""
     limit: int
-    """Maximum messages to claim."""
     counts: bool
     """Whether the claim increments the delivery count."""
 
@@ -43,7 +42,7 @@ class Purge(Request):
     leased: bool
     """Whether to remove leased messages too."""
     topic_id: int = 0
-    """The expected queue id, as in DELETE."""
+    """The expected queue id, which protects a queue recreated under the same name. 0 skips the check."""
 
 
 @dataclass(slots=True)
@@ -64,12 +63,11 @@ class Redrive(Request):
 
 @dataclass(slots=True)
 class Redrives(Request):
-    """Get the progress of a queue's redrive, in the same form as REDRIVE's response."""
+    """Get each partition's progress in moving messages out of a dead-letter queue, and optionally stop it."""
 
     KIND = REDRIVES
     name: str
     stop: bool
-    """Whether to stop the redrive."""
 
 
 _RANGES = ranges("first last", CLAIM_RANGES_MAX)

@@ -64,7 +64,7 @@ class RecordRun:
     """Consecutive records of one batch, still encoded."""
 
     base_offset: int
-    """Offset of the batch's first record (of delta 0), which need not be in the run."""
+    """Base offset of the batch that these records were sliced from. They start `first_delta` after it."""
     base_timestamp_ms: int
     """The base of the timestamp deltas. With `append_time`, the timestamp of every record."""
     append_time: bool
@@ -117,7 +117,7 @@ def checked_records(body: Buffer, header: BatchHeader) -> Iterator[Record]:
 
 
 def iterate_run(run: RecordRun) -> Iterator[Record]:
-    """Iterate over the records of a run. Raises BatchInvalid.
+    """Decode a slice of consecutive records from one batch. Raises BatchInvalid.
 
     Offsets are derived from position, because older brokers stored offset deltas unchecked.
     """

@@ -79,7 +79,7 @@ class Request:
     correlation: int
 
     def head(self) -> list[Any]:
-        """Return the request as a frame head."""
+        """Return the list that is encoded in the frame: [kind, correlation id, *fields]."""
         values = _values(type(self))(self)  # type: ignore[arg-type]  # a class can be hashed
         head = [self.KIND, *values] if type(values) is tuple else [self.KIND, values]
         return head if head[-1] != self.OMIT_LAST_IF else head[:-1]
@@ -95,7 +95,7 @@ class Hello(Request):
     client: str = ""
     """The client's display name."""
     namespace: str = ""
-    """Empty for no namespace."""
+    """The namespace that isolates this client's topics and queues, or empty for none."""
     options: dict[str, Any] = field(default_factory=dict)
     """Client capabilities, such as OPTION_LEADERS. The broker ignores unknown options."""
 
@@ -152,7 +152,7 @@ class ListNames(Request):
 
 @dataclass(slots=True)
 class ClusterStatus(Request):
-    """Get each node's catalogue entry and self-reported status."""
+    """Get each node's entry in the cluster metadata and its self-reported status."""
 
     KIND = STATUS
 
@@ -189,8 +189,6 @@ class ChangeNode(Request):
 
 @dataclass(slots=True)
 class ClusterSettings(Request):
-    """Get the cluster settings."""
-
     KIND = SETTINGS
 
 
@@ -221,7 +219,7 @@ class Publish(Request):
     partition: int
     """The partition, or -1 to let the broker choose."""
     wait_ms: int = -1
-    """Maximum wait for admission, or -1 for the broker's limit. Other values require FEATURE_WAIT."""
+    """Maximum wait under backpressure, or -1 for the broker's limit. Other values require FEATURE_WAIT."""
 
 
 @dataclass(slots=True)
@@ -259,8 +257,8 @@ class Commit(Request):
     name: str
     positions: Sequence[tuple[int, int]]
     sought: int = -1
-    """The reader's seek epoch from POSITION. The commit is rejected after a newer seek. Use -1 to skip the check.
-    Other values require FEATURE_SEEK.
+    """Identifies the last offset reset (seek) that the reader saw, from POSITION. The commit is rejected after a
+    newer seek. Use -1 to skip the check. Other values require FEATURE_SEEK.
     """
 
 
@@ -282,9 +280,9 @@ class Consume(Request):
     tag: int
     name: str
     subscription: str
-    """Empty for a queue."""
+    """The shared subscription's name if `name` is a topic, or empty for a queue."""
     prefetch: int
-    """Maximum unsettled records. With 0, the consumer receives only the records it claims."""
+    """Maximum unacknowledged records. With 0, the consumer receives only those it takes over with CLAIM."""
     lease_ms: int
     """The lease duration, or 0 for the queue's default."""
     options: dict[str, Any] = field(default_factory=dict)
@@ -293,13 +291,13 @@ class Consume(Request):
 
 @dataclass(slots=True)
 class Settle(Request):
-    """Settle or extend leases. Each range is (lease id, first offset, last offset), inclusive."""
+    """Ack, nack or reject messages, or extend their leases. Ranges are inclusive: (lease id, first, last)."""
 
     KIND = SETTLE
     tag: int
     partition: int
     action: str
-    """One of "ack", "return", "release", "reject" and "extend"."""
+    """One of "ack", "return" (nack), "release" (nack without counting the delivery), "reject" and "extend"."""
     span_ms: int
     """The redelivery delay for "return", or the lease duration from now for "extend"."""
     ranges: Sequence[tuple[int, int, int]]
@@ -307,7 +305,7 @@ class Settle(Request):
 
 @dataclass(slots=True)
 class Flow(Request):
-    """Pause or resume new leases to a consumer. Requires FEATURE_FLOW."""
+    """Pause or resume delivery to a consumer. Requires FEATURE_FLOW."""
 
     KIND = FLOW
     tag: int
@@ -323,7 +321,7 @@ class Cancel(Request):
     tag: int
     seen: Sequence[tuple[int, int, int]] | None = None
     """(partition, lease id, offset) of the last record the application saw in each partition, or None if unknown.
-    Later deliveries are not counted.
+    Records delivered after it are requeued without raising their delivery count.
     """
 
 
@@ -385,7 +383,7 @@ class MemberCommit(Request):
     name: str
     positions: Sequence[tuple[int, int]]
     sought: int = -1
-    """The reader's seek epoch, as in COMMIT."""
+    """Identifies the last offset reset (seek) the reader saw. A newer one fails the commit; -1 skips the check."""
 
 
 @dataclass(slots=True)
@@ -397,8 +395,6 @@ class Groups(Request):
 
 @dataclass(slots=True)
 class DescribeGroup(Request):
-    """Get the description of a consumer group."""
-
     KIND = DESCRIBE_GROUP
     subscription: str
 
@@ -449,4 +445,3 @@ LAYOUTS: tuple[Layout[Any], ...] = (
     request("GROUPS", Groups),
     request("DESCRIBE_GROUP", DescribeGroup, NAME),
 )
-"""The schemas of this module's requests."""

@@ -43,7 +43,7 @@ DELIVER = 31
 CONSUMER_GONE = 34
 
 DELIVER_RUNS_MAX = 800
-"""Maximum runs per DELIVER, chosen so that they always fit in a frame head."""
+"""Maximum ranges of consecutive records per DELIVER frame, so that its fields fit in 64 KiB."""
 MESSAGE_CHARACTERS_MAX = 4000
 """Length at which error messages are truncated."""
 _APPEND_TIME = 1
@@ -92,7 +92,7 @@ class Failed:
 
 @dataclass(slots=True)
 class Delivered:
-    """A run of leased records."""
+    """Consecutive records delivered under one lease."""
 
     lease_id: int
     deliveries: int
@@ -125,7 +125,7 @@ Response = Welcome | Ok | Failed | Deliver | ConsumerGone
 
 
 class Leased(Protocol):
-    """A leased run as accepted by `deliver`, such as a `Delivered`."""
+    """Consecutive records under one lease, in the form that `deliver` encodes."""
 
     @property
     def lease_id(self) -> int: ...
@@ -141,12 +141,11 @@ class Leased(Protocol):
 def welcome(
     correlation: int, version: int, cluster_id: str, node_id: int, incarnation: int, limits: dict[str, Any]
 ) -> list[Buffer]:
-    """Encode a WELCOME frame."""
     return encode_frame([WELCOME, correlation, version, cluster_id, node_id, incarnation, limits])
 
 
 def ok(correlation: int, *fields: Any, payload: Sequence[Buffer] = ()) -> list[Buffer]:
-    """Encode an OK frame, or LONG_OK if there is no payload and the fields do not fit in a frame head."""
+    """Encode an OK frame. Fields over 64 KiB are sent as the payload of a LONG_OK, if `payload` is empty."""
     if payload:
         return encode_frame([OK, correlation, *fields], payload)
     try:
@@ -166,12 +165,11 @@ def failed(correlation: int, error: PlaitError) -> list[Buffer]:
 
 
 def consumer_gone(tag: int, error: PlaitError) -> list[Buffer]:
-    """Encode a CONSUMER_GONE frame."""
     return encode_frame([CONSUMER_GONE, 0, tag, error.code, _sendable(error.message)])
 
 
 def deliver(tag: int, partition: int, runs: Sequence[Leased]) -> list[Buffer]:
-    """Encode a DELIVER frame of at most DELIVER_RUNS_MAX runs, without copying the records."""
+    """Encode a DELIVER frame from at most DELIVER_RUNS_MAX ranges of leased records, without copying them."""
     rows = []
     bodies = []
     for leased in runs:
@@ -280,7 +278,7 @@ class Listed:
 
 @dataclass(slots=True)
 class ProducerCreated:
-    """Response to PRODUCER."""
+    """A newly allocated producer id and epoch, for idempotent or transactional publishing."""
 
     producer_id: int
     epoch: int
@@ -311,12 +309,12 @@ class Fetched:
     end_offset: int
     next_offset: int
     partitions: int = 0
-    """The topic's partition count, if the request had a pinned name."""
+    """The topic's partition count if the request named the topic as `name@cluster_id:topic_id`, otherwise 0."""
 
 
 @dataclass(slots=True)
 class Located:
-    """Response to LOCATE."""
+    """Response to LOCATE: the offset found, and the partition's start and end offsets."""
 
     offset: int
     start: int
@@ -332,17 +330,17 @@ class Positions:
 
 @dataclass(slots=True)
 class Positioned:
-    """Response to POSITION."""
+    """Response to POSITION: a subscription's committed offsets and the id of its latest offset reset."""
 
     sought: int
-    """The subscription's seek epoch, or 0 if there has been no seek."""
+    """Identifies the subscription's latest offset reset (seek), or 0 if there has been none."""
     positions: list[tuple[int, int]]
     """The committed (partition, offset) pairs."""
 
 
 @dataclass(slots=True)
 class Settled:
-    """Response to SETTLE."""
+    """Response to SETTLE, the request that acks, nacks or rejects messages or extends their leases."""
 
     count: int
     lost: list[tuple[int, int]]
@@ -351,7 +349,7 @@ class Settled:
 
 @dataclass(slots=True)
 class Assigned:
-    """Response to JOIN and HEARTBEAT."""
+    """A consumer group member's partition assignment, in response to JOIN and HEARTBEAT."""
 
     generation: int
     partitions: dict[str, list[int]]

@@ -37,7 +37,7 @@ class Unsubscribe(Request):
     name: str
     subscription: str
     shared: bool
-    """True for a shared subscription, False for a stream subscription's committed offsets."""
+    """True to delete the queue-like (shared) subscription of this name, False for the offset-based one."""
 
 
 @dataclass(slots=True)
@@ -68,18 +68,18 @@ class FetchMatching(Request):
     wait_ms: int
     nearest: bool
     filter: dict[str, Any]
-    """The result of `Filter.plain`."""
+    """The message filter, serialized by `Filter.plain`."""
 
 
 @dataclass(slots=True)
 class Position(Request):
-    """Get a stream subscription's offsets and seek epoch, waiting up to `wait_ms` for a seek."""
+    """Get a subscription's committed offsets, waiting up to `wait_ms` for a seek to reset them."""
 
     KIND = POSITION
     subscription: str
     name: str
     known: int
-    """The reader's seek epoch, or -1 for an immediate response."""
+    """The `sought` value of the last response, to wait for a newer seek, or -1 for an immediate response."""
     wait_ms: int
 
 

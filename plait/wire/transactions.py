@@ -78,7 +78,7 @@ class CommitInTransaction(Request):
     name: str
     positions: Sequence[tuple[int, int]]
     sought: int = -1
-    """The reader's seek epoch. Unlike in COMMIT, stale offsets are ignored without an error."""
+    """Identifies the last offset reset (seek) the reader saw. After a newer one, these offsets are ignored."""
 
 
 @dataclass(slots=True)
