@@ -68,7 +68,7 @@ class RequestReader:
 
     @property
     def error(self) -> HttpError | None:
-        """The error to send after responding to the requests that `feed` last returned."""
+        """The parse error, if any. The server first responds to the valid requests that preceded it."""
         return self._error
 
     # httptools callbacks

@@ -17,13 +17,12 @@ from gateways.http.routes import HttpRoutes
 from replication.runtime.environment import Environment
 
 READ_BYTES = 4 * 1024
-"""Size of one socket read."""
 LINGER_S = 1.0
 """How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
 client could miss the response.
 """
 LINGER_BYTES_MAX = 1024 * 1024
-"""Maximum input discarded while lingering."""
+"""Maximum input that a closing connection reads and discards while it waits for the client to close."""
 ACCEPT_BACKOFF_MS = 100
 """Pause after accept() fails, for example for lack of file descriptors."""
 
@@ -58,7 +57,6 @@ class HttpGateway:
         return host, port
 
     async def run(self) -> None:
-        """Serve until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
@@ -132,7 +130,7 @@ class HttpGateway:
     async def _read(
         self, stream: trio.abc.Stream, reader: RequestReader, limit_s: float, *, until_begun: bool
     ) -> tuple[list[Request], bool]:
-        """Return (requests, EOF). The list is empty on timeout, or for a partial request with `until_begun`."""
+        """Return (complete requests, whether the client closed). `until_begun` also stops at a partial request."""
         with trio.move_on_after(limit_s):
             while data := await stream.receive_some(READ_BYTES):
                 if requests := reader.feed(data):

@@ -21,25 +21,24 @@ from replication.runtime.environment import Clock
 HANDSHAKE_READ_BYTES = 4 * 1024
 """Size of a socket read before HELLO."""
 READ_BYTES_MIN = 16 * 1024
-"""Lower bound of the read size, which adapts to the client's traffic."""
+"""Minimum buffer size for a socket read. The size adapts to the client's traffic."""
 READ_BYTES_MAX = 256 * 1024
-"""Upper bound of the read size."""
 THROTTLE_MS_MAX = 60_000
-"""Longest pause in reading that one throttled response can cause."""
+"""Maximum time for which the broker stops reading from a client after throttling one of its publishes."""
 MUTED_HEARTBEAT_S = 0.5
-"""Interval of heartbeats to a client whose requests, including PINGs, are not being read."""
+"""Interval of heartbeats sent to a client while backpressure keeps the broker from reading its PINGs."""
 FINAL_ERROR_S = 1.0
-"""Timeout for sending a final ERROR when there is no writer task."""
+"""Timeout for sending the ERROR frame to a client that is rejected before its handshake completes."""
 LINGER_S = 1.0
 """How long a closing connection discards input. Closing with unread bytes would reset the connection, and the
 client could miss the final ERROR.
 """
 LINGER_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum input discarded while lingering."""
+"""Maximum input that a closing connection reads and discards while it waits for the client to close."""
 
 
 class ConnectionOwner(Protocol):
-    """The gateway's interface to its connections."""
+    """What a connection needs from the gateway: shared limits, counters and lifecycle callbacks."""
 
     clock: Clock
     limits: GatewayLimits
@@ -57,8 +56,6 @@ class ConnectionOwner(Protocol):
 
 
 class Connection:
-    """A client connection, from accept to close."""
-
     __slots__ = (
         "_buffered_bytes",
         "_last_error",
@@ -246,7 +243,7 @@ class Connection:
             self._account(session.buffered_bytes)
 
     async def _until_reading(self, session: Session) -> None:
-        """Wait out backpressure, and meanwhile show the client that the broker is alive."""
+        """Wait until backpressure ends, sending heartbeats so that the client does not time out."""
         while True:
             with trio.move_on_after(MUTED_HEARTBEAT_S if session.heartbeat_timeout_s else math.inf):
                 await self._until_unmuted(session)

@@ -21,7 +21,7 @@ from plait.wire.queue_admin import Claim
 from replication.runtime.actor import Promise
 
 DELIVER_BYTES = 1024 * 1024
-"""Target payload size of a DELIVER frame. A single large run may exceed it."""
+"""Target payload size of a DELIVER frame. Consecutive records from one large batch may exceed it."""
 
 
 CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive": boolean, "probe": boolean}
@@ -29,7 +29,7 @@ CONSUME_OPTIONS = {"priority": integer(-PRIORITY_MAX, PRIORITY_MAX), "exclusive"
 
 
 class _Consumer:
-    """One consumer tag. The consumer is still attaching while it has no `attachment` and is not `closed`."""
+    """One consumer on a connection. `attachment` is None until the broker has accepted it."""
 
     __slots__ = ("_consumers", "attachment", "closed", "probe", "promise", "tag")
 
@@ -40,7 +40,7 @@ class _Consumer:
         self.attachment: Attachment | None = None
         self.closed = False
         self.probe = False
-        """The client answers an empty DELIVER when its program is ready for more."""
+        """Whether the client supports liveness probes: it responds to an empty DELIVER when ready for more."""
 
     def attached(self, promise: Promise[Attachment]) -> None:
         attachment = promise.value
@@ -117,7 +117,7 @@ class SessionConsumers:
         session.reply_empty(request.correlation, promise)
 
     def settle(self, request: messages.Settle) -> None:
-        """Acknowledge, return or extend leases. Raises NotFound for a tag without a consumer."""
+        """Acknowledge, requeue or reject delivered records, or extend their leases. Raises NotFound."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
             raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was settled")
@@ -132,7 +132,7 @@ class SessionConsumers:
         self._session.reply_with(correlation, promise, settled)
 
     def flow(self, request: messages.Flow) -> None:
-        """Stop or resume new leases. Raises NotFound for a tag without a consumer."""
+        """Pause or resume deliveries of further records to a consumer. Raises NotFound for an unknown tag."""
         attachment = self._find(request.tag).attachment
         if attachment is None:
             raise NotFound(f"the consumer with tag {request.tag} is not attached yet; nothing was done")
@@ -140,7 +140,7 @@ class SessionConsumers:
         self._session.write_buffer.append(messages.ok(request.correlation))
 
     def claim(self, request: Claim) -> None:
-        """Transfer other consumers' leases to a consumer, once it is attached. Raises Unavailable."""
+        """Move records leased to other consumers to the consumer `request.tag`. Raises Unavailable."""
         consumer = self._by_tag.get(request.tag)
         if consumer is None or consumer.promise is None:
             raise Unavailable(f"there is no consumer with tag {request.tag} now; nothing was claimed; try again")
@@ -196,10 +196,10 @@ class SessionConsumers:
             self._session.fail(unexpected)
 
     def stall(self, consumer: _Consumer, attachment: Attachment) -> bool:
-        """Handle a lease timeout. Returns whether deliveries stop until `on_request` sees client activity.
+        """Return whether to pause a consumer whose lease timed out, until its client sends a request.
 
-        A client that cannot be probed may be silent until its next PING, so it is stalled only if `max_deliveries`
-        puts messages at risk.
+        A client without liveness probes may be silent until its next PING, so it is paused only if further
+        timeouts could use up its messages' `max_deliveries`.
         """
         if consumer.probe:
             self._session.write_buffer.append(messages.deliver(consumer.tag, 0, []))
@@ -209,7 +209,7 @@ class SessionConsumers:
         return True
 
     def on_request(self, request: messages.Request) -> None:
-        """Resume stalled consumers: after their own SETTLE or CLAIM, or any request if they cannot be probed."""
+        """Resume consumers that were paused after a lease timeout, if `request` shows that they are alive."""
         for consumer in list(self._stalled) if self._stalled else ():
             if not consumer.probe or (
                 isinstance(request, messages.Settle | Claim) and request.tag == consumer.tag
@@ -234,7 +234,7 @@ class SessionConsumers:
                 consumer.attachment.resume()
 
     def detach_all(self, *, excused: bool = False) -> None:
-        """Requeue all of the client's leases. `excused` means that the broker is shutting down."""
+        """End all consumers and requeue their records. If `excused`, this does not use up `max_deliveries`."""
         consumers, self._by_tag = self._by_tag, {}
         for consumer in consumers.values():
             consumer.detach(excused=excused)
@@ -246,7 +246,7 @@ class SessionConsumers:
         return consumer
 
     def _chunks(self, runs: Sequence[Leased]) -> Iterator[Sequence[Leased]]:
-        """Group runs into chunks that each fit in one frame."""
+        """Group leased records into chunks that each fit in one DELIVER frame."""
         max_bytes = min(DELIVER_BYTES, self._deliver_bytes_max)
         chunk: list[Leased] = []
         size_bytes = 0
@@ -282,7 +282,7 @@ def _options(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def split_run(leased: Leased, max_bytes: int) -> Iterator[Leased]:
-    """Split a run into chunks of at most `max_bytes` (or one record) under one lease. Raises BatchInvalid."""
+    """Split leased records into parts of at most `max_bytes`, never splitting a record. Raises BatchInvalid."""
     run = leased.run
     starts = positions(run.body)
     body = memoryview(run.body)

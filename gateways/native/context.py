@@ -1,4 +1,4 @@
-"""The part of a session that its publishes, fetches and consumers use."""
+"""The interface through which the publish, fetch and consume handlers use a client's session."""
 
 from __future__ import annotations
 

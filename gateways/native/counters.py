@@ -11,7 +11,7 @@ class Counters:
 
     connections_now: int = 0
     input_bytes_now: int = 0
-    """Bytes of unfinished frames of all connections."""
+    """Bytes received but not yet processed, summed over all connections."""
     connections_accepted: int = 0
     connections_refused: int = 0
     handshakes_late: int = 0
@@ -25,12 +25,12 @@ class Counters:
     publish_bytes: int = 0
     fetches: int = 0
     deliveries: int = 0
-    """DELIVER frames."""
+    """Number of DELIVER frames sent to consumers."""
     records_delivered: int = 0
     settles: int = 0
     records_fetched: int = 0
     errors: int = 0
-    """ERROR frames."""
+    """Number of ERROR frames sent to clients."""
     errors_by_code: dict[str, int] = field(default_factory=dict)
     internal_errors: int = 0
     """Unexpected exceptions in sessions; each one is in the log."""

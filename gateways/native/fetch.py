@@ -1,8 +1,8 @@
 """Bounds the memory that one connection's fetches can use.
 
-A batch's size is unknown until it is read, so each read counts as the largest batch. Half of the budget is for
-direct fetches, which may long-poll. When that half is used up, a fetch first polls without reading, then queues
-for the other half. Queued reads never wait for records, so the queue advances while the client keeps reading.
+A batch's size is unknown until it is read, so each read reserves the maximum batch size. Half of the memory is for
+"direct" fetches, which keep their reservation while they long-poll. Further fetches wait for records without
+reserving, then queue for the other half. Long polls on idle partitions therefore cannot block other fetches.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from node.broker import Fetched
 from replication.runtime.actor import Promise
 
 ReadBatches = Callable[[int, int, int], Promise["Fetched"]]
-"""Fetches (offset, max_bytes, wait_ms). The first batch may exceed `max_bytes`; 0 only polls for records."""
+"""Reads batches, given (offset, max_bytes, wait_ms). With `max_bytes` 0 it waits for records but returns none."""
 
 
 class FetchBudget:
-    """The read budget and queue shared by a connection's fetches."""
+    """Limits a connection's concurrent fetch reads to bound their memory, and queues the excess."""
 
     __slots__ = ("_draining", "_queue", "_session", "direct_reads", "queued_reads", "reads_max")
 
@@ -30,17 +30,16 @@ class FetchBudget:
         self._draining = False
         self.reads_max = max(1, session.limits.fetch_in_flight_bytes // session.broker.limits.max_batch_bytes // 2)
         self.direct_reads = 0
-        """Direct fetches in flight."""
+        """Reads in flight that started immediately, without queuing."""
         self.queued_reads = 0
         """Reads in flight that went through the queue."""
 
     @property
     def has_capacity(self) -> bool:
-        """Whether another direct fetch may start."""
+        """Whether another read may start without queuing."""
         return self.direct_reads < self.reads_max and not self._session.write_buffer.full
 
     def enqueue(self, read: Callable[[], None]) -> None:
-        """Queue `read` until the budget allows it."""
         self._queue.append(read)
         self.drain()
 
@@ -62,7 +61,7 @@ class FetchBudget:
 
 
 class Fetch:
-    """One FETCH request. Each of its reads holds budget until the next call or `release`."""
+    """One FETCH request. Each call reads batches and occupies a `FetchBudget` slot until `release`."""
 
     __slots__ = ("_budget", "_holds_direct", "_holds_queued", "_max_bytes", "_read_batches")
 
@@ -86,7 +85,7 @@ class Fetch:
         return promise
 
     def release(self) -> None:
-        """Release the budget once the batches are in the write buffer or dropped."""
+        """Free this fetch's slot for another read. Call it once the response is buffered or dropped."""
         if self._holds_direct or self._holds_queued:
             self._budget.direct_reads -= self._holds_direct
             self._budget.queued_reads -= self._holds_queued

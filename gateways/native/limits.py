@@ -7,7 +7,7 @@ from dataclasses import dataclass
 CONNECTIONS_MAX = 20_000
 """Maximum open connections. Further ones get `limit_reached` and are closed."""
 REFUSALS_MAX = 64
-"""Maximum connections being sent `limit_reached` at once. Further ones are closed without an error."""
+"""Maximum excess connections being sent a `limit_reached` error at once. Further ones are closed silently."""
 HEARTBEAT_TIMEOUT_S = 60.0
 """Silence after which a client that negotiated heartbeats is disconnected. A value of 0 disables the timeout."""
 HANDSHAKE_TIMEOUT_S = 10.0
@@ -15,7 +15,7 @@ HANDSHAKE_TIMEOUT_S = 10.0
 FRAME_STALL_S = 30.0
 """Silence allowed in the middle of a frame before the connection is closed with `timed_out`."""
 FRAME_BYTES_MARGIN = 65_536
-"""Allowance for a frame's head, on top of the largest batch."""
+"""Bytes by which a frame may exceed the maximum batch size, to leave room for its header."""
 PUBLISH_IN_FLIGHT_BYTES = 8 * 1024 * 1024
 """Unacknowledged publish bytes per connection above which reading pauses."""
 REQUESTS_PENDING_MAX = 1_024
@@ -25,7 +25,7 @@ FETCHES_WAITING_MAX = 256
 FETCH_BYTES_MAX = 4 * 1024 * 1024
 """Cap on the `max_bytes` of a FETCH."""
 FETCH_IN_FLIGHT_BYTES = 64 * 1024 * 1024
-"""Read budget of one connection's fetches. Each read counts as the largest batch."""
+"""Memory limit for one connection's in-flight fetches. Each read reserves the maximum batch size."""
 FETCH_WAIT_MS_MAX = 60_000
 """Cap on the `wait_ms` of a FETCH."""
 CONSUMERS_MAX = 1_024
@@ -41,7 +41,7 @@ WRITE_BUFFER_BYTES_LOW = 1 * 1024 * 1024
 INPUT_BYTES_MAX = 256 * 1024 * 1024
 """Maximum bytes of partial frames on all connections. The one that exceeds it is closed with `limit_reached`."""
 SEND_STALL_S = 30.0
-"""Time in which a client must read SEND_BYTES of pending output, or be disconnected."""
+"""Timeout for one socket write. A client that reads too slowly to meet it is disconnected."""
 SHUTDOWN_FLUSH_S = 5.0
 """Time allowed for flushing output to clients at shutdown."""
 

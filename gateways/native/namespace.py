@@ -17,13 +17,13 @@ NAMESPACE_RESERVED = "plait"
 NAMES_CACHED = 1_024
 """Maximum qualified names cached per connection."""
 NAME_SETTINGS = ("dead_letter",)
-"""Settings whose value is a name."""
+"""Settings whose value names another queue, and so needs the namespace prefix."""
 ERROR_MESSAGE_CHARACTERS = 2_000
 """Length at which the message of an ERROR frame is truncated."""
 
 
 class Namespace:
-    """Translates names for one connection. The constructor raises NameInvalid for an invalid namespace."""
+    """Adds and removes one connection's namespace prefix. Raises NameInvalid for an invalid namespace."""
 
     __slots__ = ("_cache", "_pattern", "prefix")
 
@@ -38,7 +38,7 @@ class Namespace:
         self._cache: dict[str, str] = {}
 
     def qualify(self, name: str) -> str:
-        """Add the prefix to a client's name, without validating it. An empty name stays empty."""
+        """Add the namespace prefix to a name sent by the client. An empty name stays empty."""
         if not self.prefix or not name:
             return name
         found = self._cache.get(name)
@@ -49,19 +49,17 @@ class Namespace:
         return found
 
     def unqualify(self, name: str) -> str:
-        """Remove the prefix from a broker's name."""
         return name.removeprefix(self.prefix)
 
     def has(self, name: str) -> bool:
-        """Return whether a broker's name is in this namespace."""
+        """Return whether a fully qualified name is in this namespace."""
         return name.startswith(self.prefix)
 
     def qualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
-        """Add the prefix to the names in a client's settings."""
+        """Add the namespace prefix to settings that name a queue, such as `dead_letter`."""
         return self._with_names(settings, self.qualify) if self.prefix else settings
 
     def unqualify_settings(self, settings: dict[str, Any]) -> dict[str, Any]:
-        """Remove the prefix from the names in the broker's settings."""
         return self._with_names(settings, self.unqualify)
 
     def text(self, text: str) -> str:
@@ -71,7 +69,7 @@ class Namespace:
         return text[:ERROR_MESSAGE_CHARACTERS]
 
     def error(self, error: PlaitError) -> PlaitError:
-        """Copy an error with prefixes removed and details converted to encodable values."""
+        """Copy an error for the client, with namespace prefixes removed and details made serializable."""
         details = {key: self._encodable(value) for key, value in error.details.items()}
         return type(error)(self.text(error.message), **details)
 

@@ -18,7 +18,7 @@ from plait.wire.errors import PlaitError
 from replication.runtime.actor import Promise, rejected
 
 RESPONSE_QUEUES_KEPT = 1_024
-"""Number of response queues per connection at which the idle ones are dropped."""
+"""Number of per-partition response queues that a connection keeps before it frees the empty ones."""
 PINNED_BYTES_FACTOR = 4
 """A batch is copied if its receive buffer is more than this many times larger. Otherwise a small cached batch
 would keep the whole buffer in memory.
@@ -62,10 +62,10 @@ class PublishPipeline:
         self.in_flight_bytes = 0
         self.pending = 0
         self.leader_hints = False
-        """Whether the client asked for leader hints in publish responses."""
+        """Whether the client wants publish responses to name the partition's leader when that is another node."""
 
     def publish(self, correlation: int, name: str, partition: int, batch: memoryview, wait_ms: int) -> None:
-        """Publish to the qualified `name`. `wait_ms` limits the wait for admission; -1 uses the default."""
+        """Pass a batch to the broker. `wait_ms` limits the wait under backpressure; -1 uses the default."""
         size_bytes = len(batch)
         if size_bytes * PINNED_BYTES_FACTOR < len(batch.obj):  # type: ignore[arg-type]  # FrameReader's are bytes
             batch = memoryview(bytes(batch))

@@ -23,7 +23,7 @@ def purge(session: Session, request: Purge, _: memoryview) -> None:
 
 
 def redrive(session: Session, request: Redrive, _: memoryview) -> None:
-    """Start a redrive. Messages never leave the client's namespace, whatever their headers say."""
+    """Start moving dead letters back to their source queues or a given target, within the client's namespace."""
     names = session.namespace
     spec = RedriveSpec(
         request.token,

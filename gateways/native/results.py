@@ -1,4 +1,4 @@
-"""Converts the facade's results to the maps of the native protocol, without the client's namespace prefix."""
+"""Converts the broker's result objects to response fields, removing the client's namespace prefix from names."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from node.broker import (
 
 
 def to_wire(result: object, namespace: Namespace) -> Any:
-    """Convert a result, or a list of results, to values that a frame head can hold."""
+    """Convert a result, or a list of results, to plain dicts and lists for a response frame."""
     if isinstance(result, list):
         return [to_wire(each, namespace) for each in result]
     fields = to_builtins(_localize(result, namespace) if namespace.prefix else result, builtin_types=(bytes,))

@@ -60,7 +60,6 @@ class NativeGateway:
         return host, port
 
     async def run(self) -> None:
-        """Serve until stopped or cancelled."""
         if self._stopping.is_set():
             return
         assert self._listeners, "run() before start()"

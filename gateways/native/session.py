@@ -30,7 +30,7 @@ Handler = Callable[["Session", Any, memoryview], None]
 
 
 class Driver(Protocol):
-    """The I/O side of a session. Callbacks may run in the broker's task, so they must only record or wake."""
+    """Callbacks from a session to its socket I/O. They may run in another task, so must not block or do I/O."""
 
     def output_ready(self) -> None:
         """Signal that the write buffer is no longer empty."""
@@ -102,7 +102,7 @@ class Session:
         self.has_requests = False
         """Whether unprocessed input remains because reading was paused."""
         self.throttle_ms = 0
-        """How long the driver should pause reading; see `take_throttle_ms`."""
+        """How long to stop reading from the socket because the client's publishes were throttled."""
         self.long_polls = 0
         self.transactions: dict[str, tuple[int, int] | None] = {}
         """Open transactions by id, with (producer id, epoch) once assigned."""
@@ -139,7 +139,6 @@ class Session:
 
     @property
     def mid_frame(self) -> bool:
-        """Whether the session is waiting for the rest of a frame."""
         return not self.has_requests and self._frames.pending_bytes > 0
 
     def receive(self, data: Buffer) -> None:
@@ -210,7 +209,7 @@ class Session:
         self.established = True
 
     def cover_lease(self, lease_ms: int) -> None:
-        """Raise the heartbeat timeout to a lease's length: a worker may block its event loop for that long."""
+        """Raise the heartbeat timeout to `lease_ms`, since a busy consumer may be silent for its whole lease."""
         if self.heartbeat_timeout_s and lease_ms <= LEASE_MS_MAX:
             self.heartbeat_timeout_s = max(self.heartbeat_timeout_s, lease_ms / 1_000)
 

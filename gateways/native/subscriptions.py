@@ -42,7 +42,7 @@ def seek(session: Session, request: subscribing.Seek, _: memoryview) -> None:
 
 
 def position(session: Session, request: subscribing.Position, _: memoryview) -> None:
-    """Reply with a stream subscription's offsets, long-polling for the next seek. Raises LimitReached."""
+    """Reply with a subscription's committed offsets, optionally waiting for a seek first. Raises LimitReached."""
     session.check_long_poll("ask")
     names = session.namespace
 

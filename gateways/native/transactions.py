@@ -12,7 +12,7 @@ from replication.runtime.actor import Promise
 
 
 def begin(session: Session, request: transactions.BeginTransaction, _: memoryview) -> None:
-    """Begin a transaction. Raises LimitReached so that one connection cannot fill the coordinators."""
+    """Begin a transaction. Raises LimitReached if the connection has too many open transactions."""
     limit = session.limits.transactions_max
     if len(session.transactions) >= limit and request.transaction not in session.transactions:
         raise LimitReached(
@@ -91,7 +91,7 @@ def names(session: Session, request: transactions.Transactions, _: memoryview) -
 
 
 def describe(session: Session, request: transactions.DescribeTransaction, _: memoryview) -> None:
-    """Describe the newest transaction of an id."""
+    """Describe the most recent transaction with the requested transactional id."""
 
     promise = session.broker.transactions.describe(session.namespace.qualify(request.transaction))
     session.reply(request.correlation, promise)

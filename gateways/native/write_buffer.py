@@ -10,7 +10,7 @@ from replication.runtime.environment import Buffer
 SEND_BYTES = 256 * 1024
 """Maximum size of one socket write, which must complete within SEND_STALL_S."""
 JOIN_BYTES_MAX = 64 * 1024
-"""Larger buffers are sent separately, because copying them would cost more than a system call."""
+"""Largest buffer that is merged with others into one write. Copying more would cost more than a system call."""
 
 
 class WriteBuffer:

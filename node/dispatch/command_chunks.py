@@ -1,11 +1,10 @@
 """Splits large commands so that applying one log entry blocks the event loop for less than about 5 ms.
 
-A settle command that names many ranges is split into chunks. Its cost is the number of runs of record state and
-attributes that the ranges cover; most commands without ranges cost 1.
+A command's cost is the number of stored offset ranges that it updates. An acknowledgement or other settle command
+that costs too much is split into several commands.
 
-A command with an unknown amount of work, such as DUE, runs as bounded steps, and the number of steps per round
-doubles until no work is left. If the leader fails midway, the applied steps stay applied. The next leader finishes
-the work, because it either detects the work itself or the requester retries.
+A command whose cost is unknown, such as expiring leases, is repeated in bounded steps until no work is left. If
+the leader fails midway, the next leader finishes the work, because it detects it or the requester retries.
 """
 
 from __future__ import annotations
@@ -25,22 +24,22 @@ ENTRY_RANGES_MAX = 100
 SETTLE_COMMANDS = frozenset(
     {Command.ACK, Command.ACK_SOFT, Command.RETURN, Command.RELEASE, Command.EXTEND, Command.REJECT}
 )
-"""Commands whose third element lists lease items, and which can be split without changing their effect."""
+"""Commands that act on a list of leased offset ranges, and so can be split without changing their effect."""
 
 STEP_COMMANDS = frozenset(
     {Command.DUE_STEP, Command.CONSUMER_GONE_STEP, Command.NODE_RESTARTED_STEP, Command.END_TRANSACTION}
 )
-"""Commands whose last element is the maximum number of runs to process."""
+"""Commands that do a bounded part of a larger job. Their last element limits the offset ranges processed."""
 
 FULL_ENTRY_COMMANDS = frozenset(
     {Command.CLAIM, Command.PURGE, Command.REDRIVE_STEP, Command.FILTER, Command.TRIM, Command.TRIM_DEAD_LETTERS}
 )
-"""Commands that may use a full work budget, and so get a log entry each."""
+"""Commands that can be slow to apply, and so never share a log entry with another command."""
 
 FIRST_STEP_RUNS = 10
-"""Runs that the first step of a command processes: usually enough, and few enough to share a log entry."""
+"""Offset ranges that a multi-step command processes in its first step; small, so that it can share a log entry."""
 STEPS_PER_ROUND_MAX = 16
-"""Maximum steps of one command that are proposed together."""
+"""Maximum steps of a multi-step command that the leader proposes before it waits for their results."""
 
 STEP_COMMAND_OF = {
     Command.DUE: Command.DUE_STEP,
@@ -48,27 +47,27 @@ STEP_COMMAND_OF = {
     Command.NODE_RESTARTED: Command.NODE_RESTARTED_STEP,
     Command.END_TRANSACTION: Command.END_TRANSACTION,
 }
-"""The stepwise equivalent of each command, used when the feature level allows it."""
+"""Maps each command with unbounded work to the variant that does the work in bounded steps."""
 
 Waiter = Callable[[Any], None]
 """A callback that receives the result of a proposed batch or command, or a PlaitError."""
 QueuedCommand = tuple[list[Any], Waiter]
 """A command and the callback for its result."""
 Costs = Callable[[str, int, int], int]
-"""Returns the cost of updating a range, given (subscription, first offset, last offset)."""
+"""Estimates the work to update records, given (subscription, first offset, last offset)."""
 Cut = Callable[[str, Sequence[int], int], Iterable[Sequence[int]]]
-"""Splits a lease item into parts of bounded cost, given (subscription, item, maximum cost)."""
+"""Splits a leased offset range into cheaper parts, given (subscription, (lease id, first, last), maximum cost)."""
 
 
 def combine_results(commands: int, waiter: Waiter) -> Waiter:
-    """Return a waiter for `commands` settle commands that calls `waiter` once, with their combined result."""
+    """Return a callback that collects `commands` results, then calls `waiter` with their total or an error."""
     return _CombinedResult(commands, waiter).on_result
 
 
 def pack_entries(
     commands: Iterable[QueuedCommand], costs: Costs, cut: Cut = lambda subscription, item, budget: (item,)
 ) -> Iterator[list[QueuedCommand]]:
-    """Pack commands, in order, into log entries that fit the work budget, splitting large settle commands."""
+    """Group commands, in order, into log entries that are each quick to apply, splitting large ones."""
     part: list[QueuedCommand] = []
     left = ENTRY_RANGES_MAX
     for command, waiter in commands:
@@ -85,7 +84,7 @@ def pack_entries(
 def _split_command(
     command: list[Any], waiter: Waiter, costs: Costs, cut: Cut
 ) -> Iterable[tuple[int, QueuedCommand]]:
-    """Return (cost, command) chunks equivalent to `command`. `waiter` is called once for all of them."""
+    """Split a command into (cost, part) pairs sized for one log entry. `waiter` gets one combined result."""
     if command[0] not in SETTLE_COMMANDS:
         return ((_cost_of(command, costs), (command, waiter)),)
     kind, subscription, items, *more = command
@@ -130,7 +129,7 @@ def _cost_of(command: list[Any], costs: Costs) -> int:
 
 
 class _CombinedResult:
-    """Combines the results of the chunks of one settle command."""
+    """Merges the results of a command that was split into several parts."""
 
     __slots__ = ("_error", "_left", "_lost", "_records", "_waiter")
 
@@ -154,7 +153,7 @@ class _CombinedResult:
 
 
 def enqueue(commands: list[QueuedCommand], command: list[Any], waiter: Waiter, features: int) -> None:
-    """Append a command to `commands`, as steps if its work is unbounded and the feature level allows it.
+    """Append a command to `commands`. One with unbounded work runs in bounded steps, if all nodes support that.
 
     Later steps are appended to the same list. `waiter` is called once, after the last step.
     """
@@ -204,5 +203,4 @@ def _enqueue_steps(
     commands.append(([*step, runs], on_result))  # applied last, so its result says whether work remains
 
 
-def ignore_result(_: Any) -> None:
-    """Discard the result of a command that has no waiter."""
+def ignore_result(_: Any) -> None: ...

@@ -23,7 +23,7 @@ class LeasedRun(NamedTuple):
 
 
 UNRANKED = -1
-"""The `since_ms` of a new consumer, which the leader replaces with the current log time."""
+"""Placeholder for a new consumer's attach time (`since_ms`), which the partition leader fills in."""
 
 
 class DispatchOptions(NamedTuple):
@@ -32,8 +32,8 @@ class DispatchOptions(NamedTuple):
     priority: int = 0
     """A consumer gets messages only while no consumer with a higher priority can take more."""
     since_ms: int = 0
-    """The log time of the first attach to partition 0, used by all partitions. Among consumers of equal priority,
-    the oldest becomes the single active consumer.
+    """When the consumer first attached, as recorded by partition 0 so that all partitions agree. Among consumers
+    of equal priority, the oldest becomes the single active consumer.
     """
     exclusive: bool = False
     """Whether this must be the queue's only consumer."""
@@ -57,7 +57,7 @@ class Consumer:
     on_closed: Callable[[PlaitError], None]
     options: DispatchOptions = DEFAULT_DISPATCH_OPTIONS
     reserved: int = 0
-    """Records in soft leases, or in lease commands that have not been applied yet."""
+    """Records that count against `prefetch` although their leases are not in the replicated state yet."""
     paused: bool = False
     throttled: bool = False
     """Whether new leases are withheld because the client's prefetch buffer is full."""
@@ -66,7 +66,7 @@ class Consumer:
 
     @property
     def rank(self) -> tuple[int, int, list[int]]:
-        """The sort key whose minimum is the single active consumer. It is the same in all partitions."""
+        """Sort key for choosing the single active consumer: highest priority first, then oldest."""
         return -self.options.priority, self.options.since_ms, [int(part) for part in self.consumer_id.split(".")]
 
 

@@ -28,9 +28,9 @@ _logger = structlog.get_logger("plait.partition")
 UNLIMITED_RECORDS = 1 << 62
 """The number of records that may be leased when no rate limit applies."""
 UNREAD_BYTES_MAX = 4 << 20
-"""Leased bytes (by mean record size) waiting for a disk read, above which a partition leases no more."""
+"""A partition stops leasing records while more than about this many leased bytes wait to be read from disk."""
 GRANT_BYTES = 1 << 20
-"""Maximum bytes granted to one consumer per turn, estimated from the backlog's mean record size."""
+"""Maximum bytes assigned to one consumer at a time, estimated from the backlog's mean record size."""
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class _ConsumerPool:
     def active(self) -> list[Consumer]:
         """Return the single active consumer as a one-element list.
 
-        The list is empty while other consumers have leases or grants, since requeuing those would break the order.
+        The list is empty while other consumers still hold records, since requeuing those would break the order.
         """
         candidates = [consumer for consumer in self.consumers.values() if consumer.prefetch]
         first = min(candidates, key=lambda consumer: consumer.rank, default=None)
@@ -85,18 +85,17 @@ class Dispatcher:
         """Called with leased records of a topic subscription that cannot be decoded and must be dropped."""
         self.soft = SoftLeases(self.deliver_lease)
         self.on_caught_up: Callable[[], object] = lambda: None
-        """Called when the disk reads that held back `choose` are done."""
+        """Called when leasing can resume after it was paused for disk reads to catch up."""
         self._behind = False
         self._in_flight: dict[Grant, None] = {}  # grants that have neither been leased nor failed
         self._ranges_left = 0  # the remaining work budget of this turn
         self._last_attach_ms = 0
         self._timed_out: dict[str, Consumer] = {}
         self.now_ms = 0
-        """Log time of this turn."""
+        """The leader's current time, set before each call of `choose`."""
         self.retry_ms: int | None = None
-        """The log time at which isolation stops holding a consumer back."""
+        """When to retry a consumer whose deliveries are paused to isolate a suspected poison message."""
         self.redelivered_records = 0
-        """Deliveries of records that had been delivered before."""
 
     def __bool__(self) -> bool:
         return any(pool.consumers for pool in self._pools.values())
@@ -146,7 +145,7 @@ class Dispatcher:
             self._timed_out[consumer_id] = consumer
 
     def report_timeouts(self, *, enabled: bool) -> None:
-        """Notify the consumers whose leases have timed out, so that they are paused before the next `choose`."""
+        """Report lease timeouts to consumers as an empty delivery, so that unresponsive ones can be paused."""
         while self._timed_out:
             _, consumer = self._timed_out.popitem()
             if enabled and not consumer.detached:
@@ -174,7 +173,7 @@ class Dispatcher:
 
     @property
     def budget_exhausted(self) -> bool:
-        """Whether the last `choose` used its whole work budget, so more records may be available."""
+        """Whether the last `choose` stopped at its work limit, so calling it again may assign more records."""
         return self._ranges_left <= 0
 
     def choose(
@@ -206,12 +205,12 @@ class Dispatcher:
             self.on_leased(grant, *result)
 
     def on_leased(self, grant: Grant, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
-        """Deliver the (first, last, deliveries) runs of an applied LEASE command."""
+        """Deliver a committed lease's records. Each of `runs` is (first offset, last offset, delivery count)."""
         self._unreserve(grant, lease_id)
         self.deliver_lease(grant.consumer.consumer_id, grant.consumer.subscription, lease_id, runs)
 
     def deliver_lease(self, name: str, subscription: str, lease_id: int, runs: list[tuple[int, int, int]]) -> None:
-        """Queue leased (first, last, deliveries) runs for delivery to the consumer `name`."""
+        """Send leased records to consumer `name`. Each run is (first offset, last offset, delivery count)."""
         for first, last, deliveries in runs:
             self._pending.append(_PendingDelivery(name, subscription, lease_id, first, last, deliveries))
             if deliveries > 1:
@@ -224,11 +223,11 @@ class Dispatcher:
             self._tasks.spawn(f"{self._name}/deliver", self._deliver_from_disk)
 
     def on_soft_leased(self, grant: Grant) -> None:
-        """Stop tracking a grant that has become a soft lease, which takes over its reservation."""
+        """Stop tracking `grant`, because `SoftLeases` now tracks its records as an in-memory lease."""
         self._in_flight.pop(grant, None)
 
     def cancel_grant(self, grant: Grant) -> None:
-        """Release the records and credit of a grant that was not leased."""
+        """Undo an assignment whose lease failed, freeing its records and the consumer's prefetch credit."""
         self._unreserve(grant)
 
     def fail(self, error: PlaitError) -> None:
@@ -369,7 +368,7 @@ class Dispatcher:
         return True
 
     def _pop_held_back(self, name: str) -> list[_PendingDelivery]:
-        """Remove a consumer's held-back deliveries, and return the parts that are still leased to it."""
+        """Remove the deliveries deferred while consumer `name` was paused, and return those still leased to it."""
         left: list[_PendingDelivery] = []
         for delivery in self._held_back.pop(name):
             pool = self._pools.get(delivery.subscription)
@@ -395,7 +394,7 @@ class Dispatcher:
         return True
 
     def _drop_undecodable(self, delivery: _PendingDelivery, error: PlaitError) -> bool:
-        """Drop an undecodable batch, which a topic may have stored, so that it cannot block a subscription."""
+        """Drop the leased records of a batch that cannot be decoded, so that it cannot block the subscription."""
         last = min(delivery.last, self._source.end_of(delivery.first))
         _logger.warning(
             "records passed over",

@@ -15,7 +15,7 @@ from node.structures.ranges import Range
 
 
 class LeaseSelector:
-    """Selects and reserves one subscription's records. A subscription has at most one selector at a time."""
+    """Picks the records of one subscription to lease next, and reserves them so that none is picked twice."""
 
     __slots__ = ("_shared",)
 
@@ -83,7 +83,7 @@ class LeaseSelector:
                 shared.window.offer(first, last)
 
     def _within_budget(self, chosen: list[Range], budget: int) -> list[Range]:
-        """Return the prefix of `chosen` that costs about `budget` to lease, and put the rest back."""
+        """Cut `chosen` so that leasing it updates about `budget` stored ranges. The rest stays available."""
         shared = self._shared
         for index, (first, last) in enumerate(chosen):
             cost = shared.cost(first, last) + (shared.gaps.count_overlapping(first, last) if shared.gaps else 0)
@@ -99,7 +99,7 @@ class LeaseSelector:
         return min(until, self._shared.gaps.chunk_end(first, budget)) if self._shared.gaps else until
 
     def _capacity(self) -> int:
-        """Return how many undelivered records fit in the in-flight window once all reservations are leased."""
+        """Return how many more never-delivered records may be selected before the in-flight limit is reached."""
         shared = self._shared
         if shared.window.free_range_capacity <= len(shared.window.reserved):
             return 0

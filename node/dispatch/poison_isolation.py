@@ -1,8 +1,8 @@
 """Finds a poison message, one that crashes its consumers, by delivering suspects one at a time.
 
-A suspect is a record whose lease was lost to a crash or a timeout. Isolation is not replicated and has a time
-limit, because a consumer may wait for a full batch before it settles anything. Ending it early is safe: a loss of
-several leases counts against none of them, and raises the limit for the next attempt.
+A suspect is a record whose consumer crashed or timed out. Isolation is not replicated and has a time limit,
+because a consumer may wait for a full batch before it acknowledges anything. If a consumer fails while it holds
+several records, none of them moves closer to its delivery limit, and each is isolated for longer next time.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from dataclasses import dataclass
 from node.delivery.record_state import SUSPICION_MAX
 
 ISOLATION_MS = 2_000
-"""How long a consumer that holds a suspect gets no other message; four times longer after each further loss."""
+"""How long a consumer with a suspected poison message gets no other; quadrupled each time the message fails."""
 
 
 def isolation_ms(suspicion: int) -> int:
-    """Return the isolation time for a record that has lost `suspicion` leases in a row."""
+    """Return how long to deliver a record alone after its consumers crashed or timed out `suspicion` times."""
     return ISOLATION_MS << 2 * (min(suspicion, SUSPICION_MAX) - 1) if suspicion else 0
 
 
 @dataclass(slots=True)
 class Isolation:
-    """Limits what the leader leases to one consumer while a subscription has suspects."""
+    """Limits deliveries to one consumer so that it processes each suspected poison message alone."""
 
     retry_ms: int = 0
     """The log time at which to call `limit` again after it returned 0."""
@@ -32,7 +32,7 @@ class Isolation:
     def limit(self, now_ms: int, wanted: int, held: int, before: int, suspicion: int) -> int:
         """Return how many of `wanted` records to lease to a consumer that already holds `held` records.
 
-        `before` ordinary records are next in line, followed by a suspect with the given `suspicion`.
+        Next in line are `before` ordinary records, then a suspected poison message that failed `suspicion` times.
         """
         if held and now_ms < self._until_ms:
             self.retry_ms = self._until_ms

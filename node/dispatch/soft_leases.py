@@ -38,22 +38,21 @@ from plait.wire.errors import PlaitError
 SOFT_MS = 1_000
 """Maximum time before a soft lease is written to the log."""
 SOFT_RANGES_MAX = 1_000
-"""Maximum ranges in a partition's soft leases, all of which may have to be written to the log in one turn."""
+"""Maximum offset ranges in a partition's in-memory leases, since all may have to be written to the log at once."""
 
 DeliverLease = Callable[[str, str, int, list[tuple[int, int, int]]], None]
-"""Delivers leased records, given (consumer id, subscription, lease id, runs)."""
+"""Delivers leased records, given (consumer id, subscription, lease id, [(first, last, delivery count)])."""
 
 
 @dataclass(slots=True, eq=False)
 class SoftLease:
-    """A lease that is not in the log. Its records stay reserved until acknowledged or leased durably."""
+    """A lease kept only in the leader's memory, which saves a log write if it is acknowledged quickly."""
 
     grant: Grant
     shared: SharedSubscription
     lease_ms: int
     leased_ms: int
     unacked: int
-    """The number of unacknowledged records."""
     lease_id: int = 0
     """0 until leadership is confirmed and the lease begins."""
 
@@ -64,7 +63,7 @@ class SoftLease:
 
 
 class SoftLeases:
-    """Tracks the soft leases of one partition."""
+    """Tracks one partition's soft leases, which exist only in the leader's memory and are not replicated."""
 
     def __init__(self, deliver_lease: DeliverLease) -> None:
         self._deliver_lease = deliver_lease
@@ -93,13 +92,12 @@ class SoftLeases:
 
     @property
     def is_open(self) -> bool:
-        """Whether soft leases may be granted in this turn."""
+        """Whether new leases may be kept in memory for now, instead of being written to the log."""
         ids_end = (self.entry + 1) * LEASE_POSITIONS
         has_room = self._ranges < SOFT_RANGES_MAX and self._last_id + ENTRY_RANGES_MAX < ids_end
         return self.entry > 0 and not self._others and has_room
 
     def holders(self) -> list[str]:
-        """Return the consumer id of each soft lease."""
         return [lease.grant.consumer.consumer_id for lease in (*self._held.values(), *self._writing.values())]
 
     def records(self, subscription: str) -> int:
@@ -122,7 +120,7 @@ class SoftLeases:
         return self._unconfirmed.pop(check_id, [])
 
     def begin(self, lease: SoftLease) -> bool:
-        """Start and deliver a soft lease. Return False, changing nothing, if it needs a LEASE command."""
+        """Start an in-memory lease and deliver its records. Return False if it must go through the log instead."""
         grant = lease.grant
         runs = lease.shared.window.would_lease(lease.leased_ms, grant.ranges) if self.is_open else []
         if sum(last - first + 1 for first, last, _ in runs) != grant.records:
@@ -150,7 +148,7 @@ class SoftLeases:
         return (acked, ([kind, subscription, others], on_result)) if others else (acked,)
 
     def order_commands(self, commands: list[QueuedCommand], log_time_ms: int) -> list[QueuedCommand]:
-        """Return a turn's commands, with MAKE_DURABLE inserted for soft leases that are due or may be affected."""
+        """Return `commands` plus those that first persist any in-memory leases that are too old or affected."""
         self._now_ms = log_time_ms
         last = self._due(log_time_ms)
         for at, (command, waiter) in enumerate(commands):
@@ -170,7 +168,7 @@ class SoftLeases:
         return [*acks, *chain.from_iterable(map(self._make_durable, leases)), *others]
 
     def _due(self, log_time_ms: int) -> int:
-        """Return the highest lease id to make durable, or 0. Includes leases due soon, to batch writes."""
+        """Return the id up to which in-memory leases are old enough to be written to the log, or 0 for none."""
         if self.due_ms is None or log_time_ms < self.due_ms:
             return 0
         soon_ms = log_time_ms + SOFT_MS // 2
@@ -218,7 +216,7 @@ class SoftLeases:
         return [*((command, ignore_result) for command in commands), (last, partial(self._on_durable, lease))]
 
     def _on_durable(self, lease: SoftLease, result: Any) -> None:
-        """Release a lease's reservation once it is durable, or keep it soft if the proposal failed."""
+        """Stop tracking a lease that is now in the log, or keep it in memory for a retry if the write failed."""
         self._writing.pop(lease.lease_id, None)
         if isinstance(result, PlaitError):  # not proposed, or the term ended
             self._hold(lease)

@@ -139,7 +139,7 @@ class Partition(Actor):
 
     @property
     def holds_leases(self) -> bool:
-        """Whether this replica leads and has leases or registered consumers."""
+        """Whether this replica is the leader and has unacknowledged deliveries or registered consumers."""
         state, soft = self.state, self.dispatcher.soft
         leased = (each.window.leased_count for each in state.shared.values())
         return self.leader is not None and any((soft, state.usage.consumers, *leased))
@@ -217,7 +217,7 @@ class Partition(Actor):
         return traffic
 
     def report_discards(self) -> None:
-        """Add newly discarded records to the metrics and the log."""
+        """Report records removed without an acknowledgement since the last call, in metrics and log lines."""
         self._context.discard_log.report(
             self.topic.name, self.state.discards, self.traffic, leader=self.leader is not None
         )
@@ -328,13 +328,13 @@ class Partition(Actor):
             self.post(Poll())
 
     def advance_alarm(self, deadlines_ns: Iterable[int | None], not_before_ns: int = 0) -> None:
-        """Move the alarm to the earliest deadline, unless it is already set for an earlier time."""
+        """Set the partition's timer to the earliest deadline, unless it is already set to fire sooner."""
         earliest = min((deadline for deadline in deadlines_ns if deadline is not None), default=None)
         if earliest is not None and (self.alarm_ns is None or earliest < self.alarm_ns):
             self.host.alarm(max(earliest, not_before_ns), self, Alarm())
 
     def _follower_housekeeping(self, now_ns: int) -> None:
-        """Release unneeded log entries, and set the alarm for the next release or fetch timeout."""
+        """Let storage reclaim unneeded log entries, and set the timer for the next cleanup or fetch timeout."""
         if self.stopped:
             return
         if self.retention.is_release_due(now_ns):

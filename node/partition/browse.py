@@ -62,7 +62,7 @@ class TraceQuery(NamedTuple):
 
 
 class Browser:
-    """Serves the browse requests of one partition."""
+    """Serves one partition's read-only inspection requests: peek, pending leases and message trace."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Browser:
         log_time_ms: Callable[[], int],
         dead_letter: Callable[[str], str] = lambda subscription: "",
     ) -> None:
-        """`log_time_ms` returns the log time; `dead_letter` returns a subscription's dead-letter queue."""
+        """`dead_letter` maps a subscription's name to the name of its dead-letter queue."""
         self._name = name
         self._state = state
         self._log = log
@@ -197,7 +197,7 @@ class Browser:
         return {"ranges": page.items, "after": None if offset is None else (0, offset)}
 
     def _scan_leases(self, page: Page, query: PendingQuery, offset: int) -> int | None:
-        """Scan up to STEP_RUNS runs for matching leases. Return the offset to resume at, or None at the end."""
+        """Add matching leases to `page` in a bounded scan. Return the offset to resume at, or None at the end."""
         now_ms, scanned, next_offset = self._log_time_ms(), 0, offset
         for first, last, state in islice(self._shared(query.subscription).window.runs_from(offset), STEP_RUNS):
             if page.is_full:
@@ -233,7 +233,7 @@ class Browser:
 
 
 async def _yield_if_due(page: Page) -> None:
-    """Yield to the event loop if the current step has used its work budget."""
+    """Yield to the event loop if the scan has done enough work since it last yielded."""
     if page.step >= 1:
         page.step = 0.0
         await trio.lowlevel.checkpoint()

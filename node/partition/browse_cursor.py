@@ -28,15 +28,15 @@ SCAN_RECORDS_MAX = 10_000
 SCAN_BYTES_MAX = 8 << 20
 """Record bytes that one browse request reads before it returns a cursor."""
 SCAN_RUNS_MAX = 200_000
-"""Runs of records in the same state that one browse request scans before it returns a cursor."""
+"""Offset ranges that one browse request scans before it returns a cursor."""
 STEP_RECORDS = 200
 """Records that a browse request reads before yielding to the event loop."""
 STEP_BYTES = 1 << 20
 """Record bytes that a browse request reads before yielding to the event loop."""
 STEP_RUNS = 2_000
-"""Runs of records in the same state that a browse request scans before yielding to the event loop."""
+"""Offset ranges that a browse request scans before yielding to the event loop."""
 BATCH_AS_RECORDS = 10
-"""The cost of decoding a batch, expressed as a number of records."""
+"""Extra records counted per decoded batch when deciding whether a scan should yield to the event loop."""
 
 READY = "ready"
 WAITING = "waiting"
@@ -57,8 +57,6 @@ Cursor = tuple[int, int]
 
 
 class PeekQuery(NamedTuple):
-    """Selects the messages that a peek returns."""
-
     subscription: str
     order: str
     """Either "offset", or "delivery" for only the ready messages, in delivery order."""
@@ -67,7 +65,7 @@ class PeekQuery(NamedTuple):
     """The first offset to consider. In delivery order, the scan resumes at (`priority`, `offset`)."""
     limit: int
     state: str
-    """A key of KINDS_BY_STATE_NAME."""
+    """The state that messages must be in, such as "ready" or "leased"; empty for any state."""
     header: str
     """The name of a header that messages must have; empty for no filter."""
     value: bytes | None
@@ -95,7 +93,7 @@ class Page:
         self.items: list[dict[str, Any]] = []
         self.records_read = 0
         self.step = 0.0
-        """The fraction of a step's work budget used since the last yield to the event loop."""
+        """Work done since the scan last yielded to the event loop. It yields again when this reaches 1."""
         self._remaining = limit
         self._size_bytes = 0
         self._bytes_read = 0

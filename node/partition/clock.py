@@ -13,7 +13,7 @@ _NS_PER_MS = 1_000_000
 
 
 class LogClock:
-    """Computes a leader's log time from clock readings supplied by the caller."""
+    """The leader's clock for log timestamps and deadlines. It follows wall time but never jumps."""
 
     __slots__ = ("_log_time_ns", "_monotonic_ns", "_started")
 

@@ -42,14 +42,13 @@ class PartitionContext:
     leader_hints: LeaderHints
     send_dead_letters: SendBatch
     topic: Callable[[str], Topic | None] = lambda name: None
-    """Looks up a topic or queue in the catalogue by name."""
     is_deleted: Callable[[int], bool] = lambda group: False
     """Returns whether a Raft group belonged to a topic or queue that has been deleted."""
     cluster_settings: Callable[[], ClusterSettings] = ClusterSettings
     features: Callable[[], int] = lambda: FEATURES
-    """Returns the active feature level, which limits what may be written to the log."""
+    """Returns the cluster's feature level, which says what log formats and commands all nodes understand."""
     catalogue_version: Callable[[], int] = lambda: 0
-    """Returns the version of the catalogue from which the partitions' settings come."""
+    """Returns the version of this node's copy of the catalogue (the cluster metadata)."""
     subscriptions: Callable[[int], tuple[int, dict[str, Subscription]]] = lambda topic_id: (0, {})
     """Returns the catalogue version and a topic's shared subscriptions by name."""
     submit_to_leader: Callable[[int, list[Any]], Promise[Any]] = lambda group, command: rejected(
@@ -69,7 +68,6 @@ class PartitionContext:
     has_pending_dead_letters: Callable[[Topic], Awaitable[bool]] = _no_dead_letters
     """Returns whether any partition of a queue has, or may soon have, dead letters to move."""
     validator: BatchValidator = field(init=False)
-    """Validates batches before they are offered to a partition."""
     discard_log: DiscardLog = field(init=False)
     closed_traffic: TrafficCounters = field(default_factory=TrafficCounters)
     """The summed counters of closed partitions."""

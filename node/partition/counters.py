@@ -15,9 +15,7 @@ class TrafficCounters:
     records: int = 0
     size_bytes: int = 0
     redelivered_records: int = 0
-    """Deliveries of records that had been delivered before."""
     dead_lettered_records: int = 0
-    """Records that were moved to a dead-letter queue."""
     discarded_records: Counter[str] = field(default_factory=Counter)
     """Records removed without an ack, by reason."""
 

@@ -1,4 +1,4 @@
-"""Moves dead letters from the outbox of a queue or shared subscription to its dead-letter queue."""
+"""Moves the pending dead letters (the outbox) of a queue or shared subscription to its dead-letter queue."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SendBatch = Callable[[str, int, bytes], Promise[Published]]
 
 
 class OutboxOwner(Protocol):
-    """The owner of an outbox: a queue partition or a topic's shared subscription."""
+    """A queue partition or shared subscription with an outbox: records waiting to move to a dead-letter queue."""
 
     @property
     def outbox(self) -> Outbox: ...
@@ -36,7 +36,7 @@ class OutboxOwner(Protocol):
 
 
 class DeadLetterMover:
-    """Drains one outbox on the leader, one batch at a time."""
+    """Publishes pending dead letters to the dead-letter queue, one batch at a time. Runs on the leader."""
 
     def __init__(
         self,
@@ -50,9 +50,7 @@ class DeadLetterMover:
         moved: Callable[[Range], Promise[None]],
         dropped: Callable[[Range], Promise[Any]] | None = None,
     ) -> None:
-        """`moved` commits that a range has reached the target. `dropped` commits that a range was discarded
-        instead, which happens only for queues.
-        """
+        """`moved` and `dropped` write to the log that an offset range reached `target` or was discarded."""
         self._origin = origin
         self.target = target
         """The dead-letter queue to use if the replicated state names none. May be empty."""

@@ -28,7 +28,7 @@ class DeliveryPolicy:
         self.single = False
         """Whether the queue has a single active consumer."""
         self.soft = False
-        """Whether to use soft leases where possible."""
+        """Whether to keep leases only in the leader's memory where possible, instead of replicating them."""
         self._bucket: TokenBucket | None = None
         self.next_ns: int | None = None
         """When the rate limit allows the next lease; None if it is not blocking delivery."""
@@ -57,7 +57,7 @@ class DeliveryPolicy:
     def grant(
         self, dispatcher: Dispatcher, publishes: PublishHandler, state: PartitionState, settings: Settings
     ) -> tuple[list[QueuedCommand], list[SoftLease]]:
-        """Select records to lease. Return LEASE commands, or soft leases to deliver after a leadership check."""
+        """Assign records to consumers. Return (lease commands to replicate, leases to keep only in memory)."""
         dispatcher.now_ms, dispatcher.retry_ms = publishes.log_time_ms, None
         if not dispatcher or not (allowance := self.allowance()):
             return [], []
@@ -78,9 +78,9 @@ class DeliveryPolicy:
         return ([], chosen) if softly else ([_lease_command(dispatcher, each) for each in chosen], [])
 
     def deliver_soft_leases(self, dispatcher: Dispatcher, check_id: int, *, leads: bool) -> list[QueuedCommand]:
-        """Deliver the soft leases that waited for a leadership check.
+        """Deliver the in-memory leases that waited for this node to confirm that it is still the leader.
 
-        Return LEASE commands for those that can no longer be soft, which is all of them if the check failed.
+        Return LEASE commands for those that must be replicated instead, which is all of them unless `leads`.
         """
         commands: list[QueuedCommand] = []
         for lease in dispatcher.soft.pop_unconfirmed(check_id):

@@ -21,7 +21,7 @@ class PartitionStats:
     """The statistics of one partition, as reported by one replica."""
 
     partition: dict[str, Any]
-    """The partition's entry in `partitions_detail`."""
+    """The partition's offsets, backlog and replicas, as shown to clients in `partitions_detail`."""
     shared: dict[str, tuple[int, int, int]] = field(default_factory=dict)
     """(backlog records, leased records, consumers) for each shared subscription."""
 
@@ -33,7 +33,6 @@ class PartitionStats:
 
 
 def partition_stats(partition: Partition) -> PartitionStats:
-    """Collect the statistics of a local replica."""
     state = partition.state
     consumers = partition.dispatcher
     shared = {

@@ -29,8 +29,7 @@ class DiscardLog(Actor):
         self._logged: set[tuple[str, str, str]] = set()  # keys with a line in the current interval
 
     def report(self, topic: str, counts: DiscardCounts, traffic: TrafficCounters, *, leader: bool) -> None:
-        """Take a partition's unreported counts. Only a serving leader reports them, so followers and log replay
-        count nothing twice."""
+        """Log and count newly discarded records. Only the leader does so, to avoid counting them twice."""
         for (subscription, reason), records in counts.unreported.items() if leader else ():
             traffic.discarded_records[reason] += records
             key = topic, subscription, reason
@@ -59,7 +58,7 @@ class DiscardLog(Actor):
 def check_dead_letter(
     catalogue: Catalogue, target: str | None, topic: str, subscription: str = ""
 ) -> dict[str, bool]:
-    """Log a warning if the dead-letter queue `target` does not exist. Returns extra response fields."""
+    """If the dead-letter queue `target` does not exist, log a warning and return a flag for the response."""
     if target is None or catalogue.topic(target) is not None:
         return {}
     _logger.warning("dead-letter queue does not exist", **_source(topic, subscription), target=target)

@@ -44,7 +44,6 @@ class Fetched:
     end_offset: int
     """The last stable offset: one past the last readable record."""
     next_offset: int
-    """The offset for the next fetch."""
     batches: Sequence[Buffer]
 
 
@@ -63,7 +62,7 @@ class Fetch:
 
     offset: int
     max_bytes: int
-    """At least one batch is returned even if it is larger. With 0, only the offsets are returned."""
+    """Response size limit, which the first batch may exceed. With 0, the response has offsets but no records."""
     wait_ms: int
     nearest: bool = False
     """Whether a follower may serve the fetch."""
@@ -79,8 +78,6 @@ class Locate:
 
 
 class FetchHandler:
-    """Serves the fetches and offset lookups of one partition."""
-
     def __init__(self, name: str, state: PartitionState, log: GroupLog, tasks: Tasks) -> None:
         self._name = name
         self._state = state

@@ -25,13 +25,13 @@ FILTER_SCAN_BYTES = 1 << 20
 FILTER_RANGES_MAX = 500
 """Maximum record ranges in one filter command."""
 FILTER_AHEAD_RECORDS = 10_000
-"""Number of matching, unleased records at which a filter scan pauses."""
+"""A filter scan pauses once this many matching records are waiting for delivery."""
 FILTER_RETRY_MS = 1_000
 """Delay before a filter scan retries after an error."""
 
 
 class FilterScanner:
-    """Runs the filter scan of one subscription on a partition's leader."""
+    """Scans ahead of a subscription's consumers, and marks records that fail its filter to be skipped."""
 
     def __init__(
         self,
@@ -44,9 +44,7 @@ class FilterScanner:
         end: Callable[[], int],
         submit: Callable[[list[Any]], Promise[Any]],
     ) -> None:
-        """`end` returns the last stable offset. `submit` proposes the filter command, given the arguments that
-        follow the subscription id.
-        """
+        """`end` returns the last stable offset. `submit` replicates [start, end, non-matching ranges]."""
         self._name = name
         self._subscribed = subscribed
         self._matcher = matcher

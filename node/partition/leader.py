@@ -50,7 +50,7 @@ from replication.runtime.actor import Promise
 
 
 class LeaderReplica(Protocol):
-    """The parts of `Partition` that the leader uses. They outlive a term, as their tasks and counters do."""
+    """The parts of `Partition` that `PartitionLeader` uses. Unlike the leader object, they outlive a Raft term."""
 
     name: str
     topic: Topic
@@ -129,7 +129,7 @@ class PartitionLeader:
         self._replica.cleaner.set_term(0)
 
     def handle(self, messages: list[Any], now_ns: int) -> None:
-        """Run one turn: handle the messages, grant leases, and propose the resulting entries together."""
+        """Handle a batch of mailbox messages, lease records, and propose the resulting log entries together."""
         self._publishes.log_time_ms = self._replica.log_time_ms(now_ns)
         for message in messages:
             self._handle_message(message, now_ns)
@@ -274,7 +274,7 @@ class PartitionLeader:
         self.proposals.add_all(commands, message.promise.complete)
 
     def _claim(self, message: Submit) -> None:
-        """Propose CLAIM. The consumer must be attached, so that its leases are released when it disconnects."""
+        """Propose moving other consumers' leases to a consumer, which must be attached to this partition."""
         _, subscription, name, lease_ms, ranges, idle_ms, limit, counts = message.command
         if self._dispatcher.find(name) is None:
             error = f"the consumer is not attached to {self._replica.name}; nothing was claimed; try again"
@@ -347,7 +347,7 @@ class PartitionLeader:
         self._replica.advance_alarm(deadlines, now_ns)
 
     def _next_housekeeping_ns(self) -> int | None:
-        """Return when the next log release, retention check or compaction pass is due, or None."""
+        """Return when log space reclamation, a retention check or compaction is next due, or None."""
         if self._retention.release_pending:
             return self._retention.next_release_ns
         due_ms = self._state.retention_due_ms(self._replica.topic.settings)

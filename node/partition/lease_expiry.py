@@ -40,11 +40,11 @@ class LeaseExpiry:
         self._needs_retry = False
 
     def deadlines_ms(self) -> list[int | None]:
-        """Return the log time at which each subscription next needs a DUE command."""
+        """Return the time of each subscription's next lease timeout, delayed delivery or TTL expiry."""
         return [] if self._due_in_flight else [shared.next_deadline_ms() for shared in self._state.shared.values()]
 
     def expire(self, log_time_ms: int) -> None:
-        """Propose DUE if a lease timeout, delivery delay or TTL has elapsed."""
+        """Propose the command that processes elapsed lease timeouts, delivery delays and TTLs, if any."""
         if any(deadline is not None and deadline <= log_time_ms for deadline in self.deadlines_ms()):
             self._due_in_flight = True
             self._proposals.add(self.due_command(log_time_ms), self._on_due_result)
@@ -52,7 +52,9 @@ class LeaseExpiry:
                 shared.anticipate_due(log_time_ms, FIRST_STEP_RUNS)
 
     def due_command(self, log_time_ms: int) -> list[Any]:
-        """Build DUE. A timeout is excused if the consumer could not reach a leader to extend its lease."""
+        """Build the DUE command, which processes elapsed deadlines. A lease timeout does not count towards the
+        delivery limit if its consumer is not attached to this leader, and so could not extend the lease.
+        """
         timeouts = (shared.first_timeout(log_time_ms) for shared in self._state.shared.values())
         detached = any(each is not None and self._dispatcher.find(each.consumer) is None for each in timeouts)
         return self._with_loss([Command.DUE], EXCUSED if detached else CRASHED)
@@ -66,7 +68,7 @@ class LeaseExpiry:
         return [self._with_loss([Command.CONSUMER_GONE, each], loss) for each in consumers]
 
     def release_dead_nodes(self) -> None:
-        """Requeue records leased through nodes that restarted or died.
+        """Requeue the records of consumers that were connected to a node that restarted or died.
 
         A node with a consumer that is still attached may have been declared dead wrongly, and is checked again.
         """
@@ -92,7 +94,7 @@ class LeaseExpiry:
             self.release_dead_nodes()
 
     def _with_loss(self, command: list[Any], loss: Loss) -> list[Any]:
-        """Append how the lost leases count towards the delivery limit, if the feature level allows it."""
+        """Append `loss`, saying whether requeuing counts towards the delivery limit, if all nodes support it."""
         if self._context.features() < ACCOUNTING_FEATURE:
             return command
         if loss.blame == Blame.SOLE and self._partition_count() > 1:

@@ -230,7 +230,7 @@ class LogCleaner:
             self._done()
 
     async def _pass(self, term: int, log_time_ms: int) -> bool:
-        """Run one pass. Return False if the gap limit left it incomplete. Raises PlaitError."""
+        """Compact the log once. Return False if GAPS_MAX, the limit on offset gaps, kept it from finishing."""
         state, pass_settings = self._state, self._settings
         expired_before_ms = log_time_ms - pass_settings.tombstone_ms
         expired_before = state.compaction.compacted_by(expired_before_ms)
@@ -282,7 +282,7 @@ class LogCleaner:
         return Chunk(entries, kept, end, aborted)
 
     async def _submit(self, term: int, pass_settings: TopicSettings, command: list[Any]) -> None:
-        """Commit a command. Raises PlaitError if the term ended or the settings now keep more records."""
+        """Commit a compaction command. Raises PlaitError if a leader or settings change made the pass invalid."""
         if self._term != term:
             raise NotLeader(f"this node is no longer the leader of {self._name}")
         if not self._compacts:  # records published since then must be kept
@@ -306,7 +306,7 @@ class LogCleaner:
         return result
 
     def _within_gap_limit(self, removable: list[Range], kept: Ranges) -> list[Range]:
-        """Select the ranges that fit within GAPS_MAX: those that extend an existing gap, then the longest."""
+        """Choose ranges to remove within GAPS_MAX offset gaps: first those next to a gap, then the longest."""
         found = intersect(removable, list(kept))
         room = GAPS_MAX - self._state.compaction.gaps
         if len(found) <= room:

@@ -38,7 +38,7 @@ class Submit:
 
 @dataclass(slots=True)
 class ClientGone:
-    """A client disconnected: drop its publishes that are waiting for admission."""
+    """A client disconnected: drop its publishes that are waiting under backpressure."""
 
     client: str
 
@@ -52,7 +52,7 @@ class ClientsGone:
 
 @dataclass(slots=True)
 class DeadLettered:
-    """Remove records from the outbox, now that the dead-letter queue has stored them."""
+    """Remove records from the pending dead letters, now that the dead-letter queue has stored them."""
 
     moved: Range
     promise: Promise[None] = field(default_factory=Promise)
@@ -85,7 +85,7 @@ class SubscriptionsChanged:
 
 @dataclass(slots=True)
 class Poll:
-    """Run a turn to grant leases and resume paused deliveries."""
+    """Wake the partition so that it leases available records and resumes paused deliveries."""
 
 
 @dataclass(slots=True)

@@ -21,7 +21,7 @@ from replication.storage.log import GroupLog
 
 
 class Movers:
-    """The dead-letter and redrive movers of one queue partition. Does nothing for a topic."""
+    """The tasks that move a queue partition's records to its dead-letter queue, or back to their source queues."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Movers:
         dead_lettered: Callable[[Range], Promise[None]],
         post: Callable[[Submit], None],
     ) -> None:
-        """`dead_lettered` commits that a range has been moved. `post` sends to the partition's mailbox."""
+        """`dead_lettered` records that offsets reached the dead-letter queue. `post` submits a command."""
         self.redrive: RedriveMover | None = None
         self._dead_letters: DeadLetterMover | None = None
         self._term = 0

@@ -1,4 +1,4 @@
-"""Collects a leader's batches and commands, proposes them to Raft, and matches the results to their waiters."""
+"""Collects a leader's batches and commands, proposes them to Raft, and passes each result to its callback."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ class ProposalQueue:
         return True
 
     def pop_applied(self, entry: Entry, results: Iterable[Any]) -> Iterable[tuple[Waiter, Any]]:
-        """Pair an applied entry's results with their waiters, if this queue proposed the entry."""
+        """Return (callback, result) pairs for an applied entry, or nothing if this leader did not propose it."""
         if not self.in_flight or self.in_flight[0][0] != entry.index or entry.term != self._term:
             return ()
         self._soft.entry = entry.index

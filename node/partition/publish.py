@@ -33,11 +33,11 @@ from replication.runtime.actor import Promise
 from replication.runtime.environment import Buffer
 
 PUBLISH_WAIT_MS = 25_000
-"""Default and maximum time that a publish waits for admission before it is rejected."""
+"""Default and maximum time that a publish waits under backpressure before it is rejected."""
 RECORDS_WITH_OPTIONS_MAX = 2_000_000
-"""Maximum unsettled records with delivery options per partition. Further such publishes are rejected."""
+"""Maximum unacknowledged records per partition with delivery options, such as a delay, TTL or priority."""
 OPTION_CHANGES_MAX = 5_000
-"""Maximum changes of delivery options between consecutive records of a batch, which replicas apply in one step."""
+"""Maximum records per batch whose delivery options differ from the previous record's. Bounds the apply time."""
 OPTIONS_RETRY_MS = 1_000
 """Retry delay suggested when a partition has too many records with delivery options or deduplication ids."""
 
@@ -70,14 +70,15 @@ class Publish:
     batch: Buffer
     header: BatchHeader
     client: str
-    """The connection that admission charges, prefixed with its node if the publish was forwarded."""
+    """The publishing connection's id, for per-client limits. Prefixed with its node id if forwarded.
+    """
     origin: ForwardId = NO_FORWARD_ID
     """The forwarded request id, which deduplicates retries between nodes."""
     promise: Promise[Published] = field(default_factory=Promise)
     via_node: int = 0
     """The id of the forwarding node, or 0 for a local client."""
     wait_ms: int = PUBLISH_WAIT_MS
-    """Maximum wait for admission."""
+    """How long the publish may wait under backpressure before it is rejected."""
     permit: Permit | None = None
     throttle_ms: int = 0
     retries: list[tuple[Promise[Published], bool]] = field(default_factory=list)
@@ -130,11 +131,11 @@ class PublishHandler:
 
     @property
     def leasable_next(self) -> int:
-        """The offset below which records can be leased in offset order, even if they are not applied yet."""
+        """The offset below which records may be leased without waiting for their batches to commit."""
         return self._unleasable[0] if self._unleasable else self.proposed_next
 
     def offer(self, publish: Publish, now_ns: int) -> None:
-        """Process a publish. On return it is completed, waiting, or queued in `proposals`."""
+        """Accept a publish for replication, hold it under backpressure, reject it, or answer it as a duplicate."""
         if self._handle_forwarded_retry(publish) or self._handle_duplicate(publish):
             return
         if publish.validation_error is not None:
@@ -183,7 +184,7 @@ class PublishHandler:
         self._resume_waiting(self._admission.tick(now_ns, self.backlog()), now_ns)
 
     def on_committed(self, publish: Publish, base_offset: int, log_time_ms: int, now_ns: int) -> None:
-        """Acknowledge an applied batch. Call `tick` after the last of the batches that were applied together."""
+        """Acknowledge a committed batch to its producer. Call `tick` afterwards to admit waiting publishes."""
         traffic = self.traffic
         traffic.batches += 1
         traffic.records += publish.header.count
@@ -230,7 +231,7 @@ class PublishHandler:
         self.proposals.clear()
 
     def on_failed(self, publish: Publish, error: PlaitError, now_ns: int) -> None:
-        """Reject an admitted publish and release its permit."""
+        """Fail a publish that was already accepted, and free the in-flight capacity that it reserved."""
         self._reject(publish, error)
         self._release_permit(publish, now_ns)
 
@@ -280,7 +281,7 @@ class PublishHandler:
         return False
 
     def _release_permit(self, publish: Publish, now_ns: int) -> None:
-        """Release the admission permit. The next `tick`, which admission schedules, serves waiting publishes."""
+        """Free the in-flight capacity that the publish reserved. Waiting publishes get it at the next `tick`."""
         if publish.permit is not None:
             self._admission.release_permit(now_ns, publish.permit)
 
@@ -405,7 +406,7 @@ class PublishHandler:
         return attributes
 
     def _mark_leasable(self, publish: Publish) -> None:
-        """Let `leasable_next` advance past a batch that has been applied."""
+        """Allow leasing a batch that had to commit first, because it is transactional or has delivery options."""
         if publish.options or publish.header.is_transactional:
             while self._unleasable and self._unleasable[0] < self._state.next_offset:
                 self._unleasable.popleft()

@@ -27,7 +27,7 @@ from replication.runtime.actor import Promise
 _logger = structlog.get_logger("plait.partition")
 
 IDLE_STEPS = 4
-"""Number of steps in which an unused queue's idle time is replicated. A leader change loses at most one step."""
+"""How often an unused queue's idle time is saved per expiry period. A leader change loses the unsaved part."""
 REATTACH_GRACE_MS = 3_000
 """How long a new leader waits for existing consumers to reattach before it accepts an exclusive consumer."""
 RECONNECT_GRACE_MS = 60_000
@@ -60,7 +60,6 @@ class QueueLifecycle:
         self._reschedule = reschedule
         self._term = 0
         self._term_start_ms = 0
-        """The log time at which this term began."""
         self._keep_until_ms = 0
         """The log time before which the queue must not expire, so that clients can reconnect."""
         self._reattach_deadline_ns = 0
@@ -70,12 +69,11 @@ class QueueLifecycle:
         self._idle_check_in_flight = False
         self._deleting = False
         self._cancelled_ms = -1
-        """The log time at which a consumer last cancelled explicitly."""
         self._auto_delete = False
         self._expires_ms: int | None = None
         self._has_dead_letter_queue = False
         self._drained_ms = -1
-        """The value of `usage.counted_ms` when the queue was last found to have no pending dead letters."""
+        """The queue's idle-time checkpoint (`usage.counted_ms`) when it last had no pending dead letters."""
         self.apply_settings(topic.settings)
 
     def apply_settings(self, settings: Settings) -> None:
@@ -181,7 +179,7 @@ class QueueLifecycle:
     # Expiry and auto-delete
 
     def next_ms(self) -> int | None:
-        """Return the log time at which `idle_command` is next due, or None if nothing is scheduled."""
+        """Return when to next check whether the queue is unused and should expire, or None for no check."""
         usage = self._state.usage
         if not self.tracks_consumers or usage.consumers or usage.expired or self._idle_check_in_flight:
             return None

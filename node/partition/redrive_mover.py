@@ -40,7 +40,7 @@ OTHER_DEAD_LETTER_QUEUE = "its queue has other dead letters"
 
 
 class RedriveMover:
-    """Runs a partition's redrive in one background task, one batch at a time."""
+    """Moves a partition's dead letters back to their source queues or a given target, one batch at a time."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class RedriveMover:
         return problem
 
     async def _start_next_partition(self, term: int) -> None:
-        """Start the redrive on the next partition with the remaining limit. Raises PlaitError."""
+        """Continue the redrive on the next partition, with the rest of its message limit. Raises PlaitError."""
         redrive, topic = self._state.redrive, self._context.topic(self._origin.queue)
         groups = topic.groups if topic is not None else ()
         if self._origin.group in groups[:-1]:

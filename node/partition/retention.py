@@ -34,7 +34,7 @@ TRIMS_MAX = 1_000
 
 
 class Retention:
-    """The retention timers of one replica. Only the leader trims; every replica releases its own log."""
+    """Schedules retention. The leader advances the start offset, and every replica reclaims its own disk space."""
 
     def __init__(self, context: PartitionContext, state: PartitionState, log: GroupLog) -> None:
         self._context = context
@@ -43,7 +43,7 @@ class Retention:
         self.next_trim_ns = 0
         self.next_release_ns = 0
         self.release_pending = False
-        """Whether records may have been removed from the state since the last release."""
+        """Whether records may have been removed since disk space was last reclaimed."""
 
     def trim(self, topic: Topic, now_ns: int, log_time_ms: int) -> list[list[Any]]:
         """Return the TRIM commands to propose, if a retention check is due."""
@@ -87,7 +87,7 @@ def trim_commands(topic: Topic, state: PartitionState, log_time_ms: int) -> list
 
 
 def _trim_steps(state: PartitionState, start_offset: int) -> Iterator[int]:
-    """Yield offsets up to `start_offset`, spaced so that each trim fits the work budget of one log entry."""
+    """Yield intermediate offsets up to `start_offset`, so that no single trim blocks the event loop for long."""
     offset, runs = state.start_offset, max(1, ENTRY_RANGES_MAX // max(1, len(state.shared)))
     for _ in range(TRIMS_MAX):
         if offset >= start_offset:

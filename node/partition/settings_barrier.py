@@ -30,7 +30,7 @@ CATALOGUE_POLLS_MAX = 25
 
 
 class SettingsBarrier:
-    """Delays a replica's leadership until the local catalogue has the version that the partition requires."""
+    """Keeps a new leader from serving until its node's metadata includes the partition's latest settings."""
 
     __slots__ = ("_context", "_state", "_waiting")
 

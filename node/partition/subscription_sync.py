@@ -37,8 +37,8 @@ from replication.storage.log import GroupLog
 
 _logger = structlog.get_logger("plait.partition")
 SUBSCRIPTION_ID_SHIFT = 32
-"""A subscription publishes dead letters under the pseudo group number `(subscription id << shift) + Raft group`,
-which cannot collide with a queue's.
+"""A subscription identifies itself to its dead-letter queue as `(subscription id << shift) + Raft group id`.
+Queues use their plain Raft group id, so the two cannot collide.
 """
 
 
@@ -144,7 +144,7 @@ class SubscriptionSync:
         return promise
 
     def poll(self) -> None:
-        """Clean up deleted subscriptions and start background work, after an apply or a consumer's attach."""
+        """Clean up deleted subscriptions, and start any filter scans and dead-letter moves that have work."""
         state = self._state
         if state.subscriptions_changed:
             state.subscriptions_changed = False
@@ -198,7 +198,7 @@ class SubscriptionSync:
             self._start_tasks(subscription)
 
     def _delete(self, name: str, subscription_id: int) -> None:
-        """Delete a subscription, after a settings barrier that keeps a stale leader from recreating it."""
+        """Delete a subscription, first logging the catalogue version so that a stale leader cannot recreate it."""
         self._submit([Command.SETTINGS_BARRIER, self._context.catalogue_version()])
         self._submit([Command.DELETE_SUBSCRIPTION, name, subscription_id])
 

@@ -10,7 +10,7 @@ from node.delivery.subscription import SharedSubscription
 from node.partition.browse_cursor import state_name
 
 GONE = "gone"
-"""The state of a settled record whose outcome is no longer in the history."""
+"""The state reported for a record that has left the queue for a reason that is no longer recorded."""
 
 
 def trace_record(shared: SharedSubscription, offset: int, now_ms: int, dead_letter: str = "") -> dict[str, Any]:
