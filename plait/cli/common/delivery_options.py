@@ -87,8 +87,8 @@ class DispatchFlags:
         Literal["durable", "soft"] | None,
         Parameter(
             help=(
-                "Replicate the record of each delivery before sending the message (durable), or send first, "
-                "which is faster but may repeat deliveries after a failover (soft). Default durable."
+                "Whether the record of which consumer holds a message is replicated before delivery "
+                "(durable) or kept in memory on the leader, saving disk writes (soft). Default durable."
             )
         ),
     ] = None
