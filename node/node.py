@@ -166,7 +166,7 @@ class Node:
         await self.handover.run()
 
     async def close(self) -> None:
-        """Fail pending requests, disconnect from peers and seal the log."""
+        """Fail pending requests, disconnect from peers and close the storage."""
         self.rpc.stop()
         for partition in self.replicas.all_partitions():
             partition.close(
@@ -213,7 +213,7 @@ class Node:
         health.stage = SERVING
 
     def _check_storage(self, identity: NodeIdentity | None) -> None:
-        """Raise StorageDamaged if a single broker may have lost whole groups, which it would recreate empty."""
+        """Raise StorageDamaged if unidentified data was lost and there is no other node to recover it from."""
         if identity is None or {*identity.addresses, *(self._settings.initial or ())} - {identity.node_id}:
             return
         if self.store.unattributed_loss is not None:
@@ -275,7 +275,7 @@ class Node:
             )
 
     async def _connect_peers(self) -> None:
-        """Record a new incarnation, connect to peers, and bootstrap the cluster if necessary."""
+        """Increment the stored start count, connect to peers, and bootstrap the cluster if it is new."""
         settings, environment = self._settings, self._environment
         nonce = environment.random.getrandbits(TOKEN_BITS)
         identity = await self._update_identity(lambda known: known.started(nonce))
@@ -436,7 +436,6 @@ class Node:
         self._on_assignment(METADATA_GROUP)
 
     def _make_broker(self) -> Broker:
-        """Build the routing layer and the broker facade."""
         environment, metadata, replicas, peers = self._environment, self.metadata, self.replicas, self.peers
         deleted = metadata.catalogue.group_is_deleted
         leaders = LeaderCache(self.node_id, replicas.group, metadata.leader_hints.nodes_of)
@@ -563,7 +562,7 @@ class Node:
         self._controller.reconcile()
 
     def _actor_failed(self, actor: Actor, error: Exception) -> None:
-        """Fence the Raft group of a failed actor. The rest of the node keeps running."""
+        """Take the replica whose actor raised out of service. The rest of the node keeps running."""
         group = actor if isinstance(actor, Group) else getattr(actor, "group", None)
         if isinstance(group, Group):
             group.fence(f"{actor.name} failed: {error!r}")

@@ -81,7 +81,7 @@ class Replicas:
         self._topics: dict[int, _LocalTopic] = {}  # by topic id
         self._by_group: dict[int, Partition] = {}
         self.on_assignment: Callable[[int], None] = lambda group: None
-        """Called with the id of a group whose assignment has changed."""
+        """Called with the id of a Raft group whose replica placement has changed."""
         self.coordinators = CoordinatorRegistry(
             context.host,
             context.clock,
@@ -91,7 +91,7 @@ class Replicas:
             lambda group, leads: self._context.on_leadership(group, leads),
         )
         self.on_closed: Sequence[Callable[[int], None]] = ()
-        """Called with each group whose topic is deleted."""
+        """Callbacks that receive the Raft group id of each partition of a deleted topic."""
         self._pending_changes: deque[Result | None] = deque()
         self._has_changes = trio.Event()
         self._changed = trio.Event()
@@ -101,9 +101,9 @@ class Replicas:
     # Catalogue changes
 
     async def open_all(self) -> None:
-        """Open all assigned replicas and drop deleted ones.
+        """Open the replicas assigned to this node, and delete the data of removed ones.
 
-        In a single-node cluster, also wait until each replica is serving or fenced.
+        In a single-node cluster, also wait until each replica is serving or has failed.
         """
         await self._reconcile_all()
         for group_id, _ in self._groups.stored_replicas():
@@ -231,10 +231,10 @@ class Replicas:
     def _on_validated(
         self, group_id: int, term: int, publish: Publish, validated: Promise[list[OptionRun]]
     ) -> None:
-        """Post a validated publish, unless the term has changed: it could then overtake lost publishes.
+        """Pass a publish to its partition after validation, or reject it if the Raft term has changed since.
 
-        Validation errors are left for the partition to report. The batch may be a retry that is already stored,
-        and rejecting it here would re-enter the sender's send loop.
+        A new term may have dropped earlier publishes, which this one must not overtake. The partition reports
+        validation errors: the batch may already be stored, and rejecting here would re-enter the sender's loop.
         """
         group = self.group(group_id)
         if group is not None and group.term != term:

@@ -36,7 +36,7 @@ from replication.runtime.environment import Clock, Tasks
 EXCLUSIVE_WAIT_MS = 1_000
 """How long `create` waits for another connection's exclusive queue of the same name to be deleted."""
 EXCLUSIVE_RETRY_MS = 20
-"""Interval between attempts during that wait."""
+"""Interval between attempts to create a queue whose name an exclusive queue still holds."""
 
 
 class TopicAdmin:
@@ -84,7 +84,7 @@ class TopicAdmin:
         return spawn_request(self._tasks, "change", self._change(name, settings))
 
     def delete(self, name: str, topic_id: int = 0) -> Promise[None]:
-        """Delete a topic or queue and its messages. A nonzero `topic_id` must match."""
+        """Delete a topic or queue and its messages. If `topic_id` is nonzero, delete it only if it has that id."""
         return spawn_request(self._tasks, "delete", self._delete(name, topic_id))
 
     def names(self, kind: str) -> Promise[list[TopicInfo]]:

@@ -35,9 +35,9 @@ class ClusterAdmin:
         return spawn_request(self._tasks, "settings", self._settings())
 
     def change_settings(self, values: Mapping[str, Any], reset: Sequence[str]) -> Promise[list[SettingInfo]]:
-        """Set `values`, restore the defaults of `reset`, and return all settings.
+        """Apply `values`, restore the defaults of the settings named in `reset`, and return all settings.
 
-        Rejects with SettingInvalid without changing any.
+        If any is invalid, the promise fails with SettingInvalid and nothing changes.
         """
         return spawn_request(self._tasks, "change settings", self._change_settings(values, reset))
 

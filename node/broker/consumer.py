@@ -25,7 +25,7 @@ from plait.wire.errors import BadRequest, NotFound, PlaitError, SettingInvalid, 
 from replication.runtime.actor import Promise, rejected
 
 CLAIM_RECORDS_MAX = 10_000
-"""Maximum records that one claim transfers."""
+"""Maximum records that one claim request takes over from other consumers."""
 CLAIM_OFFSETS_MAX = 1_000
 """Maximum offsets that a claim may list, since each one is examined."""
 
@@ -51,7 +51,7 @@ class Attachment:
         self.on_detached: Callable[[bool], Promise[None]] | None = None
         """Called after detaching, with whether the client cancelled. `detach` waits for the returned promise."""
         self.on_timeout: Callable[[], bool] = lambda: False
-        """Called when a lease has timed out. If it returns True, nothing more is leased until `alive`."""
+        """Called when a lease times out. Returning True pauses deliveries until `alive()` is called."""
         self._stalled = False
         self._suspect: tuple[int, int] | None = None  # (partition, lease id) of the isolated record
         self._claims_uncounted = False
@@ -78,9 +78,10 @@ class Attachment:
     def settle(
         self, partition: int, action: str, span_ms: int, items: Sequence[tuple[int, int, int]]
     ) -> Promise[Settled]:
-        """Settle (lease_id, first, last) ranges. Actions: ack, return, release (uncounted), reject, extend.
+        """Ack, requeue, reject or extend leased records, given as (lease id, first offset, last offset).
 
-        `span_ms` is the new length of an extended lease from now on, or the delay of a return.
+        "return" requeues after `span_ms`, "release" requeues without raising the delivery count, and "extend"
+        makes the lease end `span_ms` from now.
         """
         if not 0 <= partition < len(self._proxies):
             return rejected(NotFound(f"there is no partition {partition}; nothing was settled"))
@@ -134,7 +135,7 @@ class Attachment:
         return self._rpc.call(proxy.group, CommandRpc(command))
 
     async def attach(self, groups: Sequence[int]) -> Attachment:
-        """Attach to all partitions, or to none. Raises PlaitError."""
+        """Attach to every partition (one per Raft group). If one fails, detach from all and raise PlaitError."""
         self._attachments.add(self)
         topic = self._attachments.catalogue.topic_by_id(self.topic_id)  # partitions may have been added
         self.grow(groups if topic is None else topic.groups)
@@ -150,7 +151,7 @@ class Attachment:
         return self
 
     def grow(self, groups: Sequence[int]) -> None:
-        """Create proxies for the partitions in `groups` that have none yet."""
+        """Create a `ConsumerProxy` for each new partition. `groups` has the Raft group id of every partition."""
         for number in range(len(self._proxies), len(groups)):
             consumer = self._create_proxy(number, groups[number], len(groups))
             self._proxies.append(consumer)
@@ -162,7 +163,7 @@ class Attachment:
                 consumer.on_detached(Unavailable("not yet attached to the new partition"))  # triggers the attach
 
     def pause(self) -> None:
-        """Lease nothing more to this consumer until `resume`."""
+        """Stop deliveries to this consumer until `resume` is called."""
         self._paused = True
         self._update_paused()
 
@@ -173,12 +174,11 @@ class Attachment:
                 consumer.throttle(throttled)
 
     def resume(self) -> None:
-        """Lease to this consumer again."""
         self._paused = False
         self._update_paused()
 
     def alive(self) -> None:
-        """Resume a consumer that stalled on a lease timeout."""
+        """Resume deliveries that were paused because the consumer let a lease time out."""
         self._stalled = False
         self._update_paused()
 
@@ -195,9 +195,9 @@ class Attachment:
         self._update_paused()
 
     def _admits(self, partition: int, leased: LeasedRun) -> bool:
-        """Return whether a suspected poison message may be delivered, and requeue it if not.
+        """Return whether a suspected poison message may be delivered now, and requeue it if not.
 
-        Each leader isolates suspects only within its partition, so one partition's suspect is admitted at a time.
+        Other partitions pause while the consumer holds it, so a consumer crash can be blamed on that message.
         """
         if self._claims_uncounted or not self._proxies[partition].prefetch:
             return True
@@ -236,11 +236,11 @@ class Attachment:
     def detach(
         self, *, cancelled: bool = False, seen: Mapping[int, Delivered] | None = None, excused: bool = False
     ) -> Promise[None]:
-        """End the consumer and requeue its leases.
+        """End the consumer and requeue its unacknowledged messages.
 
         `cancelled` means that the client asked for this. `seen` gives the last record that the application saw in
-        each partition; later ones are requeued uncounted. `excused` means that the broker is the cause, so nothing
-        counts toward `max_deliveries`.
+        each partition; later ones are requeued without raising their delivery count. `excused` means that the
+        broker ended the consumer, so nothing counts toward `max_deliveries`.
         """
         on_detached = self.on_detached if not self._closed else None
         self._closed = True
@@ -266,7 +266,7 @@ class Attachment:
 
 
 class Attachments:
-    """The attachments of this node's clients."""
+    """Registry of the queue and shared-subscription consumers connected to this node."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self.catalogue = catalogue

@@ -99,7 +99,7 @@ class ConsumerGroups:
         return self._call(group, MemberCommitRpc(group, member, generation, topic.topic_id, positions, known))
 
     def names(self) -> Promise[list[GroupSummary]]:
-        """List the groups that have members. Needs the leaders of all coordinators."""
+        """List the consumer groups that have members. Fails if any coordinator partition is unavailable."""
         return spawn_request(self._tasks, "groups", self._names())
 
     def describe(self, group: str) -> Promise[GroupInfo]:

@@ -32,7 +32,7 @@ class ConsumerOptions:
     """Options that a gateway passes when it attaches a consumer."""
 
     prefetch: int
-    """Maximum unacknowledged records, divided among the partitions. With 0, the consumer can only claim."""
+    """Maximum unacknowledged records, divided among the partitions. With 0, only `claim` delivers records."""
     lease_ms: int
     """Lease duration, or 0 for the queue's default."""
     client: str

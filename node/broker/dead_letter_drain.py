@@ -22,7 +22,7 @@ from replication.runtime.environment import Tasks
 
 
 class DeadLetterProbe:
-    """Asks partition leaders whether dead letters are pending or still possible. An error counts as pending."""
+    """Asks partition leaders whether messages may still need dead-lettering. Assumes so if a request fails."""
 
     def __init__(self, metadata: Metadata, rpc: RpcClient) -> None:
         self._metadata = metadata
@@ -63,7 +63,7 @@ class AutoDeleter:
         self._submit = submit
         self._tasks = tasks
         self.probe: DeadLetterProbe | None = None
-        """None while this node is starting."""
+        """Checks for dead letters that are not yet moved. None while this node is starting."""
 
     def delete(self, command: DeleteTopic | ExpireSubscription) -> Promise[Any]:
         """Submit a deletion. Rejects with Unavailable while dead letters are pending."""

@@ -21,7 +21,7 @@ CHECK_INTERVAL_MS = 1_000
 
 
 class EphemeralSubscriptions(Actor):
-    """Deletes unused subscriptions while this node leads the catalogue. A new leader restarts the timers."""
+    """Deletes non-durable subscriptions left without consumers. Active only on the catalogue leader."""
 
     def __init__(
         self, host: Host, catalogue: Catalogue, delete: Callable[[ExpireSubscription], Promise[Any]]
@@ -42,7 +42,7 @@ class EphemeralSubscriptions(Actor):
         self.reconcile()
 
     def reconcile(self) -> None:
-        """Schedule a check after consumers may have changed."""
+        """Schedule a search for subscriptions without consumers, if this node leads the catalogue."""
         if self._leads and not self._scheduled:
             self.post(None, always=True)
 

@@ -37,10 +37,10 @@ class ExclusiveQueues(Actor):
         submit: Callable[[Command], Promise[Any]],
         delete_if_drained: Callable[[DeleteTopic], Promise[Any]],
     ) -> None:
-        """`identity` returns this node's (id, incarnation), and `leads` whether it leads the catalogue.
+        """`identity` returns this node's (id, start count), and `leads` whether it leads the catalogue.
 
-        Incarnations of a node below `newest_start(node)` have ended. `delete_if_drained` is like `submit`, but
-        rejects while dead letters are pending.
+        A connection counts as closed if its node's start count was below `newest_start(node)`. `submit` sends a
+        catalogue command; `delete_if_drained` does too, but fails while dead letters are pending.
         """
         super().__init__(host, "exclusives")
         self._catalogue = catalogue
@@ -75,13 +75,13 @@ class ExclusiveQueues(Actor):
         self._check_owner(name)
 
     def created(self, settings: Settings) -> None:
-        """Check a new queue's owner, which may have disconnected during creation."""
+        """Schedule the deletion of a new exclusive queue if its connection closed while it was being created."""
         name = getattr(settings, "exclusive", None)
         if name:
             self._check_owner(name)
 
     def reconcile(self) -> None:
-        """Check all owners after a change of nodes or of the catalogue leader."""
+        """Schedule deletion of every exclusive queue whose connection has closed or whose node has failed."""
         for name in self._catalogue.exclusive_queues:
             self._check_owner(name)
 

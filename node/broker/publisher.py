@@ -22,7 +22,7 @@ from replication.runtime.actor import Promise, rejected
 from replication.runtime.environment import Buffer, Tasks
 
 REDRIVE_WAIT_MS = 200
-"""How long a redriven batch waits for admission. The wait is short so that other targets are not held up."""
+"""How long a batch moved out of a dead-letter queue waits on backpressure. Short, so other targets can proceed."""
 
 
 class Publisher:
@@ -58,8 +58,8 @@ class Publisher:
     ) -> Promise[Published]:
         """Store a record batch, and resolve once a majority has synced it.
 
-        With partition -1 the broker chooses. The batch counts toward the fair share of `client`. `wait_ms` limits
-        the wait for admission; PUBLISH_WAIT_MS is both the maximum and the meaning of -1.
+        With partition -1 the broker chooses. Under backpressure, capacity is shared fairly by `client`, and the
+        batch waits up to `wait_ms`, capped at PUBLISH_WAIT_MS. -1 selects that cap.
         """
         wait_ms = min(wait_ms, PUBLISH_WAIT_MS) if wait_ms >= 0 else PUBLISH_WAIT_MS
         return self._resolver.retry_if_stale(lambda: self._publish(name, partition, batch, client, wait_ms))
@@ -134,10 +134,10 @@ class Publisher:
 def publish_dead_letters(
     resolver: NameResolver, forwarder: PublishForwarder, name: str, group: int, batch: bytes
 ) -> Promise[Published]:
-    """Publish dead letters or redriven messages on behalf of Raft group `group`.
+    """Publish a batch that the partition with Raft group `group` moves to or from a dead-letter queue.
 
-    `name` is "orders", "orders/3" or "orders/3/17". The partition defaults to 0, so that a retry is
-    deduplicated even after a resize. A redrive adds the target's Raft group, which excludes a recreated queue.
+    `name` is "target[/partition[/Raft group]]". The partition defaults to 0, so a retry is deduplicated even after
+    a resize. If the Raft group is given and differs, the target was recreated and the publish fails.
     """
     name, *numbers = name.split("/")
     partition = int(numbers[0]) if numbers else 0

@@ -24,7 +24,7 @@ from replication.runtime.environment import Tasks
 
 
 class QueueAdmin:
-    """Purges and redrives queues (`Broker.queues`)."""
+    """Purges queues and moves messages back out of dead-letter queues (`Broker.queues`)."""
 
     def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient, tasks: Tasks) -> None:
         self._metadata = metadata
@@ -109,7 +109,7 @@ class QueueAdmin:
         return await self._statuses(queue)
 
     async def _check_no_redrive(self, queue: Topic, token: str) -> None:
-        """Raise InUse if another redrive is running, which would block one that visits the partitions in turn."""
+        """Raise InUse if a redrive with a different token is running in any partition of the queue."""
         for each in await self._statuses(queue):
             if each.state == "running" and each.token != token:
                 raise InUse(

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class Reader:
-    """Reads partitions (`Broker.reader`)."""
+    """Fetches and browses messages without consuming them (`Broker.reader`)."""
 
     def __init__(self, metadata: Metadata, resolver: NameResolver, rpc: RpcClient) -> None:
         self._metadata = metadata
@@ -58,7 +58,7 @@ class Reader:
         return self._browse(name, partition, PeekRpc(query), PeekPage)
 
     def pending(self, name: str, partition: int, query: PendingQuery) -> Promise[PendingPage]:
-        """Return a page of leased, unacknowledged ranges."""
+        """Return a page of the offset ranges that are delivered but not yet acknowledged."""
         return self._browse(name, partition, PendingRpc(query), PendingPage)
 
     def trace(self, name: str, partition: int, query: TraceQuery) -> Promise[MessageTrace]:

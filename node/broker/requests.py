@@ -23,7 +23,7 @@ def spawn_request(tasks: Tasks, name: str, work: Awaitable[T]) -> Promise[T]:
 
 
 def map_result(source: Promise[T], transform: Callable[[T], U]) -> Promise[U]:
-    """Return a promise of the transformed result. Abandoning that promise abandons `source`."""
+    """Return a promise of `transform(result of source)`. If the caller stops waiting, `source` is told so."""
     promise: Promise[U] = Promise()
 
     def done(_: Promise[T]) -> None:

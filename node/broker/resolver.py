@@ -24,7 +24,7 @@ class SubscriptionMissing(NotFound):
 
 
 class NameResolver:
-    """Looks up plain and pinned names in this node's catalogue. Internal topics are hidden."""
+    """Looks up topics and queues in this node's copy of the cluster metadata. Internal topics are hidden."""
 
     def __init__(self, metadata: Metadata, tasks: Tasks) -> None:
         self._metadata = metadata

@@ -120,7 +120,7 @@ class NodeStatus:
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """All nodes, as seen from `asked_node`."""
+    """The status of every node, collected by the node that received the request (`asked_node`)."""
 
     cluster_id: str
     catalogue_leader: int
@@ -130,8 +130,6 @@ class ClusterStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupSummary:
-    """A consumer group in a listing."""
-
     name: str
     members: int
     topics: list[str]
@@ -235,7 +233,7 @@ class PeekPage:
 
 @dataclass(frozen=True, slots=True)
 class PendingRange:
-    """Consecutive records under one lease."""
+    """Consecutive offsets that were delivered together to one consumer and are not yet acknowledged."""
 
     first: int
     last: int
@@ -249,7 +247,7 @@ class PendingRange:
 
 @dataclass(frozen=True, slots=True)
 class PendingPage:
-    """A page of leased ranges. `after` is the next page's (0, offset), or None at the end."""
+    """A page of unacknowledged offset ranges. `after` is the cursor for the next page, or None at the end."""
 
     ranges: list[PendingRange]
     after: tuple[int, int] | None
@@ -270,7 +268,7 @@ class TraceEvent:
 
 @dataclass(frozen=True, slots=True)
 class MessageTrace:
-    """A message's state and history. Events are complete from `known_since_ms`, acks from `acks_since_ms`."""
+    """A message's history. It may lack events before `known_since_ms` or acks before `acks_since_ms`."""
 
     state: str
     events: list[TraceEvent]

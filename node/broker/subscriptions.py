@@ -43,9 +43,9 @@ from replication.runtime.environment import Clock, Tasks
 
 T = TypeVar("T")
 SUBSCRIBE_ATTEMPTS = 3
-"""Attempts to create a subscription that is concurrently deleted when its last consumer cancels."""
+"""Maximum tries to create a subscription, which its last consumer may concurrently delete by cancelling."""
 UNKNOWN_SEEK = -1
-"""A seek epoch that never matches, so that `position` responds immediately."""
+"""Passed to `position` as the last known seek to get the offsets at once instead of waiting for a new seek."""
 UNREGISTER_RETRY_MS = 250
 """Delay between attempts to remove a consumer from the catalogue."""
 
@@ -84,7 +84,7 @@ class TopicSubscriptions:
         return spawn_request(self._tasks, "seek", self._seek(topic, name, shared, partition, start, start_ms))
 
     def position(self, topic: str, name: str, known: int, wait_ms: int) -> Promise[Position]:
-        """Return a stream subscription's offsets, waiting up to `wait_ms` while its seek epoch equals `known`."""
+        """Return a stream subscription's offsets, waiting up to `wait_ms` for a seek newer than epoch `known`."""
         return self._spawn_cancellable("position", self._position(topic, name, known, wait_ms))
 
     async def prepare_partitions(self, topic: Topic, partitions: int) -> None:
@@ -141,7 +141,7 @@ class TopicSubscriptions:
         return self._spawn_cancellable("fetch", found)
 
     def _spawn_cancellable(self, name: str, work: Awaitable[T]) -> Promise[T]:
-        """Spawn a read-only request that is cancelled when its promise is abandoned."""
+        """Run a read-only request in a task that is cancelled if the caller stops waiting for the result."""
         scope = trio.CancelScope()
 
         async def run() -> T:
@@ -248,7 +248,7 @@ class TopicSubscriptions:
         )
 
     async def _submit_with_retry(self, command: UnregisterConsumer) -> None:
-        """Retry the command until it is applied. If the node stops first, its restart invalidates the consumer."""
+        """Unregister a consumer from the catalogue, retrying transient errors until this node stops."""
         while not self._rpc.stopped:
             if command.cancelled and await self._dead_letter_probe.pending_in_subscription(
                 command.subscription_id

@@ -148,10 +148,10 @@ class BrokerTransactions:
     async def _open_in_groups(
         self, key: TransactionKey, groups: Sequence[int], begin: Callable[[int], Rpc[Any]]
     ) -> None:
-        """Open a transaction in Raft groups. `begin` builds the RPC from a deadline.
+        """Register Raft `groups` as participants, and send each `begin(deadline_ms)` to open the transaction.
 
-        A group whose clock is past the deadline is retried with a deadline on its own clock, after the coordinator
-        reconfirms that the transaction is open (see cluster/transactions/fences.py).
+        If clock skew makes a group reject the deadline as past, confirm with the coordinator that the transaction
+        is still open, then retry with a deadline based on that group's clock.
         """
         until_ms = await self._join_groups(key, groups)
         ahead: dict[int, int] = {}

@@ -112,7 +112,7 @@ class CoordinatorState:
         return _snapshot(parts)
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:
-        """Decode a snapshot in steps and return a function that installs it."""
+        """Decode a snapshot, yielding to the event loop between chunks. Return a function that installs it."""
         format_version, *rest = cbor2.loads(state)
         if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(
@@ -176,7 +176,7 @@ class Coordinator(Actor):
 
     @property
     def group(self) -> Group | None:
-        """The group that is fenced if this actor fails."""
+        """The Raft group whose local replica is taken out of service if this actor raises."""
         return self.replica.group
 
     def close(self) -> None:
@@ -228,9 +228,9 @@ class Coordinator(Actor):
         return promise
 
     def position(self, subscription: str, topic_id: int, known_epoch: int, wait_ms: int) -> Promise[Position]:
-        """Return a subscription's offsets, waiting up to `wait_ms` while its seek epoch equals `known_epoch`.
+        """Return a subscription's offsets, waiting up to `wait_ms` for a seek newer than `known_epoch`.
 
-        A starting reader passes ANY_SEEK, and gets Overloaded while an open transaction has staged offsets.
+        A new reader passes ANY_SEEK, and gets Overloaded while an open transaction may still change the offsets.
         """
         promise: Promise[Position] = Promise()
 

@@ -46,12 +46,12 @@ SNAPSHOT_FORMAT = 3
 LEGACY_OFFSETS_MAX = 1_000
 """Maximum offsets written in the snapshot formats that older nodes can read."""
 ANY_SEEK = -1
-"""Seek epoch of a commit that is accepted regardless of seeks."""
+"""Value of `seek_epoch` that skips the check for a seek that the committing reader has missed."""
 
 NO_SEEK_BASE = 1 << 62
-"""Readers of a subscription without a seek get this value plus the topic id as their seek epoch.
+"""Added to the topic id to form the seek epoch (id of the latest seek) of a subscription that has had no seek.
 
-Their commits carry the epoch, and so cannot apply to a recreated topic with the same name.
+Readers send it back with each commit, so their commits cannot apply to a recreated topic with the same name.
 """
 
 _COMMIT, _FORGET_TOPIC, _FORGET_SUBSCRIPTION, _SEEK, _FENCED_COMMIT = 1, 2, 3, 4, 5
@@ -71,7 +71,7 @@ class CommitOffsets:
     """Pairs of (partition, next offset to read)."""
     log_time_ms: int
     seek_epoch: int = ANY_SEEK
-    """The latest seek epoch that the reader knows."""
+    """Log index of the latest seek that the reader has seen. The commit fails if there is a newer one."""
     is_seek: bool = False
 
 
@@ -263,7 +263,7 @@ class OffsetStore:
         return not self._seek_epochs and self._count <= LEGACY_OFFSETS_MAX
 
     def snapshot(self) -> Steps[bytes]:
-        """Serialize the state as of this call, in steps. Equal states give equal bytes."""
+        """Serialize the state as of this call deterministically, yielding to the event loop between chunks."""
         seek_epochs = [
             [name, [list(each) for each in sorted(by_topic.items())]]
             for name, by_topic in sorted(self._seek_epochs.items())
@@ -279,7 +279,7 @@ class OffsetStore:
 
     @classmethod
     def from_snapshot(cls, state: bytes) -> Steps[OffsetStore]:
-        """Decode a snapshot in steps. Raises NewerVersion for an unknown format."""
+        """Decode a snapshot, yielding between rows to avoid blocking. Raises NewerVersion if it is too new."""
         format_version, *rest = cbor2.loads(state)
         if format_version > SNAPSHOT_FORMAT:
             raise NewerVersion(
@@ -298,9 +298,9 @@ class OffsetStore:
 
 
 def resolve_seek_epoch(client_epoch: int, topic_id: int, features: int) -> int:
-    """Convert a client's seek epoch to the stored form, or to ANY_SEEK if the feature level has no seeks.
+    """Convert a client's seek epoch to that seek's log index: 0 if none, ANY_SEEK if seeks are unsupported.
 
-    Raises StaleGeneration if the epoch was issued for another topic.
+    Raises StaleGeneration if the topic has been deleted and recreated since the client got the epoch.
     """
     if features < EXTENDED_OPERATIONS_FEATURE:
         return ANY_SEEK

@@ -23,9 +23,9 @@ from plait.wire.errors import LimitReached, Overloaded, TransactionAborted
 from replication.machine.interface import RestoreCallback, Steps, gather_steps
 
 STAGED_MAX = 100_000
-"""Maximum staged offsets per coordinator partition."""
+"""Maximum offsets that open transactions may have pending in one coordinator partition."""
 STAGED_RETRY_MS = 50
-"""Retry delay suggested to a reader while its subscription has staged offsets."""
+"""Retry delay suggested to a reader while an open transaction may still change its committed offsets."""
 
 
 @dataclass(slots=True)
@@ -128,11 +128,11 @@ class CoordinatedTransactions:
         self.table = TransactionTable()
         self.staged = StagedOffsets(positions)
         self.on_change: Callable[[str], None] = lambda name: None
-        """Called with the transactional id after each command to the table."""
+        """Called with the transactional id whenever a command may have changed that transaction."""
         self._groups = groups
 
     def __bool__(self) -> bool:
-        """Return whether there is state to snapshot. The log time alone counts as state."""
+        """Return whether any transaction command has been applied, so that snapshots must include this state."""
         return bool(self.table.log_time_ms or self.staged.log_time_ms)
 
     def apply_command(self, command: bytes) -> ProducerEpoch | Decision | None:
@@ -159,7 +159,7 @@ class CoordinatedTransactions:
         self.staged.stage(command, commit)
 
     def snapshot(self) -> Steps[bytes]:
-        """Serialize the current state in steps. Equal states give equal bytes."""
+        """Serialize the state deterministically, yielding to the event loop between chunks."""
         return _snapshot(self.table.snapshot(), self.staged.snapshot())
 
     def restore(self, state: bytes) -> Steps[RestoreCallback]:

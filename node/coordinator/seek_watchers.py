@@ -20,10 +20,10 @@ SubscriptionKey = tuple[str, int]
 
 
 class Position(NamedTuple):
-    """A stream subscription's seek epoch and committed offsets."""
+    """A stream subscription's committed offsets, and a number that identifies its latest seek."""
 
     seek_epoch: int
-    """Increases with each seek; 0 if there was none. For the value sent to clients then, see NO_SEEK_BASE."""
+    """Log index of the latest seek, or 0 if there was none (sent to clients as NO_SEEK_BASE + topic id)."""
     offsets: list[tuple[int, int]]
     """Pairs of (partition, next offset to read), omitting partitions without a commit."""
 
@@ -46,7 +46,9 @@ class SeekWatchers:
     def watch(
         self, key: SubscriptionKey, known_epoch: int, until_ns: int, now_ns: int, promise: Promise[Position]
     ) -> None:
-        """Resolve `promise` with the position once the seek epoch differs from `known_epoch`, or at `until_ns`."""
+        """Resolve `promise` with the subscription's offsets after a seek newer than `known_epoch`, or at
+        `until_ns`.
+        """
         found = self._position(*key)
         if found.seek_epoch != known_epoch or until_ns <= now_ns:
             promise.resolve(found)
@@ -65,7 +67,7 @@ class SeekWatchers:
             self._complete(number)
 
     def topic_deleted(self, topic_id: int) -> None:
-        """Answer all readers of a topic, so that they resolve its name again."""
+        """Complete all long polls on a deleted topic, so that its readers look it up again and notice."""
         for key in [key for key in self._by_subscription if key[1] == topic_id]:
             self.notify(key)
 

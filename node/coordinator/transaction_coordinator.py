@@ -67,7 +67,7 @@ class TransactionCoordinator(Actor):
 
     @property
     def group(self) -> Group | None:
-        """The group that is fenced if this actor fails."""
+        """The Raft group whose local replica is taken out of service if this actor raises."""
         return self._replica.group
 
     # Requests
@@ -97,7 +97,7 @@ class TransactionCoordinator(Actor):
         return promise
 
     def join(self, name: str, producer_id: int, epoch: int, groups: tuple[int, ...]) -> Promise[int]:
-        """Add Raft groups as participants and return the write deadline, in ms on the participants' clocks.
+        """Add Raft groups to a transaction, and return the timestamp in ms after which they refuse to open it.
 
         Fails with ProducerFenced or LimitReached.
         """
@@ -212,7 +212,6 @@ class TransactionCoordinator(Actor):
             ).then(lambda done: self._retry_abort(name) if done.error is not None else None)
 
     def _retry_abort(self, name: str) -> None:
-        """Schedule another attempt to abort a transaction that has timed out."""
         if self._replica.ready:
             self._timeouts.set(name, self.host.clock.monotonic_ns() + MARKER_RETRY_MS * NS_PER_MS)
             self._schedule_next()

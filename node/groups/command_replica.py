@@ -29,12 +29,12 @@ class CommandMachine(Protocol):
     def apply_command(self, index: int, command: bytes) -> Any:
         """Apply a committed command and return its result.
 
-        A PlaitError goes to the submitter and must leave the state unchanged. Any other exception fences the
-        replica.
+        A PlaitError goes to the submitter and must leave the state unchanged. Any other exception takes the
+        replica out of service.
         """
 
     def snapshot(self) -> bytes | Steps[bytes]:
-        """Serialize the current state, optionally in steps."""
+        """Serialize the state. May return a generator that yields between chunks to keep the event loop free."""
 
     def restore(self, state: bytes) -> RestoreCallback | Steps[RestoreCallback]:
         """Decode a snapshot and return a function that installs it."""
@@ -129,7 +129,7 @@ class CommandReplica(Actor):
         return self.machine.restore(state)
 
     def live_entries(self) -> Sequence[Range]:
-        """Return no ranges, because a snapshot replaces all earlier commands."""
+        """Return the log ranges to keep after a snapshot: none, because the snapshot holds the whole state."""
         return ()
 
     def role_changed(self, change: RoleChange) -> None:

@@ -114,7 +114,7 @@ class ControlledShutdown:
 def choose_successor(
     group: Group, may_lead: Callable[[int], bool], offers: Mapping[int, int]
 ) -> FollowerStatus | None:
-    """Choose a group's next leader, preferring caught-up voters and then the node with the fewest `offers`."""
+    """Choose a group's next leader: prefer caught-up voters, then the node offered the fewest leaderships."""
     eligible = [each for each in group.followers() if each.voter and may_lead(each.node)]
     return min(eligible, key=lambda each: (not each.caught_up, offers.get(each.node, 0), each.node), default=None)
 

@@ -50,7 +50,6 @@ class DiskAlarms:
         return self._local.level != "none"
 
     def has_space(self, node: int) -> bool:
-        """Return whether a peer has no disk alarm."""
         return node not in self._pressure.peer_disk_pressure
 
     def update(self, now_ns: int, storage: Storage) -> None:
@@ -98,13 +97,13 @@ class DiskAlarms:
         return resolved(([], ()))
 
     def _node_changed(self, node: int, up: bool) -> None:
-        """Schedule a new report to a peer that may have restarted. The peer's own last report stays valid."""
+        """Resend this node's disk pressure to a peer that went down or came up, since it may have restarted."""
         self._acknowledged.pop(node, None)
         self._sent_ns.pop(node, None)
 
 
 def quorum_disk_pressure(group: Group, pressure: NodePressure) -> Storage:
-    """Return the lowest disk pressure level that a majority of the group's replicas do not exceed."""
+    """Return "critical" or "low" if every possible quorum includes a disk at least that full, otherwise "none"."""
     own = group.membership.members().get(group.replica, 0)
 
     def storage(node: int) -> Storage:

@@ -7,11 +7,11 @@ from plait.wire.errors import NotLeader, PlaitError, StorageDamaged, Unavailable
 from replication.group.driver import Group
 
 REMOVED_INCARNATION = 1 << 62
-"""Incarnation reported for a removed node, higher than any real one."""
+"""Start count reported for a removed node. It exceeds any real one, so all the node's clients count as gone."""
 
 
 class LeaderHints:
-    """Looks up leader addresses, replica nodes and node incarnations in the catalogue."""
+    """Looks up leader addresses, replica locations and node restarts in the cluster metadata."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
@@ -50,9 +50,9 @@ class LeaderHints:
         return list(dict.fromkeys([*voters, *(each.node for each in assignment.leaving)]))
 
     def min_live_incarnation(self, node_id: int) -> int:
-        """Return the lowest incarnation of a node that can still have clients, or 0 for an unknown node.
+        """Return the lowest incarnation (start count) of a node whose clients may still be connected.
 
-        This is the current incarnation of a live node and the next incarnation of a dead one.
+        This is the current incarnation of a live node, the next one of a dead node, and 0 for an unknown node.
         """
         node = self._catalogue.node(node_id)
         if node is not None:

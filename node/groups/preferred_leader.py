@@ -28,7 +28,7 @@ TRANSFERS = 64
 
 
 class LeaderBalancer(Actor):
-    """Transfers misplaced leaderships to other nodes. Idle while none are misplaced."""
+    """Moves Raft leaderships to their preferred nodes, and off this node when its disk is nearly full."""
 
     def __init__(
         self,

@@ -26,11 +26,11 @@ _logger = structlog.get_logger("plait.node")
 CHECK_INTERVAL_MS = 100
 """Interval between checks of unfinished reassignments."""
 REPLACE_RETRY_MS = 1_000
-"""Interval between requests to replace a lost replica."""
+"""Interval between requests to replace a local replica that has lost data."""
 GROUPS_PER_ROUND = 32
-"""Maximum groups advanced per round."""
+"""Maximum Raft groups whose reassignment is advanced in one periodic check."""
 CAUGHT_UP_LAG_ENTRIES = 1_024
-"""Maximum lag at which a learner that has reached its target index counts as caught up."""
+"""Maximum log entries by which a new replica may trail the leader and still be promoted to voter."""
 
 
 class Reassigner(Actor):
@@ -51,7 +51,7 @@ class Reassigner(Actor):
         self._learners: dict[int, LearnerTracker] = {}  # by group
 
     def on_leadership(self, group: Group, leads: bool) -> None:
-        """Record whether this node leads `group`, and request a replacement if its replica is lost."""
+        """Record whether this node leads `group`, and request a new replica if the local one has lost data."""
         if leads:
             self._led[group.group] = group
             self.on_assignment(group.group)
@@ -118,7 +118,7 @@ class Reassigner(Actor):
             del self._learners[group.group]
 
     def _is_catching_up(self, group: Group, entering: Sequence[int]) -> bool:
-        """Track the `entering` replicas and return whether any of them is still catching up."""
+        """Track the replicas being added (`entering`), and return whether any is still copying the log."""
         if not entering or group.group == METADATA_GROUP:  # the catalogue is small, and joining nodes need it
             return False
         tracker = self._learners.setdefault(group.group, LearnerTracker())
@@ -177,7 +177,6 @@ class LearnerTracker:
 
     @property
     def catching_up(self) -> tuple[int, ...]:
-        """The learners that have not caught up yet."""
         return tuple(self._targets)
 
     def add(self, replicas: Iterable[int]) -> None:
@@ -201,7 +200,7 @@ class LearnerTracker:
 
 
 def _next_target(follower: FollowerStatus, target: int | None) -> int:
-    """Return a learner's target index, starting a new round if it reached the target but still lags."""
+    """Return the log index a learner must reach. If it got there but still lags, use the leader's latest."""
     if target is None or (follower.index >= target and follower.lag_entries > CAUGHT_UP_LAG_ENTRIES):
         return follower.index + follower.lag_entries
     return target

@@ -56,7 +56,7 @@ class GroupRegistry:
         peers: Peers,
         move_bytes_per_s: Callable[[], int | None] = lambda: None,
     ) -> None:
-        """`move_bytes_per_s` returns the current rate limit for new replicas, or None for no limit."""
+        """`move_bytes_per_s` returns the rate limit for copying data to new replicas, or None for no limit."""
         self.node_id = node_id
         self._environment = environment
         self._host = host
@@ -81,7 +81,7 @@ class GroupRegistry:
         self.leadership_log = LeadershipLog(alone=lambda: not peers.nodes_known())
 
     def stored_replicas(self) -> list[tuple[int, int]]:
-        """Return (group id, replica id or INITIAL_REPLICA) for each local log."""
+        """Return (Raft group id, replica id) of each log on disk. Original replicas report INITIAL_REPLICA."""
         return sorted(_split_log_id(log) for log in self._store.groups())
 
     def log_of(self, group: int, replica: int) -> GroupLog:
@@ -93,7 +93,7 @@ class GroupRegistry:
         return self._store.create(number)
 
     def replicas_of(self, group: int) -> list[int]:
-        """Return the ids, possibly INITIAL_REPLICA, of the group's replicas that have a local log."""
+        """Return the ids of a Raft group's replicas on this disk. An original replica reports INITIAL_REPLICA."""
         return list(self._replicas.get(group, ()))
 
     async def open(
@@ -127,7 +127,7 @@ class GroupRegistry:
             self._peers.add(opened)
 
     def unregister(self, group: int) -> None:
-        """Unregister a group's open replica and keep its data."""
+        """Stop routing Raft messages to a group's local replica, but keep its data on disk."""
         self._peers.remove(group)
         self._in_use.pop(group, None)
         self.opened.pop(group, None)

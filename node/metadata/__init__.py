@@ -1,1 +1,1 @@
-"""The catalogue replica, cluster membership and the controller."""
+"""This node's copy of the cluster metadata (the catalogue), cluster membership and the controller."""

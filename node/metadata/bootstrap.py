@@ -1,10 +1,10 @@
-"""Cluster bootstrap: nodes with the same member list agree once on the disks that form the cluster.
+"""Cluster bootstrap: the initial nodes (founders) agree on the id of each one's data directory (disk id).
 
-A new node asks every other member for its disk id and the founders it knows. If all respond and none knows any
-founders, those disks become the founders. Each node persists them before opening its first Raft group. One
-response that lists founders is enough, because its sender has heard from all members.
+A new node asks every other member for its disk id and the founder list, if it has one. If all respond and none has
+a list, the responses become the list. Each node persists it before opening its first Raft group. One response with
+a list is enough, because that list was built from all members.
 
-A member with a different disk is rejected. It has lost its votes and acknowledged entries, and could contradict
+A member with a different disk id is rejected. It has lost its votes and acknowledged entries, and could contradict
 them under its old node id.
 """
 
@@ -33,11 +33,11 @@ WARN_INTERVAL_MS = 5_000
 """Interval between warnings about missing nodes."""
 
 BootstrapResponse = tuple[int, dict[int, int]]
-"""A node's disk id and the founders it knows, as {node id: disk id}."""
+"""A node's data directory id, and those of the cluster's initial nodes by node id (empty until agreed)."""
 
 
 class ClusterBootstrap:
-    """Runs the bootstrap protocol, and answers other nodes' requests from `identity`."""
+    """Agrees with the other initial nodes on which data directories make up a new cluster."""
 
     def __init__(self, identity: NodeIdentity, nodes: Sequence[int], peers: Peers, clock: Clock) -> None:
         self.identity = identity
@@ -48,10 +48,10 @@ class ClusterBootstrap:
         peers.serve(CHANNEL, self._serve)
 
     async def agree(self) -> dict[int, int]:
-        """Return the founders as {node id: disk id}, once all members respond or one already knows them.
+        """Return each initial node's data directory id, once all respond or one already has the full list.
 
-        Raises AlreadyExists if the cluster knows this node with another disk, and BadRequest if the member lists
-        differ.
+        Raises AlreadyExists if the cluster knows this node with another data directory, and BadRequest if the
+        member lists differ.
         """
         identity = self.identity
         responses: dict[int, BootstrapResponse] = {}
@@ -91,7 +91,7 @@ class ClusterBootstrap:
 
 
 def _check_founders(identity: NodeIdentity, node: int, founders: dict[int, int], nodes: Sequence[int]) -> None:
-    """Raise if the founders reported by `node` conflict with this node's member list or disk."""
+    """Raise if the initial members that `node` reports conflict with this node's list or data directory id."""
     if not founders:
         return
     if sorted(founders) != list(nodes):

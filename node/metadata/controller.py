@@ -23,9 +23,9 @@ from replication.runtime.actor import Actor, Host, Promise
 _logger = structlog.get_logger("plait.controller")
 
 SCAN_GROUPS = 200
-"""Maximum groups examined per round."""
+"""Maximum Raft groups checked for rebalancing before the controller yields to other work."""
 SCAN_INTERVAL_MS = 50
-"""Interval between rounds while there is work."""
+"""Pause between chunks of a rebalancing scan."""
 LIVENESS_INTERVAL_MS = 500
 """Interval between checks of unreachable nodes and unfinished reassignments."""
 COMMANDS_MAX = 32
@@ -71,7 +71,7 @@ class Controller(Actor):
         self.reconcile()
 
     def reconcile(self) -> None:
-        """Schedule a new scan of all groups."""
+        """Schedule a scan of all Raft groups for replicas that should move to other nodes."""
         self._rescan = True
         if self._leads:
             self._schedule_in(0)

@@ -19,16 +19,15 @@ CHECK_INTERVAL_MS = 50
 
 
 class FeatureUpgrader(Actor):
-    """Proposes feature level upgrades. Stateless, and active only on the catalogue's leader."""
+    """Enables new features once all nodes run a version that supports them. Runs on the catalogue leader."""
 
     def __init__(self, host: Host, catalogue: Catalogue, replica: CommandReplica) -> None:
-        """`replica` is the local replica of the catalogue."""
         super().__init__(host, "upgrading")
         self._catalogue = catalogue
         self._replica = replica
 
     def reconcile(self) -> None:
-        """Schedule a check after the cluster's nodes or the catalogue's leader have changed."""
+        """Schedule a check of whether all nodes now support a higher feature level."""
         if self._replica.ready and not self._scheduled:
             self.post(None, always=True)
 

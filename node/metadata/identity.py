@@ -38,17 +38,17 @@ _TEMP_SUFFIX = ".tmp"
 
 @dataclass(frozen=True, slots=True)
 class PeerContact:
-    """The incarnations of this node and a peer when they last connected."""
+    """Which process start of this node last connected to which start of a peer. Detects rolled-back disks."""
 
     incarnation: Incarnation
-    """The peer's incarnation."""
+    """The peer's start count and that start's random nonce."""
     start: int
     """This node's start count."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The contents of the identity file."""
+    """What a node remembers about itself and its peers across restarts."""
 
     node_id: int
     disk: int
@@ -58,7 +58,7 @@ class NodeIdentity:
     founders: Mapping[int, int] = field(default_factory=dict)
     """Disk id of each node that bootstrapped the cluster. Empty until the bootstrap completes."""
     start_nonces: Mapping[int, int] = field(default_factory=dict)
-    """The random nonce of each recent start, by start number."""
+    """A random number for each recent start, by start count. Lets peers detect a restored data directory."""
     contacts: Mapping[int, PeerContact] = field(default_factory=dict)
     """The latest contact with each peer, by node id."""
     cluster: str = ""
@@ -75,7 +75,7 @@ class NodeIdentity:
         )
 
     def with_contact(self, node: int, incarnation: Incarnation) -> NodeIdentity:
-        """Return the identity with a peer's incarnation recorded, unless a later one is already known."""
+        """Return a copy that records the peer's latest start, or `self` if it conflicts with the known one."""
         known = self.contacts.get(node)
         if (
             known is not None
@@ -87,7 +87,7 @@ class NodeIdentity:
 
     @property
     def cluster_id(self) -> str:
-        """The cluster id, derived from the founders' disk ids so that every founder computes the same value."""
+        """A hash of the initial nodes' data directory ids, so each of those nodes computes the same cluster id."""
         assert self.founders, "the cluster is not bootstrapped"
         known = cbor2.dumps(sorted(self.founders.items()))
         return sha256(known).hexdigest()[:CLUSTER_ID_CHARACTERS]
@@ -112,12 +112,12 @@ class IdentityFile:
         return self.identity
 
     async def record_contact(self, node: int, incarnation: Incarnation) -> None:
-        """Persist a peer's incarnation. Raises OSError."""
+        """Save a peer's start count and nonce in the identity file. Raises OSError."""
         await self.update(lambda identity: identity.with_contact(node, incarnation))
 
 
 def read_identity(disk: Disk) -> NodeIdentity | None:
-    """Read the newest valid copy (blocking), or return None on a new disk. Raises StorageDamaged."""
+    """Read the newest intact identity file (blocking), or return None if there is none. Raises StorageDamaged."""
     found: list[NodeIdentity] = []
     unreadable: list[str] = []
     for name in FILES:
@@ -136,7 +136,7 @@ def read_identity(disk: Disk) -> NodeIdentity | None:
 
 
 def write_identity(disk: Disk, identity: NodeIdentity) -> None:
-    """Write and sync both copies (blocking). On OSError, an existing identity stays readable."""
+    """Write and sync both identity files (blocking). On OSError, an existing identity stays readable."""
     present = [name for name in disk.list("") if name in FILES]
     body = _encode(identity)
     for name in sorted(FILES, key=lambda name: _is_valid(disk, name)):  # bad copy first, so one is always valid
@@ -151,7 +151,7 @@ def write_identity(disk: Disk, identity: NodeIdentity) -> None:
 
 
 def _create_copy(disk: Disk, name: str, body: bytes) -> None:
-    """Create a missing copy atomically, by renaming a temporary file."""
+    """Create a missing identity file atomically, by renaming a temporary file."""
     temp_name = name + _TEMP_SUFFIX
     with contextlib.suppress(FileNotFoundError):
         disk.unlink(temp_name)
@@ -165,7 +165,7 @@ def _create_copy(disk: Disk, name: str, body: bytes) -> None:
 
 
 def _write_copy(file: File, body: bytes) -> None:
-    """Write and sync one copy: the body, zero padding and a CRC of both."""
+    """Write and sync one identity file: the body, zero padding and a CRC of both."""
     min_bytes = max(len(body) + _CRC.size, file.size())
     padded = body.ljust(-(-min_bytes // COPY_BYTES) * COPY_BYTES - _CRC.size, b"\0")
     file.pwrite([padded + _CRC.pack(crc32c(padded))], 0)

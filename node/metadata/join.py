@@ -93,8 +93,6 @@ async def _try_join(
 
 
 class JoinHandler:
-    """Handles JOIN requests from other nodes."""
-
     def __init__(self, metadata: Metadata, cluster: str, own: tuple[int, str]) -> None:
         """`cluster` is the cluster name used between peers; `own` is this node's id and peer address."""
         self._metadata = metadata

@@ -32,7 +32,7 @@ Outcome = tuple[int, Value, PlaitError | None]
 
 
 class CatalogueRpc:
-    """Client and server for the catalogue's peer channel."""
+    """Forwards cluster metadata reads and writes to the leader, and serves those forwarded to this node."""
 
     def __init__(
         self, peers: Peers, submit: Callable[[bytes], Promise[Result]], read: Callable[[], Promise[int]]

@@ -61,7 +61,7 @@ CATCH_UP_MS = 5_000
 
 
 class Metadata:
-    """The node's interface to the catalogue, which is replicated in Raft group 0."""
+    """Reads and changes the catalogue: the cluster's nodes, topics and settings, replicated in Raft group 0."""
 
     def __init__(
         self, host: Host, environment: Environment, node_id: int, bootstrap: Bootstrap | None, peers: Peers
@@ -96,10 +96,10 @@ class Metadata:
     # Operations
 
     async def join(self, registration: RegisterNode) -> None:
-        """Bootstrap the cluster if needed and register this incarnation of the node.
+        """Initialize the cluster if it is new, and record in the catalogue that this node has started.
 
-        Retries until the local catalogue has the registration and uses the highest common feature level. Raises
-        StorageDamaged, or AlreadyExists if a later incarnation is registered or the node was removed.
+        Retries until the local catalogue has the record and all features that every node supports are enabled.
+        Raises StorageDamaged, or AlreadyExists if a later start is already recorded or the node was removed.
         """
         next_warning_ns = self._clock.monotonic_ns() + JOIN_WARN_INTERVAL_MS * 1_000_000
         while True:
@@ -155,7 +155,7 @@ class Metadata:
         return topic
 
     async def delete(self, name: str, topic_id: int) -> Topic:
-        """Delete a topic or queue. See DeleteTopic for `topic_id`. Raises PlaitError."""
+        """Delete a topic or queue. If `topic_id` is nonzero, only if it has that id. Raises PlaitError."""
         topic = await self.submit(DeleteTopic(name, topic_id, self._clock.wall_ms()))
         assert isinstance(topic, Topic)
         return topic
@@ -195,7 +195,6 @@ class Metadata:
         await self.submit(ChangeClusterSettings(given, list(reset), self._clock.wall_ms()))
 
     def unreachable_nodes(self) -> list[int]:
-        """Return the ids of the nodes that this node cannot reach."""
         return [node.node_id for node in self.catalogue.nodes() if not self._peers.is_up(node.node_id)]
 
     async def new_producer(self) -> tuple[int, int]:
@@ -211,9 +210,9 @@ class Metadata:
         return _producer_id_base(self.cluster_id) + given, PRODUCER_EPOCH
 
     def resolve(self, name: str) -> Topic | None:
-        """Look up a plain or pinned name in this node's catalogue, which may be behind.
+        """Look up a topic or queue in this node's catalogue, which may lag behind the leader's.
 
-        Raises NotFound for a pinned name whose topic was deleted or belongs to another cluster.
+        `name` may embed a cluster id and topic id. Raises NotFound if that topic is deleted or in another cluster.
         """
         pinned = parse_pinned(name)
         if pinned is None:
@@ -270,7 +269,7 @@ class Metadata:
     # Submitting commands
 
     async def _bootstrap_if_needed(self) -> None:
-        """Submit the bootstrap command if this node leads an empty catalogue. All founders use the same id."""
+        """Initialize a new cluster's metadata if this node leads the catalogue and it is still empty."""
         if self.replica.ready and not self.catalogue.cluster_id and self._bootstrap is not None:
             await self.submit(replace(self._bootstrap, log_time_ms=self._clock.wall_ms()))
 

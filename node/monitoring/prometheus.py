@@ -15,7 +15,7 @@ class Metric:
     """A metric definition. Counter names, and no others, end in _total."""
 
     name: str
-    """Without PREFIX; the unit comes last, as in _bytes, _seconds."""
+    """The metric name without the "plait_" prefix. The unit comes last, as in _bytes or _seconds."""
     kind: Kind
     help: str
     labels: tuple[str, ...] = ()

@@ -35,7 +35,7 @@ def space_thresholds(min_free_bytes: int) -> tuple[int, int]:
 
 
 class ResourceMonitor:
-    """Periodically updates a node's `NodePressure`."""
+    """Periodically samples memory and disk usage, so that publishes can be refused when either runs short."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class ResourceMonitor:
         self._refused: dict[str, int] = {}  # counts already logged, by reason
         self._refused_ns = 0
         self.stalls = 0
-        """Number of samples that were at least STALL_MS late."""
+        """Number of times the event loop was found blocked for at least STALL_MS."""
 
     @property
     def lag_ms(self) -> int:
@@ -72,7 +72,6 @@ class ResourceMonitor:
         return max(self._late_ms, default=0)
 
     async def run(self) -> None:
-        """Sample until cancelled."""
         clock = self._environment.clock
         while True:
             self._sample()
@@ -105,7 +104,7 @@ class ResourceMonitor:
         _logger.warning("publishes refused", **{reason: count for reason, count in recent.items() if count})
 
     def _storage_changed(self, before: str, now: str) -> None:
-        """Log changes in disk space pressure. A lagging flush is transient and is not logged."""
+        """Log when disk space runs low or recovers."""
         if now in ("low", "critical"):
             _logger.warning("disk space is short, this node takes no more publishes", pressure=now, was=before)
         elif before in ("low", "critical"):

@@ -18,7 +18,7 @@ T = TypeVar("T")
 SLICE_NS = 2_000_000
 """Time after which counting yields to the event loop."""
 SLICE_PARTITIONS = 32
-"""Items counted between clock reads."""
+"""Number of items that `in_slices` processes between checks of the elapsed time."""
 
 
 @dataclass(slots=True)

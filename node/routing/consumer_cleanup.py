@@ -13,11 +13,11 @@ from typing import Any
 from replication.runtime.actor import Actor, Host, Promise
 
 PENDING_MAX = 100_000
-"""Maximum unreported consumers. The leases of further consumers are left to time out."""
+"""Maximum disconnected consumers waiting to have their leases released. Further leases are left to time out."""
 REPORT_CONSUMERS = 1_000
-"""Maximum consumers per report."""
+"""Maximum disconnected consumers in one request to release leases."""
 INITIAL_DELAY_MS = 20
-"""Delay before the first report, which gives the group time to elect a leader."""
+"""Delay before asking to release a disconnected consumer's leases, so the partition can elect a leader."""
 RETRY_MS = 250
 
 
@@ -48,7 +48,7 @@ class ConsumerCleanup(Actor):
         self._schedule_in(INITIAL_DELAY_MS)
 
     def handle(self, messages: list[Any]) -> None:
-        """Send a report for each group that has none in flight."""
+        """Ask each partition's leader to release disconnected consumers' leases, one request at a time."""
         for group in [group for group in self._waiting if group not in self._reporting]:
             self._report(group)
         if self._waiting:

@@ -73,7 +73,7 @@ class ConsumerProxy:
         self.timed_out: Callable[[], None] = lambda: self.pause(False)
         """Called after a lease has timed out and the consumer was paused."""
         self.admits: Callable[[LeasedRun], bool] = lambda leased: True
-        """Whether an isolated suspect may be delivered now."""
+        """Called before delivering a suspected poison message. Returning False withholds it."""
         self._router = router
         self._deliver = deliver
         self._on_cancelled = on_cancelled
@@ -86,7 +86,7 @@ class ConsumerProxy:
         await self._attach_to_leader(SEARCH_MS)
 
     def copy_attach_time(self, first: ConsumerProxy) -> None:
-        """Copy the attach time from this consumer's proxy for another partition, so it ranks the same in both."""
+        """Copy the attach time from `first`, so all partitions agree on which consumer attached earliest."""
         self._set_attach_time(first.options.since_ms)
 
     def pause(self, paused: bool) -> None:
@@ -102,7 +102,7 @@ class ConsumerProxy:
             self.session.pause(self.number, paused)
 
     def throttle(self, throttled: bool) -> None:
-        """Stop or resume new leases."""
+        """Stop or resume assigning new messages to this consumer. Those already assigned are still delivered."""
         self.throttled = throttled
         if self._local is not None:
             self._local.throttled = throttled
@@ -122,7 +122,7 @@ class ConsumerProxy:
         return self._router.release_leases(self, cancelled, loss)
 
     def deliver(self, runs: list[LeasedRun]) -> None:
-        """Deliver leased runs in order, skipping duplicates. An empty list signals a lease timeout."""
+        """Pass records to the consumer in order, skipping duplicates. An empty list signals a lease timeout."""
         if not runs and not self.closed:
             self.pause(True)
             self.timed_out()
@@ -144,7 +144,6 @@ class ConsumerProxy:
             self._on_cancelled(error)
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> None:
-        """Call a function after a delay on this node's clock."""
         clock = self._router.clock
 
         async def wait() -> None:
@@ -270,7 +269,7 @@ class _Session:
         self._peers.call(self.node, CHANNEL, [PAUSE, self.number, number, paused], timeout_ms=RPC_TIMEOUT_MS)
 
     def throttle(self, number: int, throttled: bool) -> None:
-        """Stop or resume new leases to a consumer. Requires ACCOUNTING_FEATURE."""
+        """Tell the leader to stop or resume assigning messages to a consumer. Older nodes do not support this."""
         self._peers.call(self.node, CHANNEL, [THROTTLE, self.number, number, throttled], timeout_ms=RPC_TIMEOUT_MS)
 
     def receive(self, sequence: int, delivery: _Delivery) -> None:

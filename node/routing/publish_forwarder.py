@@ -46,7 +46,7 @@ QUEUE_RETRY_MS = 100
 MEMORY_RETRY_MS = 500
 """Retry delay suggested to the client when this node is low on memory."""
 CLIENT_GONE_MS = 5_000
-"""Timeout of CLIENT_GONE and END_STREAM requests. If one is lost, the waiting publishes time out instead."""
+"""Timeout for telling a leader to drop waiting publishes. If that fails, they time out by themselves."""
 NS_PER_MS = 1_000_000
 
 
@@ -59,7 +59,7 @@ class PendingPublish:
     client: str
     arrived_ns: int
     wait_ms: int = PUBLISH_WAIT_MS
-    """Maximum wait for admission, counted from arrival."""
+    """How long the publish may be held back by backpressure, counted from its arrival."""
     promise: Promise[Published] = field(default_factory=Promise)
     number: int = 0
     attempt: Promise[Published] | None = None
@@ -72,12 +72,12 @@ class PendingPublish:
         return len(self.batch)
 
     def wait_left_ms(self, now_ns: int) -> int:
-        """Return how much longer the publish may wait for admission."""
+        """Return how much longer backpressure may hold the publish back before it is rejected."""
         return max(self.wait_ms - (now_ns - self.arrived_ns) // NS_PER_MS, 0)
 
 
 class Attempt(Promise[Published]):
-    """The result of one send attempt. It counts as abandoned when the client's promise is abandoned."""
+    """The result of one attempt to send a publish to the leader. Also shows whether the client still waits."""
 
     __slots__ = ("_pending",)
 
@@ -92,7 +92,7 @@ class Attempt(Promise[Published]):
 
     @abandoned.setter
     def abandoned(self, value: bool) -> None:
-        """Ignore the assignment, because only the client can abandon a publish."""
+        """Do nothing: the value always comes from the client's promise."""
 
 
 class PeerWindow:
@@ -119,13 +119,11 @@ class PeerWindow:
         self._wake_next()
 
     def sent(self, size_bytes: int) -> None:
-        """Count a publish as in flight."""
         self._publishes += 1
         self._size_bytes += size_bytes
         self._wake_next()
 
     def completed(self, size_bytes: int) -> None:
-        """Release the capacity of a completed publish."""
         self._publishes -= 1
         self._size_bytes -= size_bytes
         self._wake_next()
@@ -151,13 +149,13 @@ class PublishQueue(Actor):
         self._target = 0
         """The node that all in-flight publishes were sent to, or 0 if none is chosen."""
         self._term = 0
-        """The target's last known Raft term."""
+        """The last known Raft term of the leader that publishes are being sent to."""
         self._stream = 0
         self._sequence = 0
         self._draining = False
         """Set after a transient failure. Sending stops until all in-flight attempts have finished."""
         self._blocked_on: PeerWindow | None = None
-        """The peer window in which this queue waits for capacity."""
+        """The full flow-control window that this queue is waiting on, if any."""
         self._search: LeaderSearch | None = None
         self._search_started_ns = 0
 
@@ -208,7 +206,7 @@ class PublishQueue(Actor):
             self._forwarder.peers.call(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
 
     def handle(self, messages: list[Any]) -> None:
-        """Expire overdue publishes and resume sending, after a timer or a wake-up from the peer window."""
+        """Reject timed-out publishes and resume sending. Runs on a timer, or when the peer link has capacity."""
         window, self._blocked_on = self._blocked_on, None
         if self._target:
             self._reject_expired()
@@ -337,7 +335,7 @@ class PublishQueue(Actor):
         return len(self._pending) - len(self._waiting)
 
     def _reject_expired(self) -> None:
-        """Reject queued publishes whose admission wait has expired, unless they may already be stored."""
+        """Reject queued publishes that have waited too long, unless an earlier attempt may have stored them."""
         now_ns = self._forwarder.now_ns()
         expired = [
             each for each in self._waiting.values() if not each.maybe_stored and not each.wait_left_ms(now_ns)
@@ -373,14 +371,14 @@ class PublishQueue(Actor):
             self._forwarder.leaders.on_not_leader(self._group, target, error)
 
     def _end_stream(self) -> None:
-        """Ask the leader to reject the rest of the stream, which may be waiting for a publish that was lost."""
+        """Ask the leader to reject the in-flight publishes, which it may be holding behind one that was lost."""
         if self._in_flight and self._target != self._forwarder.node_id:
             head = [END_STREAM, self._group, self._forwarder.incarnation, self._stream + 1]
             self._forwarder.peers.call(self._target, CHANNEL, head, timeout_ms=CLIENT_GONE_MS)
             self._stream += 1
 
     def _reset_target(self) -> None:
-        """Reset the target and restore the publish order, now that nothing is in flight."""
+        """Prepare to resend after a failure: forget the chosen leader and sort the queue into publish order."""
         self._draining = False
         self.host.cancel_alarm(self)
         known = self._forwarder.leaders.leader(self._group)
@@ -508,7 +506,7 @@ class PublishForwarder:
 
     @property
     def is_short_of_memory(self) -> bool:
-        """Whether memory pressure stops forwarding. Publishes to local leaders are left to admission control."""
+        """Whether this node has reached its memory limit, and so refuses to forward publishes to other nodes."""
         return self._pressure.memory_percent >= 100
 
     @property

@@ -29,9 +29,9 @@ DELIVERIES = "deliveries"
 """Peer channel for deliveries from the leader to the consumer's node."""
 OPEN, ATTACH, PAUSE, THROTTLE = 1, 2, 3, 4
 DELIVERY_RUNS = 500
-"""Maximum record runs per delivery frame, chosen so that their metadata always fits in the header."""
+"""Maximum ranges of consecutive records per delivery frame, so that their metadata fits in the header."""
 DELIVERY_BYTES = 1 << 20
-"""Target size of a delivery frame. The last run may exceed it."""
+"""Target size of a delivery frame. The last records added may take it over this size."""
 DELIVERY_BYTES_IN_FLIGHT = 8 << 20
 """Unacknowledged delivery bytes per peer at which sending pauses."""
 DELIVERY_BYTES_WAITING = 8 << 20
@@ -43,10 +43,10 @@ MESSAGE_CHARACTERS = 1_000
 PRUNE_THRESHOLD = 1_024
 """Minimum number of consumers in a session before detached ones are pruned."""
 FOREVER_MS = 1 << 40
-"""An effectively infinite timeout, for the OPEN request."""
+"""An effectively infinite timeout for the OPEN request, which is answered only when the session ends."""
 
 Item = tuple[int, list[LeasedRun] | PlaitError]
-"""A consumer number with either its leased runs or the error that detached it."""
+"""A consumer number with either the records to deliver to it or the error that detached it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class _RemoteConsumer:
 
 
 class Session(Actor):
-    """The leader side of one peer's consumer session. Ends when the peer link breaks."""
+    """Delivers records from this node's partitions to the consumers on one peer, until the link breaks."""
 
     def __init__(self, host: Host, peers: Peers, replicas: Replicas, node: int, number: int) -> None:
         super().__init__(host, f"consumers of node {node}")
@@ -106,7 +106,7 @@ class Session(Actor):
         self._set_paused(number)
 
     def throttle(self, number: int, throttled: bool) -> None:
-        """Stop or resume new leases to a consumer."""
+        """Stop or resume assigning new messages to a consumer. Those already assigned are still delivered."""
         remote = self._consumers.get(number)
         if remote is not None:
             remote.consumer.throttled = throttled
@@ -127,7 +127,7 @@ class Session(Actor):
         self.closed.reject(Unavailable("the consumer session is closed; attach again"))
 
     def handle(self, messages: list[Any]) -> None:
-        """Send queued deliveries while there is credit."""
+        """Send queued deliveries until the limit on bytes in flight to the peer is reached."""
         while self._items and (not self._in_flight_bytes or self._in_flight_bytes < DELIVERY_BYTES_IN_FLIGHT):
             self._send()
         self._update_backpressure()

@@ -185,12 +185,12 @@ class RpcClient:
         return self.leaders.node_id if self._leads(group) else self.leaders.node(group)
 
     def _candidates(self, group: int) -> list[int]:
-        """Return the other replica nodes, or this node if it is the only one, so it can report its failure."""
+        """Return the nodes to try as leader: the other replicas, or this node if there are no others."""
         return self.leaders.replicas(group) or [self.leaders.node_id]
 
 
 def _unknown_outcome(request: Rpc[Any], error: PlaitError) -> PlaitError | None:
-    """Return `error` if the attempt may have changed state. Later rejections must not hide this outcome."""
+    """Return `error` if the failed request may still have changed state, otherwise None."""
     return error if error.unknown and not request.READ_ONLY else None
 
 

@@ -31,7 +31,7 @@ PUBLISH = 0
 CLIENT_GONE = 100
 """Request kind that reports a client's disconnect from the calling node."""
 END_STREAM = 101
-"""Request kind that aborts a publish stream after one of its publishes failed."""
+"""Request kind that tells the leader to reject the publishes it has buffered behind a failed one."""
 
 
 def remote_client_id(node: int, incarnation: int, client: str) -> str:
@@ -41,7 +41,7 @@ def remote_client_id(node: int, incarnation: int, client: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _ForwardedPublish:
-    """A forwarded publish with its stream and the leader term that its sender expects."""
+    """A publish from another node, with the ordered sequence it belongs to and the Raft term it expects."""
 
     stream: StreamNumber
     term: int
@@ -59,7 +59,7 @@ class RpcServer:
         peers.on_node.append(self._node_changed)
 
     def forget(self, group: int) -> None:
-        """Drop a deleted partition's streams and reject their buffered publishes."""
+        """Drop a deleted partition's reorder buffers and reject the publishes waiting in them."""
         for streams in self._streams.values():
             stream = streams.pop(group, None)
             for dropped in stream.abort() if stream is not None else ():
@@ -67,7 +67,7 @@ class RpcServer:
 
     @property
     def streams(self) -> int:
-        """The number of publish streams tracked for all peers."""
+        """The number of reorder buffers for forwarded publishes: one per sending node and partition."""
         return sum(len(streams) for streams in self._streams.values())
 
     def _serve(self, node: int, head: list[Any], payload: memoryview) -> Promise[Response]:

@@ -130,7 +130,6 @@ class CoordinatorRpc(BaseRpc, Generic[T]):
         promise.when_abandoned(pending.abandon)
 
     def execute(self, coordinator: Coordinator) -> Promise[T]:
-        """Run the request on the local coordinator."""
         raise NotImplementedError
 
     @staticmethod

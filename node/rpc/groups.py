@@ -55,7 +55,7 @@ class OffsetsRpc(CoordinatorRpc[None]):
 
 
 class _CommitRpc(VoidRpc, OffsetsRpc):
-    """Base class for offset commits. A seek epoch of ANY_SEEK is omitted, because older nodes lack the field."""
+    """Base class for offset commits. Omits `seek_epoch` if it is the default, so older nodes can decode them."""
 
     seek_epoch: int
 
@@ -164,8 +164,6 @@ class HeartbeatRpc(_AssignmentRpc):
 
 @dataclass(frozen=True, slots=True)
 class LeaveGroupRpc(VoidRpc, CoordinatorRpc[None]):
-    """Leave a consumer group."""
-
     KIND: ClassVar[int] = 10
     group: str
     member: str
@@ -207,7 +205,7 @@ class DescribeGroupsRpc(CoordinatorRpc[list[dict[str, Any]]]):
 
 @dataclass(frozen=True, slots=True)
 class WatchSeekRpc(CoordinatorRpc[Position]):
-    """Read a stream subscription's offsets, long-polling until its seek epoch differs from `known_epoch`."""
+    """Read a stream subscription's offsets, long-polling for a seek newer than `known_epoch`."""
 
     KIND: ClassVar[int] = 37
     READ_ONLY: ClassVar[bool] = True

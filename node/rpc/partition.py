@@ -139,7 +139,7 @@ class CommandRpc(BaseRpc):
 
 @dataclass(frozen=True, slots=True)
 class SettleLeasesRpc(CommandRpc):
-    """Settle leased records. Not idempotent: a retry reports the leases as lost."""
+    """Ack, requeue, reject or extend leased records. Not idempotent: a retry reports the leases as lost."""
 
     KIND: ClassVar[int] = 4
 
@@ -207,7 +207,7 @@ class RedriveStatusRpc(BaseRpc):
 
 @dataclass(frozen=True, slots=True)
 class SettingsBarrierRpc(VoidRpc):
-    """Wait until a partition's leader, and every later leader, uses the settings of this catalogue version."""
+    """Wait until a partition has applied a settings change, identified by its cluster metadata `version`."""
 
     KIND: ClassVar[int] = 30
     version: int

@@ -40,7 +40,7 @@ class BeginTransactionRpc(CoordinatorRpc[ProducerEpoch]):
 
 @dataclass(frozen=True, slots=True)
 class AddParticipantsRpc(CoordinatorRpc[int]):
-    """Register Raft groups as participants of a transaction and return its write deadline (wall-clock ms)."""
+    """Add Raft groups to a transaction, and return the timestamp in ms after which they refuse to open it."""
 
     KIND: ClassVar[int] = 41
     name: str
